@@ -111,7 +111,9 @@ class Draft(View):
         held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
         if held_bytes + self.outbox.size_bytes > limits.step_bytes:
             raise StepTooLarge(f"ERR {limits.memory_error}")
-        if (keys := len(self._changed)) > 1 or self.changed_elements > 1:
+        if (keys := len(self._changed)) <= limits.batch_keys and self._changed_bytes <= limits.batch_bytes:
+            return
+        if keys > 1 or self.changed_elements > 1:
             is_worker = self.changed_elements and 1 < keys <= WORKER_KEYS and self._changed_bytes < limits.worker_bytes
             if not is_worker:  # Under an operator's `batch_limit`, a collection counts half.
                 check_batch(self.client, keys - self._patched_keys // 2, self._changed_bytes)
@@ -187,10 +189,12 @@ class Draft(View):
             # The client's token may have lost the role since the command was queued.
             command.allow(self.client.role)
             result = command.run(self.client, arguments)
+            if isinstance(result, bytes):
+                return result
             if isinstance(result, Atomic):
                 return result.work(self)
-            assert isinstance(result, bytes | tuple | KeySteps), "a flush or a deferred reply is never run here"
-            return result if isinstance(result, bytes) else self._write(result)
+            assert isinstance(result, (tuple, KeySteps)), "a flush or a deferred reply is never run here"
+            return self._write(result)
         except StepTooLarge as failed:
             raise Aborted(str(failed)) from None
         except CommandError as failed:

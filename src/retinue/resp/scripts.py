@@ -97,9 +97,9 @@ class Scripts:
         try:
             command = self._look_up(arguments)
             command.allow(client.role)
-            if command.role is Role.WRITE and is_read_only:
+            if is_read_only and command.role is Role.WRITE:
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-            if command.role is Role.WRITE and not draft.is_writable:
+            if not draft.is_writable and command.role is Role.WRITE:
                 raise CommandError(read_only(client.node))
             if command.name == "keys":
                 return _keys(draft, Pattern(arguments[1]))

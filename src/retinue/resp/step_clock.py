@@ -10,7 +10,7 @@ from retinue.node.limits import StepLimits
 LONG_S = 0.05
 """A step is announced after this time. Its CPU time counts from then on, so a short step reads only a cheap clock."""
 
-ANNOUNCE_EVERY_S = 0.6
+ANNOUNCE_EVERY_S, CHECK_EVERY_S = 0.6, 0.001
 
 READER_LIMIT_S = 0.6
 """The CPU time for the scripts of a `read` token, which must not stall the writers."""
@@ -19,25 +19,37 @@ READER_LIMIT_S = 0.6
 class StepClock:
     """Runs from its creation. `announce` makes the cluster wait for this node."""
 
-    __slots__ = ("_announce_at_s", "_cpu_begun_s", "_limits", "announce", "begun_s", "has_script", "is_for_reader")
+    __slots__ = (
+        "_announce_at_s",
+        "_check_at_s",
+        "_cpu_begun_s",
+        "_limits",
+        "announce",
+        "begun_s",
+        "has_script",
+        "is_for_reader",
+    )
 
     def __init__(self, limits: StepLimits, announce: Callable[[], None]) -> None:
         self.announce = announce
         self.has_script = self.is_for_reader = False
         self.begun_s = time.monotonic()
         self._limits = limits
-        self._announce_at_s = self.begun_s + LONG_S
+        self._announce_at_s = self._check_at_s = self.begun_s + LONG_S
         self._cpu_begun_s = 0.0
 
     def is_over(self) -> bool:
         """Whether the step has used up its CPU time. Announces the step if it is long."""
-        if (now_s := time.monotonic()) > self._announce_at_s:
+        if (now_s := time.monotonic()) <= self._check_at_s:
+            return False
+        if now_s > self._announce_at_s:
             self._announce_at_s = now_s + ANNOUNCE_EVERY_S
             self._cpu_begun_s = self._cpu_begun_s or time.thread_time()
             self.announce()
-        if not self._cpu_begun_s or now_s - self.begun_s <= (limit_s := self._limit_s):
-            return False
-        return time.thread_time() - self._cpu_begun_s > limit_s
+        if time.thread_time() - self._cpu_begun_s > self._limit_s:
+            return True
+        self._check_at_s = now_s + CHECK_EVERY_S
+        return False
 
     @property
     def _limit_s(self) -> float:

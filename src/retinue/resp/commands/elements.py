@@ -67,7 +67,9 @@ def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
 
     def add(editor: Editor) -> Editor:
         @wraps(editor)
-        def run(client: ClientState, arguments: list[bytes]) -> Atomic:
+        def run(client: ClientState, arguments: list[bytes]) -> Atomic | bytes:
+            if isinstance(client.view, Draft):  # A transaction or a script is running already.
+                return run_editor(editor, arguments, client.view)
             named = COMMANDS[arguments[0].lower()].keys_in(arguments)
             return Atomic(list(map(client.view.name_of, named)), partial(run_editor, editor, arguments))
 

@@ -67,6 +67,7 @@ end
 -- A reply as a Lua value, and the length of its longest string.
 function S.decode_reply(reply)
   if byte(reply) == COLON then return tonumber(sub(reply, 2)), 0 end
+  if reply == "+OK\r\n" then return { ok = "OK" }, 2 end
   longest = 0
   return decode(reply, 1), longest
 end
