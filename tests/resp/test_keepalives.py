@@ -63,14 +63,18 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
         redis.from_url(url) as other,
         redis.from_url(url) as worker,
         redis.from_url(url) as idle,
-        ThreadPoolExecutor(3) as pool,
+        redis.from_url(url) as waiting,
+        ThreadPoolExecutor(4) as pool,
     ):
         other.ping()
         subscriber.ping()
+        waiting.ping()
         # RQ raises the timeout like this, and its worker exits if that is undone.
         worker.connection_pool.connection_kwargs["socket_timeout"] = 5.5
         worker.ping()
         unused = idle.connection_pool.get_connection()
+        followers = pool.submit(waiting.wait, 1, 1000)
+        wait([followers], timeout=0.1)
         running = pool.submit(step, url)
         increments = pool.submit(count, lambda: other.incr("counter"))
         pops = pool.submit(count, lambda: worker.brpop("jobs", 0.2))
@@ -80,6 +84,7 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
             running.result()
         assert increments.result() == int(other.get("counter"))
         assert pops.result() > 0
+        assert followers.result() == 0
         assert worker.connection_pool.get_connection().socket_timeout == 5.5
         assert not unused.can_read()
 

@@ -66,8 +66,10 @@ def _skips_pushes(connection: RespConnection) -> bool:
 
 def _expects_reply(connection: RespConnection, now_s: float) -> bool:
     """Whether the client would have its reply by now, but for the step."""
-    if connection.transport.is_closing() or connection.write_paused or connection.follower_wait is not None:
+    if connection.transport.is_closing() or connection.write_paused:
         return False
+    if connection.follower_wait is not None:
+        return connection.follower_wait.is_due(now_s + INTERVAL_S)
     if connection.blocked is not None:
         return connection.blocked.ends_s <= now_s + INTERVAL_S
     if connection.has_request:

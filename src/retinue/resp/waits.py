@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from typing import TYPE_CHECKING
 
 from retinue.resp.replies import UNBLOCKED, error
@@ -19,6 +21,7 @@ class FollowerWait:
     """
 
     def __init__(self, client: RespConnection, needed: int, timeout_ms: int, reply: Callable[[int], bytes]) -> None:
+        self._ends_s = time.monotonic() + (timeout_ms / 1000 or math.inf)
         self._slot = client.defer_reply()
         self._version = client.written_version
         self._needed = needed
@@ -26,6 +29,11 @@ class FollowerWait:
         self._timer = client.server.loop.call_later(timeout_ms / 1000, self.end) if timeout_ms else None
         # Any step of the core may bring the acknowledgement that is missing.
         client.node.add_step_listener(self.poll)
+
+    def is_due(self, time_s: float) -> bool:
+        """Whether the reply is expected by this time: the timeout ends, or enough followers are reachable."""
+        leadership = self._slot.connection.node.replica.leadership
+        return self._ends_s <= time_s or leadership is None or leadership.reachable >= self._needed
 
     def poll(self) -> None:
         """Reply if enough followers have the writes, or if this node is no longer the leader."""
