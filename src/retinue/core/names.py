@@ -22,13 +22,16 @@ KEY_BYTES = 64 << 10
 """The longest key."""
 
 POP_RECEIPTS_NAME = "\uffffpop receipts"
+TAKEN_JOBS_NAME = "\ufffftaken jobs".ljust(TEXT_KEY_BYTES)
 
-INTERNAL_NAMES = frozenset({POP_RECEIPTS_NAME})
+INTERNAL_NAMES = frozenset({POP_RECEIPTS_NAME, TAKEN_JOBS_NAME})
 """The node's own collections. They belong to no database, and are neither counted nor deleted by expiry.
 
 Their expiry time has always passed, so reads and listings skip them. No release has given a key a name that begins
 with U+FFFF and is longer than `TEXT_KEY_BYTES`, so all of those are free for this set.
 """
+
+INTERNAL_EXPIRES_MS = 1
 
 DATABASES_FLAG = "feature/databases"
 """The key of the metadata whose value is the mark. It is committed before the first marked name, and never changes."""

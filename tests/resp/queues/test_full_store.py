@@ -5,7 +5,7 @@ import uuid
 
 import celery
 import dramatiq
-import kombu
+import kombu.exceptions
 import pytest
 import redis
 import rq

@@ -201,7 +201,7 @@ class Flush(SoloWrite):
             return
         own_pending = database.among(pending)
         count = rows.count_of(database) + len(own_pending)
-        if 0 < count == len(rows) + rows.internal_count + len(pending):
+        if 0 < count == len(rows) + len(pending) and not log.has_pop_receipts:
             self.list_keys(rows, pending)
         elif count * ITEM_BYTES > self._limit_bytes:
             self._delete_part(chain(own_pending, chain.from_iterable(map(database.among, rows.key_pages()))))

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 from retinue.core.collection import HASH
 from retinue.core.entries import Change, Content, Kind, RichValue, Row
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.names import POP_RECEIPTS_NAME, TAKEN_JOBS_NAME
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.writes.batch import Batch, PatchContent, content_bytes
@@ -65,6 +65,9 @@ class DataLimit:
             self._pending_bytes -= pending.popleft()[1]
         self._near_bytes = max(int(self.max_bytes * NEAR_FRACTION), NEAR_BYTES)
         room_bytes = (self.max_bytes or _UNLIMITED_BYTES) - log.rows.data_bytes - self._pending_bytes
+        if room_bytes < 2 * self._near_bytes:  # The list of taken jobs takes no room from clients.
+            taken_bytes, _ = _size_of_row(TAKEN_JOBS_NAME, log.rows.find(TAKEN_JOBS_NAME))
+            room_bytes += taken_bytes
         self.spare_bytes = self._recounted_bytes = room_bytes - self._near_bytes
         for batch in unproposed:
             if batch is not None and self.max_bytes:

@@ -55,6 +55,7 @@ from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.reserve import Reserve
+from retinue.node.writes.taken_jobs import TakenJobs
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedKeys, Watchers
 from retinue.settings import Settings
@@ -94,6 +95,7 @@ class Executor:
         self.data_limit = DataLimit(replica)
         self.limits = StepLimits(_default_settings())
         """Those of a large machine, until the node sets its own."""
+        self.taken_jobs = TakenJobs(self)
         self.reserve = Reserve(self)
         self.pop_receipts = self.pop_receipts_class(self)
         self.waiters = self.waiters_class(self)
@@ -332,6 +334,7 @@ class Executor:
             self._held = {key for lane in self._lanes for key in lane.commands[0].keys}
             return
         lanes, self._lanes, self._held = self._lanes, [], set()
+        self.taken_jobs.follow_leadership()
         self.data_limit.recount((*self._closed, self._open))
         for batch in (*self._closed, self._open):
             if batch is not None:
@@ -359,6 +362,10 @@ class Executor:
                 free_bytes = batch.free_bytes
                 self._run_lane(lane, State(self.replica, batch, now_ms), leadership, free_bytes - PIPELINE_BYTES)
                 self._step_bytes -= free_bytes - batch.free_bytes
+        if refusal is None and self.taken_jobs.saver.records and self.taken_jobs.saver.submit_if_due():
+            lane = self._lanes.pop()  # It runs at once, so that it can share the entry that takes the jobs.
+            batch = self._batch_for(lane, is_separate)
+            self._run_lane(lane, State(self.replica, batch, now_ms), leadership, batch.free_bytes - PIPELINE_BYTES)
         self._owners = {}
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
@@ -658,6 +665,7 @@ class Executor:
         """Enforce the request timeout: refuse writes that have reached their deadline without getting a version."""
         self.on_tick()
         self.pop_receipts.tick()
+        self.taken_jobs.follow_leadership()
         if self.waiters:
             self.waiters.tick()
         self.data_limit.recount((*self._closed, self._open))

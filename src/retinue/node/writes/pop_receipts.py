@@ -24,7 +24,7 @@ import msgspec
 from retinue.core.collection import HASH, LIST, Collection, Patch
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
-from retinue.core.names import POP_RECEIPTS_NAME, Database
+from retinue.core.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME, Database
 from retinue.node.limits import WORKER_BYTES, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
 from retinue.node.writes.commands import Lane, Writes
@@ -41,7 +41,6 @@ COMMAND_RECEIPTS = 1000
 MIN_JOB_BYTES = 64
 """A shorter element, such as an id, may be part of a value that is not its record."""
 
-_PAST_MS = 1
 _ID = struct.Struct(">QQ")  # the last version before the pop, and a counter
 
 
@@ -99,7 +98,7 @@ class PopReceipts:
         self._follow_leadership()
         receipt, patch = _ID.pack(self._replica.log.last, next(self._numbers)), _receipts_in(state)
         patch.put(receipt, msgspec.msgpack.encode(popped))
-        return receipt, (POP_RECEIPTS_NAME, patch_content(patch, _PAST_MS))
+        return receipt, (POP_RECEIPTS_NAME, patch_content(patch, INTERNAL_EXPIRES_MS))
 
     def hold(self, client: object, receipt: bytes) -> None:
         """The reply is on its way to the client."""
@@ -186,7 +185,7 @@ class PopReceipts:
         """Remove receipts that are due, the latest first, so that elements return in their old order."""
         self._follow_leadership()
         receipts, size_bytes = _receipts_in(state), 0
-        patches = {POP_RECEIPTS_NAME: (receipts, _PAST_MS)}
+        patches = {POP_RECEIPTS_NAME: (receipts, INTERNAL_EXPIRES_MS)}
         self._removed = []
         for receipt in sorted(self._due, reverse=True)[:COMMAND_RECEIPTS]:
             self._removed.append(receipt)

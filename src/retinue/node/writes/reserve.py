@@ -1,25 +1,23 @@
 """The reserve: room above `max_data_bytes` in which workers finish the jobs that a full store has accepted.
 
 Workers do not identify themselves, and use several connections. So a write is judged by its effect, and by its relation
-to the jobs that were taken. docs/queues.md has the rules. The size of the reserve depends on no history, so that a new
-leader continues where the last one stopped.
+to the jobs that were taken (`taken_jobs.py`). docs/queues.md has the rules. The size of the reserve depends on no
+history, so that a new leader continues where the last one stopped.
 """
 
 from __future__ import annotations
 
-import math
-from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, NamedTuple
 
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
 from retinue.core.entries import CollectionRow, RichValue
-from retinue.core.names import Names
-from retinue.node.limits import JOB_S, WORKER_KEYS, with_envelope
+from retinue.core.names import TAKEN_JOBS_NAME, Names
+from retinue.node.limits import WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
-from retinue.node.writes.job_libraries import chain_ids, ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
+from retinue.node.writes.job_libraries import ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
 
 if TYPE_CHECKING:
     from retinue.node.writes.executor import Executor
@@ -36,8 +34,6 @@ START_BYTES = 64 << 10
 NAME_BYTES = 1500
 """What a new collection with a name in it takes."""
 
-REMEMBERED_JOBS = 20_000
-
 
 class _Effect(NamedTuple):
     """What the writes of a command do."""
@@ -49,27 +45,17 @@ class _Effect(NamedTuple):
 
 
 class Reserve:
-    """The jobs that workers have taken from this node, and the admission of their writes."""
+    """The admission of the writes of workers."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor
-        self._jobs: OrderedDict[bytes, int] = OrderedDict()
-        """By the id of each recent job, the size of a job that may take its place; 0 once one has."""
-        self._successors: OrderedDict[bytes, int] = OrderedDict()
-        """The same by the ids that are nested in these jobs."""
-        self._taken_ms = -math.inf
+        self._taken = executor.taken_jobs
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> None:
         """A command of this connection removes these elements from a list or a sorted set."""
-        self._taken_ms, size_bytes = self._executor.host.now_ms, sum(map(with_envelope, map(len, jobs)))
+        size_bytes = sum(map(with_envelope, map(len, jobs)))
         lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
-        for job in jobs[:REMEMBERED_JOBS]:
-            for position, job_id in enumerate(chain_ids(job)):
-                places = self._successors if position else self._jobs
-                places[job_id] = with_envelope(len(job))
-                places.move_to_end(job_id)
-                if len(places) > REMEMBERED_JOBS:
-                    places.popitem(last=False)
+        self._taken.add(jobs)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int) -> bool:
         """Charge the writes of a command that reads, which the limit has refused. False unless they are a worker's."""
@@ -80,8 +66,9 @@ class Reserve:
         """How far these writes may exceed the limit. They are charged to the share of their connection."""
         executor, effect = self._executor, self._effect_of(writes)
         limits, max_bytes, rows = executor.limits, executor.data_limit.max_bytes, executor.replica.log.rows
-        has_running_jobs = executor.host.now_ms < self._taken_ms + 1000 * JOB_S
-        if not (rows.list_count or LIST in effect.grown or has_running_jobs):
+        has_running_jobs = self._taken.may_be_running
+        has_queues = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
+        if not (has_queues or LIST in effect.grown or has_running_jobs):
             return 0
         if executor.pop_receipts.recorded_in(_values(writes, HASH)):
             return rows.data_bytes + 2 * size_bytes
@@ -96,10 +83,10 @@ class Reserve:
         if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
             return for_retries_bytes + START_BYTES // 2
         parts = [*_parts_of(writes)]
-        job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self._jobs]
+        job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self._taken]
         job, place_bytes = max(parts, key=len), 0
         if effect.grown & {LIST, ZSET}:
-            place_bytes = self._claim_place(job_ids, job)
+            place_bytes = self._taken.claim_place(job_ids, job)
             if (place_bytes and len(job) <= place_bytes + START_BYTES) or is_retry(job):
                 return for_moves_bytes if len(job) <= place_bytes else for_retries_bytes
         if any(map(is_huey_error, parts)):
@@ -118,15 +105,6 @@ class Reserve:
             return 0
         lane.reserve_bytes += size_bytes
         return whole_bytes if may_be_worker else int(max_bytes * FRACTION / 2)
-
-    def _claim_place(self, job_ids: list[bytes], job: bytes) -> int:
-        """Let `job` take the place of one that it names or was nested in. Returns the size of that place, or 0."""
-        for job_id in job_ids:
-            if place_bytes := self._jobs[job_id]:
-                self._jobs[job_id] = 0
-                return place_bytes
-        ids = chain_ids(job)
-        return self._successors.pop(ids[0], 0) if ids else 0
 
     def _effect_of(self, writes: Writes) -> _Effect:
         grown, has_removed, has_ttl = set(), False, False

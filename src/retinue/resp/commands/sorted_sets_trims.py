@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from retinue.core.collection import ZSET
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.writes.pop_receipts import MIN_JOB_BYTES
-from retinue.node.writes.reserve import REMEMBERED_JOBS
+from retinue.node.writes.taken_jobs import TAKEN_AT_ONCE
 from retinue.resp.commands.arguments import word_of
 from retinue.resp.commands.elements import editing, run_editor
 from retinue.resp.commands.sorted_sets_ranges import FINDERS, Finder
@@ -36,7 +36,7 @@ def zremrange(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZREMRANGEBYRANK key start stop: removes a range of a sorted set."""
     ranks = _finder_of(arguments)(order := edits.of(arguments[1], ZSET).open().order)
     if ranks and len(order[ranks.start][1]) >= MIN_JOB_BYTES:  # A scheduler takes the jobs that are due.
-        edits.draft.take([member for _, member in order[ranks.start : ranks[:REMEMBERED_JOBS].stop]])
+        edits.draft.take([member for _, member in order[ranks.start : ranks[:TAKEN_AT_ONCE].stop]])
     edits.remove(arguments[1], ZSET, ranks)
     return integer(len(ranks))
 
