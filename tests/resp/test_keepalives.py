@@ -90,7 +90,8 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
 
 
 def test_only_a_client_that_skips_pushes_gets_them(tmp_path):
-    with LocalCluster(1, directory=tmp_path, resp=True, step_limit_ms=1600) as cluster:
+    """Just after another long step, the first keepalive may take until the two seconds that the manual states."""
+    with LocalCluster(1, directory=tmp_path, resp=True, step_limit_ms=2000) as cluster:
         address = urlsplit(cluster.redis_url)
 
         def gets_push(protocol, name, version, script=ENDLESS):

@@ -208,6 +208,12 @@ class ClusterView:
         followers = () if leadership is None else leadership.reconfiguration.followers
         return sum([each.voter and not each.diverged and each.contiguous >= version for each in followers])
 
+    @property
+    def reachable_count(self) -> int:
+        """How many followers a write may count on now."""
+        leadership = self._replica.leadership
+        return 0 if leadership is None else leadership.reachable
+
     def follower(self, name: str) -> FollowerView | None:
         """The follower with this name, if there is one."""
         leadership = self._replica.leadership

@@ -32,8 +32,7 @@ class FollowerWait:
 
     def is_due(self, time_s: float) -> bool:
         """Whether the reply is expected by this time: the timeout ends, or enough followers are reachable."""
-        leadership = self._slot.connection.node.replica.leadership
-        return self._ends_s <= time_s or leadership is None or leadership.reachable >= self._needed
+        return self._ends_s <= time_s or self._slot.connection.node.cluster.reachable_count >= self._needed
 
     def poll(self) -> None:
         """Reply if enough followers have the writes, or if this node is no longer the leader."""
