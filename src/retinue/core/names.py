@@ -22,7 +22,7 @@ KEY_BYTES = 64 << 10
 """The longest key."""
 
 POP_RECEIPTS_NAME = "\uffffpop receipts"
-TAKEN_JOBS_NAME = "\ufffftaken jobs".ljust(TEXT_KEY_BYTES)
+TAKEN_JOBS_NAME = "\ufffftaken jobs".ljust(TEXT_KEY_BYTES)  # Too long for a text key: U+FFFF has three bytes.
 
 INTERNAL_NAMES = frozenset({POP_RECEIPTS_NAME, TAKEN_JOBS_NAME})
 """The node's own collections. They belong to no database, and are neither counted nor deleted by expiry.
@@ -32,6 +32,7 @@ with U+FFFF and is longer than `TEXT_KEY_BYTES`, so all of those are free for th
 """
 
 INTERNAL_EXPIRES_MS = 1
+"""The expiry time of those collections."""
 
 DATABASES_FLAG = "feature/databases"
 """The key of the metadata whose value is the mark. It is committed before the first marked name, and never changes."""

@@ -83,7 +83,7 @@ class BlockedCommand(DeferredSlot):
         if not self._commit_reply:
             return None
         if draft.taken and writes:
-            self.connection.node.note_taken(self.connection.lane, draft.taken)
+            draft.report_taken(self.connection.lane)
         return Found(list(draft.used), writes, self._popped if writes else None)
 
     def _work(self, draft: Draft) -> bytes:

@@ -18,10 +18,11 @@ from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import garbage
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Result
+from retinue.core.names import TAKEN_JOBS_NAME
 from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
-from retinue.node.writes.commands import Writes
+from retinue.node.writes.commands import Lane, Writes
 from retinue.resp.keys import View
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message, Outbox
 from retinue.resp.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
@@ -183,6 +184,11 @@ class Draft(View):
         self.taken += elements
         self.limits.allow_return(max(map(len, elements)))
 
+    def report_taken(self, lane: Lane) -> None:
+        """Tell the reserve what the work has taken. If it saves the ids, their list is a key of the work."""
+        if self._node.note_taken(lane, self.taken):
+            self.used[TAKEN_JOBS_NAME] = None
+
     def reply(self, command: CommandSpec, arguments: list[bytes]) -> bytes:
         """Run a command and return its reply."""
         try:
@@ -236,7 +242,7 @@ class AtomicCommand(Slot):
         connection, draft = self.connection, Draft(self.connection, state)
         reply, writes = draft.run(self._work)
         if draft.taken and writes:
-            connection.node.note_taken(connection.lane, draft.taken)
+            draft.report_taken(connection.lane)
         self.keys = list(dict.fromkeys(self.keys) | draft.used)
         self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
         outbox, self._is_unfinished = draft.outbox, draft.is_unfinished

@@ -2,6 +2,8 @@
 
 import itertools
 import uuid
+import zlib
+from concurrent.futures import ThreadPoolExecutor
 
 import dramatiq
 import huey
@@ -55,7 +57,7 @@ def test_the_next_leader_takes_retries_results_and_successors_but_no_new_job(clu
     queue, task, broker, actor = connect()
     failing = task("error", PADDING)
     postponed = task("retry", PADDING)
-    first, second = queue.enqueue(task.s("result").then(task, "result"))
+    first, second = queue.enqueue(task.s("result", [str(uuid.uuid4()) for _ in range(10)]).then(task, "result"))
     dramatiq.pipeline([actor.message(""), actor.message(PADDING)], broker=broker).run()
     taken, message = [queue.dequeue() for _ in range(3)], next(broker.consume("default"))
 
@@ -85,15 +87,15 @@ def test_the_list_of_taken_jobs_is_hidden_and_bounded_and_takes_no_room_and_no_e
         assert 0 < data_bytes(client) < LIMIT_BYTES / 12
         assert (client.dbsize(), client.keys(), [*client.scan_iter()], http.request("GET", "/dump")) == (0, [], [], {})
         assert count_accepted(lambda number: client.set(number, bytes(1000))) == capacity
-        client.flushdb()
-        assert data_bytes(client) == 0
 
 
-@pytest.mark.retinue(nodes=1, max_data_bytes=16 << 20)
-def test_taken_jobs_are_saved_only_while_the_store_is_nearly_full(retinue_cluster):
+@pytest.mark.retinue(nodes=1, max_data_bytes=32 << 20)
+def test_taken_jobs_are_saved_only_while_the_store_may_soon_be_full(retinue_cluster):
     job = str(uuid.uuid4()) + PADDING
     with redis.from_url(retinue_cluster.redis_url) as client:
         assert (client.lpush("jobs", job), client.rpop("jobs"), data_bytes(client)) == (1, job.encode(), 0)
+        client.set("half:0", bytes(16 << 20))
+        wait_until(lambda: data_bytes(client) > (16 << 20) + 1000, "the list")
         for size in 1 << 20, 50_000, 1000:
             count_accepted(lambda number, size=size: client.set(f"{size}:{number}", bytes(size)))
     replace_leader(retinue_cluster)
@@ -102,6 +104,35 @@ def test_taken_jobs_are_saved_only_while_the_store_is_nearly_full(retinue_cluste
         client.delete(*client.keys("*:*"))
         client.delete("jobs")
         wait_until(lambda: data_bytes(client) == 0, "the deletion of the list")
+
+
+@pytest.mark.retinue(nodes=1, max_data_bytes=LIMIT_BYTES)
+def test_the_flush_of_a_cache_forgets_no_job(retinue_cluster):
+    job, url = str(uuid.uuid4()) + PADDING, retinue_cluster.redis_url
+    with redis.from_url(url) as client, redis.from_url(url.removesuffix("/0") + "/1") as cache:
+        assert (client.lpush("jobs", job), client.rpop("jobs")) == (1, job.encode())
+        assert (cache.set("page", ""), cache.flushdb()) == (True, True)
+        wait_until(lambda: data_bytes(client) > 0, "the list")
+        count_accepted(lambda number: cache.set(number, bytes(1000)))
+    replace_leader(retinue_cluster)
+    with redis.from_url(retinue_cluster.redis_url) as client:
+        assert client.lpush("jobs", job) == 1
+
+
+@pytest.mark.parametrize("pop", ["rpop", "brpop"])
+def test_the_entry_that_takes_a_job_has_its_record_in_the_store_format(start_leader, open_client, pop):
+    served, entries = start_leader(max_data_bytes=4 << 20), []
+    client, log = open_client(served), served.node.replica.log
+    jobs = {f"queue{number}": str(uuid.uuid4()).ljust(200_000) for number in range(8)}
+    for queue, job in jobs.items():
+        client.lpush(queue, job)
+    log.on_trusted = lambda entry: entries.append(entry.rows())
+    with ThreadPoolExecutor(8) as pool:
+        assert all(pool.map(getattr(client, pop), jobs))
+    for queue, job in jobs.items():
+        (rows,) = [rows for rows in entries if queue in rows]
+        record = zlib.crc32(job[8:36].encode()).to_bytes(4) + b"\0" + len(job).to_bytes(4)
+        assert record in rows["\ufffftaken jobs".ljust(1024)].value
 
 
 @pytest.mark.retinue(nodes=1, max_data_bytes=12 << 20)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 def admit(executor: Executor, lane: Lane, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
     """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
-    if command is executor.taken_jobs.saver:
+    if command is executor.taken_jobs.saved:
         return None
     if size_bytes > LONG_BYTES:
         executor.host.announce_long_step()

@@ -37,7 +37,7 @@ from operator import itemgetter
 from retinue.core.entries import ROW_BYTES, Content, Row
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.leader import Leadership
-from retinue.core.names import MARK_START
+from retinue.core.names import MARK_START, TAKEN_JOBS_NAME
 from retinue.core.replica import Replica
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
 from retinue.core.table import KEY_OVERHEAD_BYTES
@@ -362,10 +362,6 @@ class Executor:
                 free_bytes = batch.free_bytes
                 self._run_lane(lane, State(self.replica, batch, now_ms), leadership, free_bytes - PIPELINE_BYTES)
                 self._step_bytes -= free_bytes - batch.free_bytes
-        if refusal is None and self.taken_jobs.saver.records and self.taken_jobs.saver.submit_if_due():
-            lane = self._lanes.pop()  # It runs at once, so that it can share the entry that takes the jobs.
-            batch = self._batch_for(lane, is_separate)
-            self._run_lane(lane, State(self.replica, batch, now_ms), leadership, batch.free_bytes - PIPELINE_BYTES)
         self._owners = {}
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
@@ -436,7 +432,7 @@ class Executor:
                 self.host.on_refused(1)
                 command = FailedCommand(command, reason)
             else:
-                self._append(writes, size_bytes, state)
+                self._append(writes, size_bytes, state, saves_jobs=TAKEN_JOBS_NAME in command.keys)
             commands.popleft()
             ran.append(command)
             lane.waiter_keys = ()
@@ -478,8 +474,8 @@ class Executor:
     def _lacks_databases(self, name: str) -> bool:
         return not self._names.is_committed and name.startswith(self._names.mark)
 
-    def _append(self, writes: Writes, size_bytes: int, state: State) -> None:
-        """Add the writes of a command to the batch."""
+    def _append(self, writes: Writes, size_bytes: int, state: State, *, saves_jobs: bool = False) -> None:
+        """Add the writes of a command to the batch, and the ids of the jobs that it takes (`saved_jobs.py`)."""
         batch, watchers = state.batch, self.watchers
         batch.free_bytes -= size_bytes
         for key, content in writes:
@@ -494,6 +490,8 @@ class Executor:
                 batch.write(key, content, 0)
             if watchers and content is not None and key in watchers:
                 watchers.mark(key)
+        if saves_jobs and size_bytes <= self.limits.entry_bytes // 2:  # A larger entry leaves the ids to the next tick.
+            self._append(self.taken_jobs.saved.run(state), 0, state)
 
     def _run_solo(
         self, lane: Lane, write: SoloWrite, leadership: Leadership, refusal: Reason | None, now_ms: int
@@ -665,10 +663,11 @@ class Executor:
         """Enforce the request timeout: refuse writes that have reached their deadline without getting a version."""
         self.on_tick()
         self.pop_receipts.tick()
-        self.taken_jobs.follow_leadership()
         if self.waiters:
             self.waiters.tick()
         self.data_limit.recount((*self._closed, self._open))
+        self.taken_jobs.follow_leadership()
+        self.taken_jobs.saved.tick()
         if not self.pending:
             return
         self._confirmations.tick()

@@ -16,6 +16,9 @@ _OWN_ID = re.compile(rb'"(?:correlation|message)_id": ?"([^"]{1,255})"')
 _ANY_ID = re.compile(rb'"(?:correlation|message|task|parent)_id": ?"([^"]{1,255})"')
 _RETRY = re.compile(rb'"retries": ?[1-9]\d*, ?"(?:timelimit|traceback)"')
 
+# In a pickle, each of huey's messages is a tuple that begins with its id.
+_HUEY_MODULE, _HUEY_HEAD_BYTES = b"huey.registry", 64
+_HUEY_ID = re.compile(rb"\(\x8c\$[0-9a-f]{8}(" + _UUID.pattern + rb")")
 _HUEY_ERROR = re.compile(rb"huey\.utils.{1,7}Error", re.DOTALL)  # The name of a class in a pickle.
 
 # A key may have the prefix of its database, or one that the application has chosen.
@@ -36,6 +39,8 @@ def chain_ids(job: bytes) -> list[bytes]:
     ends = _ends(job)
     if stated := _OWN_ID.findall(ends)[-_CHAIN_IDS:]:
         return [each[_FIRST_HYPHEN:] if _UUID.fullmatch(each, _FIRST_HYPHEN) else each for each in reversed(stated)]
+    if _HUEY_MODULE in job[:_HUEY_HEAD_BYTES] and (ids := _HUEY_ID.findall(ends)):
+        return ids[:_CHAIN_IDS]
     return [found[0] for found in islice(_UUID.finditer(ends), _CHAIN_IDS)]
 
 

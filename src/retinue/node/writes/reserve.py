@@ -51,11 +51,11 @@ class Reserve:
         self._executor = executor
         self._taken = executor.taken_jobs
 
-    def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> None:
-        """A command of this connection removes these elements from a list or a sorted set."""
+    def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
+        """A command of this connection removes these elements from a list or a sorted set. See `TakenJobs.add`."""
         size_bytes = sum(map(with_envelope, map(len, jobs)))
         lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
-        self._taken.add(jobs)
+        return self._taken.add(jobs)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int) -> bool:
         """Charge the writes of a command that reads, which the limit has refused. False unless they are a worker's."""

@@ -1,0 +1,128 @@
+"""The internal list in which a leader passes the ids of taken jobs (`taken_jobs.py`) on to the next leader.
+
+It costs each entry that takes jobs about 2 KiB, so it exists only in a store that may soon be full. A command that
+takes jobs then has the list among its keys, and the executor appends their records to its writes.
+
+Several records share an element, to save memory. Its position is the number of its last record, so the list itself
+shows what it lacks, also after a failed write or a flush.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from retinue.core.collection import LIST, Collection, Patch
+from retinue.core.entries import CollectionRow, Row
+from retinue.core.events import Result
+from retinue.core.names import INTERNAL_EXPIRES_MS, TAKEN_JOBS_NAME
+from retinue.links.handshake import TAKEN_JOBS_PROTOCOL
+from retinue.node.writes.batch import State, patch_content
+from retinue.node.writes.commands import Lane, Writes
+
+if TYPE_CHECKING:
+    from retinue.node.writes.executor import Executor
+
+SAVE_FRACTION, DELETE_FRACTION = 1 / 2, 5 / 8
+"""The list is written once `DataLimit.spare_bytes` is below the first fraction of the limit, until it is above both."""
+
+SAVED_IDS = 20_000
+
+LIST_FRACTION, MIN_LIST_BYTES, MAX_LIST_BYTES = 1 / 16, 4 << 10, 384 << 10
+"""The list takes at most this fraction of the limit, within these bounds."""
+
+RECORD = struct.Struct(">I?II")
+"""The checksum of an id, whether it is a successor's, the job's length, and the Unix time. Part of the store format."""
+
+_ELEMENT_RECORDS = 32
+
+
+class SavedJobs:
+    """The latest records, and the command that brings the list up to date or deletes it."""
+
+    reads = True
+    needs_confirmation = False
+
+    def __init__(self, executor: Executor) -> None:
+        self.keys = [TAKEN_JOBS_NAME]
+        self._executor = executor
+        self._records: deque[bytes] = deque(maxlen=SAVED_IDS)
+        self._last_number = 0
+        self._is_submitted = False
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the list should exist. A member that is down, and whose release is unknown, does not prevent it."""
+        executor, limit = self._executor, self._executor.data_limit
+        fraction = DELETE_FRACTION if TAKEN_JOBS_NAME in executor.replica.log.rows else SAVE_FRACTION
+        if limit.spare_bytes > limit.max_bytes * fraction:
+            return False
+        return executor.allows_collections() and executor.host.members_speak(TAKEN_JOBS_PROTOCOL) is not False
+
+    def add(self, record: bytes) -> None:
+        """Add a record for the next `run`."""
+        self._records.append(record)
+        self._last_number += 1
+
+    def load(self) -> deque[bytes]:
+        """Continue with the records of the stored list, if there is one. Returns all records."""
+        row = self._executor.replica.read_committed(TAKEN_JOBS_NAME)
+        if isinstance(row, CollectionRow):
+            self._last_number = _last_number_in(row)
+            self._records.clear()
+            for _, element in row.collection.elements():
+                self._records += _records_in(element)
+        return self._records
+
+    def tick(self) -> None:
+        """Submit this command if it has something to write."""
+        replica = self._executor.replica
+        if not self._records or self._is_submitted or not replica.serving:
+            return
+        wanted_number = self._last_number if self.is_needed else 0
+        if _last_number_in(replica.read_committed(TAKEN_JOBS_NAME)) != wanted_number:
+            self._is_submitted = True
+            self._executor.submit(Lane(), self, is_limited=False)
+
+    def run(self, state: State) -> Writes:
+        """Append the records that the list lacks and remove the oldest, or delete the list."""
+        row = state.stored(TAKEN_JOBS_NAME)
+        if not self.is_needed:
+            return [] if row is None else [(TAKEN_JOBS_NAME, None)]
+        if (saved_number := _last_number_in(row)) >= self._last_number:
+            return []
+        records = list(islice(reversed(self._records), self._last_number - saved_number))
+        records.reverse()
+        if isinstance(row, CollectionRow):
+            patch = Patch(row.collection)
+            last_element = patch.put(saved_number, None)
+            records = _records_in(last_element) + records
+        else:
+            patch = Patch(Collection(LIST), is_fresh=True)
+        position = self._last_number - len(records)
+        for start in range(0, len(records), _ELEMENT_RECORDS):
+            part = records[start : start + _ELEMENT_RECORDS]
+            position += len(part)
+            patch.put(position, b"".join(part))
+        limit_bytes = min(max(self._executor.data_limit.max_bytes * LIST_FRACTION, MIN_LIST_BYTES), MAX_LIST_BYTES)
+        while patch.collection.size_bytes > limit_bytes:
+            oldest_position, _ = patch.collection.open().order[0]
+            patch.put(oldest_position, None)
+        return [(TAKEN_JOBS_NAME, patch_content(patch, INTERNAL_EXPIRES_MS))]
+
+    def finish(self, result: Result) -> None:
+        """After a failure, the next tick tries again."""
+        self._is_submitted = False
+
+
+def _last_number_in(row: Row | None) -> int:
+    if not isinstance(row, CollectionRow):
+        return 0
+    position, _ = row.collection.open().order[-1]
+    return int(position)
+
+
+def _records_in(element: bytes) -> list[bytes]:
+    return [element[start : start + RECORD.size] for start in range(0, len(element), RECORD.size)]
