@@ -133,6 +133,9 @@ def test_the_entry_that_takes_a_job_has_its_record_in_the_store_format(start_lea
         (rows,) = [rows for rows in entries if queue in rows]
         record = zlib.crc32(job[8:36].encode()).to_bytes(4) + b"\0" + len(job).to_bytes(4)
         assert record in rows["\ufffftaken jobs".ljust(1024)].value
+    (saved,) = [element for _, element in log.rows["\ufffftaken jobs".ljust(1024)].collection.elements()]
+    records = [saved[start : start + 13] for start in range(0, len(saved), 13)]
+    assert len(set(records)) == len(records), "a pop that has to wait runs twice"
 
 
 @pytest.mark.retinue(nodes=1, max_data_bytes=12 << 20)

@@ -49,6 +49,7 @@ class SavedJobs:
         self.keys = [TAKEN_JOBS_NAME]
         self._executor = executor
         self._records: deque[bytes] = deque(maxlen=SAVED_IDS)
+        self._recent: set[bytes] = set()
         self._last_number = 0
         self._is_submitted = False
 
@@ -62,7 +63,12 @@ class SavedJobs:
         return executor.allows_collections() and executor.host.members_speak(TAKEN_JOBS_PROTOCOL) is not False
 
     def add(self, record: bytes) -> None:
-        """Add a record for the next `run`."""
+        """Add a record for the next `run`, unless it was just added: a command that has to wait runs again."""
+        if record in self._recent:
+            return
+        if len(self._recent) >= SAVED_IDS:
+            self._recent.clear()
+        self._recent.add(record)
         self._records.append(record)
         self._last_number += 1
 
@@ -72,6 +78,7 @@ class SavedJobs:
         if isinstance(row, CollectionRow):
             self._last_number = _last_number_in(row)
             self._records.clear()
+            self._recent.clear()
             for _, element in row.collection.elements():
                 self._records += _records_in(element)
         return self._records
