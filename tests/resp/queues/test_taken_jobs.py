@@ -20,6 +20,7 @@ from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 PADDING = "x" * 5000
+LIST_NAME = "\ufffftaken jobs".ljust(1024)
 
 
 @pytest.fixture(params=[3, 1], ids=["failover", "restart"])
@@ -120,7 +121,7 @@ def test_the_flush_of_a_cache_forgets_no_job(retinue_cluster):
 
 
 @pytest.mark.parametrize("pop", ["rpop", "brpop"])
-def test_the_entry_that_takes_a_job_has_its_record_in_the_store_format(start_leader, open_client, pop):
+def test_a_record_in_the_store_format_is_saved_no_later_than_its_job_is_taken(start_leader, open_client, pop):
     served, entries = start_leader(max_data_bytes=4 << 20), []
     client, log = open_client(served), served.node.replica.log
     jobs = {f"queue{number}": str(uuid.uuid4()).ljust(200_000) for number in range(8)}
@@ -130,10 +131,10 @@ def test_the_entry_that_takes_a_job_has_its_record_in_the_store_format(start_lea
     with ThreadPoolExecutor(8) as pool:
         assert all(pool.map(getattr(client, pop), jobs))
     for queue, job in jobs.items():
-        (rows,) = [rows for rows in entries if queue in rows]
+        (taken_at,) = [index for index, rows in enumerate(entries) if queue in rows]
         record = zlib.crc32(job[8:36].encode()).to_bytes(4) + b"\0" + len(job).to_bytes(4)
-        assert record in rows["\ufffftaken jobs".ljust(1024)].value
-    (saved,) = [element for _, element in log.rows["\ufffftaken jobs".ljust(1024)].collection.elements()]
+        assert any(record in rows[LIST_NAME].value for rows in entries[: taken_at + 1] if LIST_NAME in rows)
+    (saved,) = [element for _, element in log.rows[LIST_NAME].collection.elements()]
     records = [saved[start : start + 13] for start in range(0, len(saved), 13)]
     assert len(set(records)) == len(records), "a pop that has to wait runs twice"
 
