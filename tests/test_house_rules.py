@@ -18,8 +18,8 @@ MAX_FUNCTION_LINES = 50
 EMPTY_NAMES = {"utils", "util", "helpers", "helper", "common", "base", "manager", "managers", "misc"}
 
 # Files and functions that read rows, or run for each request, where a property of the view would cost a call.
-MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/psync.py"}
-MAY_READ_THE_CORE |= {"resp/connection.py", "resp/sentinel.py:poll"}
+MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/replication/psync.py"}
+MAY_READ_THE_CORE |= {"resp/connections/connection.py", "resp/replication/sentinel.py:poll"}
 
 # Files and functions that change files without `files.py`, and why they may.
 MAY_WRITE_PLAINLY = {

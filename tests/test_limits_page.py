@@ -13,8 +13,11 @@ from retinue.http import admin, collections, connection, forwarding, schemas, va
 from retinue.live import feed
 from retinue.node.limits import StepLimits
 from retinue.node.writes.commands import LISTED_KEYS
-from retinue.resp import keys, parser, psync, pubsub, scripts, server
+from retinue.resp import keys, pubsub, server
 from retinue.resp.commands import keyspace
+from retinue.resp.execution import scripts
+from retinue.resp.protocol import parser
+from retinue.resp.replication import psync
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
 

@@ -1,4 +1,4 @@
-"""A node with more keys than a small table: jobs, lists, and a snapshot that is loaded in slices."""
+"""A node with more keys than a small table: tasks, lists, and a snapshot that is loaded in slices."""
 
 import asyncio
 import json
@@ -9,9 +9,9 @@ import pytest
 
 from retinue.core.table import SMALL_KEYS
 from retinue.node.driver.loading import LoadingTable
-from retinue.node.jobs import Jobs
 from retinue.node.node import PAGE_EXPIRED_KEYS
 from retinue.node.reads import MAX_SNAPSHOTS
+from retinue.node.tasks import SlicedTasks
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, lone_leader
 from tests.waiting import wait_until
@@ -25,18 +25,18 @@ def fill(served, value):
         served("POST", "/batch?timeout_ms=20000", {"writes": writes}).checked()
 
 
-def test_jobs_take_turns_and_end_with_their_future():
+def test_sliced_tasks_take_turns_and_end_with_their_future():
     steps = []
 
-    def job(name, count):
+    def task(name, count):
         for _ in range(count):
             steps.append(name)
             yield
         return 1 / (count - 1)
 
     async def run():
-        jobs = Jobs()
-        long, failing, cancelled = jobs.run(job("a", 3)), jobs.run(job("b", 1)), jobs.run(job("c", 9))
+        tasks = SlicedTasks()
+        long, failing, cancelled = tasks.run(task("a", 3)), tasks.run(task("b", 1)), tasks.run(task("c", 9))
         cancelled.cancel()
         assert await long == 0.5
         with pytest.raises(ZeroDivisionError):
@@ -46,8 +46,8 @@ def test_jobs_take_turns_and_end_with_their_future():
     assert steps == ["a", "b", "a", "a"]
 
 
-@pytest.mark.parametrize("is_job", [True, False], ids=["job", "task"])
-def test_a_loop_that_never_sleeps_does_not_starve_commits_in_their_thread(host, tmp_path, monkeypatch, is_job):
+@pytest.mark.parametrize("is_sliced", [True, False], ids=["sliced task", "asyncio task"])
+def test_a_loop_that_never_sleeps_does_not_starve_commits_in_their_thread(host, tmp_path, monkeypatch, is_sliced):
     monkeypatch.setattr("retinue.node.driver.commits.SLOW_MS", -1)
     served = lone_leader(host, memory=False, data_dir=tmp_path)
     steps = (sum(range(50_000)) and None for _ in range(20_000))
@@ -57,7 +57,7 @@ def test_a_loop_that_never_sleeps_does_not_starve_commits_in_their_thread(host, 
             await asyncio.sleep(0)
 
     async def write_meanwhile():
-        running = served.node.jobs.run(steps) if is_job else asyncio.create_task(task())
+        running = served.node.tasks.run(steps) if is_sliced else asyncio.create_task(task())
         reader, writer = await asyncio.open_connection("127.0.0.1", served.resp.port)
         with closing(writer):
             for number in range(20):
@@ -148,10 +148,10 @@ def test_a_long_read_runs_in_slices_and_shows_one_instant(host):
     try:
         fill(served, "old")
         slices = []
-        job = served.resp.view.read_many([key.encode() for key in KEYS], slices.append)
-        host.run(step(job))
+        task = served.resp.view.read_many([key.encode() for key in KEYS], slices.append)
+        host.run(step(task))
         served("POST", "/batch", {"writes": [{"key": key, "delete": True} for key in (KEYS[0], KEYS[-1])]}).checked()
-        host.run(step(job, len(KEYS)))
+        host.run(step(task, len(KEYS)))
         assert max(map(len, slices)) == 1000
         assert [row.value for rows in slices for row in rows] == [b"old"] * len(KEYS)
         with closing(Raw(served.resp.port)) as client:
@@ -167,5 +167,5 @@ def test_a_long_read_runs_in_slices_and_shows_one_instant(host):
         host.stop(served)
 
 
-async def step(job, count=1):
-    list(islice(job, count))
+async def step(task, count=1):
+    list(islice(task, count))

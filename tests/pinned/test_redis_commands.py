@@ -7,8 +7,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from retinue.resp.commands import COMMANDS, NOT_IN_MULTI, NOT_QUEUED, SUBCOMMANDS, CommandSpec, find_for_script
-from retinue.resp.replies import CommandError
-from retinue.resp.reply_budget import returns_value
+from retinue.resp.connections.reply_budget import returns_value
+from retinue.resp.protocol.replies import CommandError
 from tests.resp.serving import Raw
 from tests.serving import Served
 

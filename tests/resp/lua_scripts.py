@@ -6,9 +6,9 @@ import hashlib
 from collections.abc import Callable, Sequence
 
 from retinue.node.limits import StepLimits
+from retinue.resp.execution.step_clock import StepClock
 from retinue.resp.lua import Sandbox
-from retinue.resp.replies import CommandError, bulk, error
-from retinue.resp.step_clock import StepClock
+from retinue.resp.protocol.replies import CommandError, bulk, error
 from retinue.settings import Settings
 
 

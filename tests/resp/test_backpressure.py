@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from retinue.core.entries import Change, Kind
 from retinue.node.limits import MIN_REPLY_BYTES
 from retinue.node.writes.commands import Lane
-from retinue.resp.parser import first_chunk, leading_sets
-from retinue.resp.scheduler import WINDOW
+from retinue.resp.connections.scheduler import WINDOW
+from retinue.resp.protocol.parser import first_chunk, leading_sets
 from tests.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until

@@ -11,8 +11,8 @@ import redis
 from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.node.resignation import resign
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, State
-from retinue.resp.blocking import BlockedCommand
-from retinue.resp.collector import without_collections
+from retinue.resp.execution.blocking import BlockedCommand
+from retinue.resp.lua.collector import gc_paused
 from tests.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -127,7 +127,7 @@ def test_a_finished_command_is_freed_without_the_garbage_collector(lone, connect
     node = (served := lone()).node
     conn = connect(served)
     conn("RPUSH", "q", "a")
-    with without_collections():
+    with gc_paused():
         assert [conn("BLPOP", "q", 0.01)[:2] for _ in range(2)] == [b"*2", b"*-"]
         conn("SET", "k", "v")
         assert commands() == []

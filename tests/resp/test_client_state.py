@@ -5,7 +5,7 @@ from pathlib import Path
 
 from retinue.resp import commands
 from retinue.resp.client_state import ClientState
-from retinue.resp.connection import RespConnection
+from retinue.resp.connections.connection import RespConnection
 
 
 def test_no_command_reaches_the_rest_of_a_connection() -> None:

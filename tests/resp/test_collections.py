@@ -248,7 +248,7 @@ def test_long_reads_run_one_at_a_time_and_keep_nothing_while_they_wait(
 ) -> None:
     async def take_turn():
         ended = asyncio.get_running_loop().create_future()
-        served.node.jobs.run(served.resp.view.in_turn(each for each in [ended]))
+        served.node.tasks.run(served.resp.view.in_turn(each for each in [ended]))
         await until(lambda: served.resp.view.is_reading)
         return ended
 
@@ -322,16 +322,16 @@ def test_a_long_read_pauses_and_shows_one_instant(
         fill(client, key, names(3000))
     conn, held = connect(served), []
     expected = [conn("MULTI"), conn(*read.split()), conn("EXEC")][-1]
-    start_job = served.resp.start_job
+    start_task = served.resp.start_task
     monkeypatch.setattr(elements, "SLICE_S", 0)
     monkeypatch.setattr(lists, "SEARCH_STEP", 100)
-    monkeypatch.setattr(type(served.resp), "start_job", lambda _, *job: held.append(job))
+    monkeypatch.setattr(type(served.resp), "start_task", lambda _, *task: held.append(task))
     conn.send(encoded(*read.split()))
     wait_until(lambda: held)
     client.pipeline().hdel("hash", "02999").srem("set", "02999").zadd("zset", {"02999": 0}).rpop("list").execute()
 
     async def resume() -> None:
-        start_job(*held.pop())
+        start_task(*held.pop())
 
     host.run(resume())
     assert b"*1\r\n" + conn.reply() == expected + b"\r\n"

@@ -17,7 +17,7 @@ import pytest
 from retinue import tokens
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
-from retinue.resp.connection import QUEUE_LIMIT, RespConnection
+from retinue.resp.connections.connection import QUEUE_LIMIT, RespConnection
 from retinue.resp.server import BUFFER_LIMIT_BYTES
 from tests.fast_forward import is_silent
 from tests.resp.serving import Connect, Raw, encoded

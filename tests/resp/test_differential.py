@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS
-from retinue.resp.floats import score_text
+from retinue.resp.protocol.floats import score_text
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.sequences import (
     CLOCK_READS,

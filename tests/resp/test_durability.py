@@ -217,14 +217,14 @@ def test_a_long_read_sleeps_until_its_snapshot_is_durable(tmp_path: Path) -> Non
         await until(lambda: store.node.replica.read_local("k"))
         pauses, seen = [], []
 
-        def job():
+        def task():
             view = View(store.node, store.node.names.databases[0])
             for pause in view.read_many([b"k"], lambda rows: seen.append((rows[0].value, store.durable))):
                 pauses.append(pause)
                 store.gate.set()
                 yield pause
 
-        await store.node.jobs.run(job())
+        await store.node.tasks.run(task())
         assert (seen, len(pauses)) == ([(b"new", b"new")], 2)
         await reader.readline()
         writer.close()

@@ -12,7 +12,7 @@ from lupa import lua51
 from retinue.resp.lua import Sandbox
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.sandbox import SOURCE_LIMIT_BYTES
-from retinue.resp.replies import CommandError, array, bulk
+from retinue.resp.protocol.replies import CommandError, array, bulk
 from tests.resp.lua_scripts import evaluate, new_clock, new_sandbox
 
 HEAP_BYTES = 16 << 20

@@ -11,7 +11,7 @@ import pytest
 from lupa import lua51
 
 from retinue.resp.lua import flags_of
-from retinue.resp.replies import CommandError, bulk
+from retinue.resp.protocol.replies import CommandError, bulk
 from tests.resp.lua_scripts import evaluate, new_clock, new_sandbox
 from tests.resp.psync import REDIS, VALKEY, external_server, port_of
 from tests.resp.serving import Raw

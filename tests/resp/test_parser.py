@@ -9,7 +9,15 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from retinue.core.entries import content_of
-from retinue.resp.parser import Oversized, RequestParser, lone_command, lone_get, lone_set, only_sets, split_line
+from retinue.resp.protocol.parser import (
+    Oversized,
+    RequestParser,
+    lone_command,
+    lone_get,
+    lone_set,
+    only_sets,
+    split_line,
+)
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"

@@ -14,7 +14,7 @@ import redis
 from retinue import LocalCluster, tokens
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
-from retinue.resp.psync import MAX_FULL_SYNCS
+from retinue.resp.replication.psync import MAX_FULL_SYNCS
 from retinue.settings import Settings
 from tests.resp.psync import REDIS, VALKEY, everything, external_server
 from tests.resp.serving import Connect, Raw, encoded, in_threads

@@ -17,8 +17,8 @@ import redis
 from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Row
 from retinue.core.names import POP_RECEIPTS_NAME, Names
-from retinue.resp import rdb
-from retinue.resp.translation import Translator
+from retinue.resp.replication import rdb
+from retinue.resp.replication.translation import Translator
 from tests.collection_rows import collection_row, patch_row, stream_row
 from tests.resp.psync import REDIS, VALKEY, everything, external_server, path_of, port_of
 from tests.resp.serving import Raw, encoded

@@ -12,7 +12,7 @@ import pytest
 
 from retinue import tokens
 from retinue.resp import pubsub
-from retinue.resp.replies import error
+from retinue.resp.protocol.replies import error
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import Cluster, Host, StartLeader

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from retinue import tokens
-from retinue.resp.scripts import CACHE_BYTES
+from retinue.resp.execution.scripts import CACHE_BYTES
 from tests.resp.serving import encoded, in_threads
 from tests.resp.test_flush import fill
 from tests.waiting import wait_until

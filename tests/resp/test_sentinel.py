@@ -92,7 +92,8 @@ def test_a_query_waits_for_a_leader(host: Host, connect: Connect) -> None:
 def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(
     cluster: Cluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("retinue.resp.sentinel.HOLD_S", WAIT_S)  # A stall must not end a query's wait for the leader.
+    # A stall must not end a query's wait for the leader.
+    monkeypatch.setattr("retinue.resp.replication.sentinel.HOLD_S", WAIT_S)
     observer, transferee = connect(cluster.followers[1]), cluster.followers[0]
     replies = [address(cluster.leader)]
     with ThreadPoolExecutor(1) as pool:

@@ -52,7 +52,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
         nodes=len(node.members),
     )
     try:
-        while not connection.is_closing and (chunk := await node.jobs.run(_next_chunk(parts))):
+        while not connection.is_closing and (chunk := await node.tasks.run(_next_chunk(parts))):
             yield chunk
     except TableReplaced:
         log.warning("A backup was aborted, because this node installed a snapshot: take it again.")
@@ -64,7 +64,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
 
 
 def _parts(encoder: Encoder, state: BackupState) -> Iterator[bytes]:
-    """The records, in parts that each take one step of a job."""
+    """The records, in parts that each take one step of a task."""
     rows = state.rows.drain()
     while page := next_page(_up_to_collection(rows), STEP_ROWS):
         parts = encoder.parts(item for item in page if state.is_alive(*item))
@@ -81,7 +81,7 @@ def _up_to_collection(rows: Iterator[tuple[str, Row]]) -> Iterator[tuple[str, Ro
 
 
 def _next_chunk(parts: Iterator[bytes]) -> Generator[None, None, bytes]:
-    """The job that encodes the next chunk; an empty one after the last row."""
+    """The task that encodes the next chunk; an empty one after the last row."""
     taken, size_bytes = [], 0
     while size_bytes < CHUNK_BYTES and (part := next(parts, None)) is not None:
         taken.append(part)

@@ -112,7 +112,7 @@ def _too_large(key: str, row: CollectionRow) -> CollectionTooLarge:
 
 
 def digests(page: list[tuple[str, Row]]) -> Generator[None, None, dict[str, str]]:
-    """A job that returns the digest of each collection by key, and removes its elements from the page."""
+    """A task that returns the digest of each collection by key, and removes its elements from the page."""
     found = {}
     for index, (key, row) in enumerate(page):
         if isinstance(row, CollectionRow):

@@ -98,7 +98,7 @@ async def _chunks(
     for items in pages:
         # All at once: behind a slow client, later changes of a collection would have to be undone for its digest.
         has_collections = any(isinstance(row, CollectionRow) for _, row in items)
-        digest_of = await node.jobs.run(digests(items)) if has_collections else {}
+        digest_of = await node.tasks.run(digests(items)) if has_collections else {}
         rows = iter(items)
         while page := next_page(rows, ROWS_PER_CHUNK):
             yield separator + encode_json({key: _encode_row(row, digest_of.get(key, "")) for key, row in page})[1:-1]

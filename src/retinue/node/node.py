@@ -171,7 +171,7 @@ class Node:
         control = Control(self.cluster, self.driver, self.memory)
         self.config, self.configure, self.promote = control.config, control.configure, control.promote
         self.leaders = self.driver.leaders
-        self.jobs = self.driver.jobs
+        self.tasks = self.driver.tasks
         self._indexing: asyncio.Future[None] | None = None
         self.started_s = time.monotonic()
         # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
@@ -494,16 +494,16 @@ class Node:
         self._refuse_unrecovered()
 
     def start_index(self) -> None:
-        """Have a job build the table's ordered index, unless that is done or in progress."""
+        """Have a task build the table's ordered index, unless that is done or in progress."""
         rows = self.replica.log.rows
         if not (rows.is_sorted or self.is_loading) and (self._indexing is None or self._indexing.done()):
-            self._indexing = self.jobs.run(rows.sort())
+            self._indexing = self.tasks.run(rows.sort())
 
     async def _sort_keys(self) -> None:
         """Build the table's ordered index, if this is the first list. Raises `NotServing` if no list is allowed."""
         self.refuse_if_shut_out()
         while not self.replica.log.rows.is_sorted:
-            await self.jobs.run(self.replica.log.rows.sort())
+            await self.tasks.run(self.replica.log.rows.sort())
 
     async def scan(self, prefix: str, after: str | None, limit: int, level: str | None, db: int = 0) -> Page:
         """Up to `limit` keys with `prefix`, above `after`: a consistent snapshot at the page's version.

@@ -1,7 +1,7 @@
 """Turns: many tasks that become ready together, such as watchers, share a part of each iteration of the event loop.
 
-This is for work that must stay in its own task, because it ends in a write to a client. Other work is a job
-(`jobs.py`).
+This is for work that must stay in its own task, because it ends in a write to a client. Other work is a task
+(`tasks.py`).
 """
 
 from __future__ import annotations

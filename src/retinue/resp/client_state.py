@@ -7,18 +7,18 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
 from retinue.node.limits import StepLimits
+from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.pubsub import Subscriptions
-from retinue.resp.transactions import TransactionState
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from retinue.node.node import Node
-    from retinue.resp.keys import Job, View
-    from retinue.resp.psync import PsyncReplica
+    from retinue.resp.connections.slots import Slot
+    from retinue.resp.keys import ReplyTask, View
+    from retinue.resp.replication.psync import PsyncReplica
     from retinue.resp.server import RespServer
-    from retinue.resp.slots import Slot
 
 # redis-py 5 cannot parse CLIENT INFO without these fields, which are not tracked here.
 _UNTRACKED = "idle=0 ssub=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0 events=r"
@@ -183,8 +183,8 @@ class ClientState(ABC):
         """Reserve the slot of a deferred reply; later commands wait for it."""
 
     @abstractmethod
-    def start_job(self, job: Job) -> None:
-        """Reply with the result of a long-running job; other clients are served meanwhile."""
+    def start_task(self, task: ReplyTask) -> None:
+        """Reply with the result of a long-running task; other clients are served meanwhile."""
 
     @abstractmethod
     def wait_for_followers(self, needed: int, timeout_ms: int, reply: Callable[[int], bytes]) -> None:

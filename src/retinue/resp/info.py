@@ -15,7 +15,7 @@ import psutil
 from retinue import __version__
 from retinue.core.names import DATABASES
 from retinue.platforms import IS_MACOS
-from retinue.resp.replies import array, integer, leader_address, strings, text
+from retinue.resp.protocol.replies import array, integer, leader_address, strings, text
 
 if TYPE_CHECKING:
     from retinue.node.node import Node

@@ -1,4 +1,4 @@
-"""The keyspace as Redis clients see it, glob patterns, and the jobs of KEYS and SCAN."""
+"""The keyspace as Redis clients see it, glob patterns, and the tasks of KEYS and SCAN."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
 from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
-from retinue.node.jobs import Pause
 from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS, StepLimits
+from retinue.node.tasks import Pause
 from retinue.node.ttl import alive, alive_now, now_ms
 from retinue.node.writes.commands import LONG_SEARCH_KEYS
-from retinue.resp.replies import (
+from retinue.resp.protocol.replies import (
     LOADING,
     WRONG_TYPE,
     CommandError,
@@ -37,7 +37,7 @@ from retinue.resp.replies import (
 if TYPE_CHECKING:
     from retinue.node.node import Node
 
-Job = Generator[Pause, None, bytes]
+ReplyTask = Generator[Pause, None, bytes]
 """A long-running command: yields where other clients may run, and returns the reply."""
 
 _T = TypeVar("_T")
@@ -184,7 +184,7 @@ class View:
             self._long_reads.pop().set_result(None)
 
     def until_durable(self) -> Iterable[Pause]:
-        """The pauses of a job until the state that reads show now is durable."""
+        """The pauses of a task until the state that reads show now is durable."""
         if not self._node.is_syncing():
             return ()
         synced = asyncio.get_running_loop().create_future()
@@ -384,20 +384,20 @@ class MgetReply:
         return b"".join([b"*%d\r\n" % self._count, *self._parts])
 
 
-def get_many(view: View, raw_keys: list[bytes], values: MgetReply) -> Job:
+def get_many(view: View, raw_keys: list[bytes], values: MgetReply) -> ReplyTask:
     """The reply to a long MGET."""
     yield from view.read_many(raw_keys, values.add)
     return values.reply()
 
 
-def count_many(view: View, raw_keys: list[bytes]) -> Job:
+def count_many(view: View, raw_keys: list[bytes]) -> ReplyTask:
     """The reply to a long EXISTS."""
     counts: list[int] = []
     yield from view.read_many(raw_keys, lambda rows: counts.append(sum([row is not None for row in rows])))
     return integer(sum(counts))
 
 
-def find_all(view: View, pattern: Pattern) -> Job:
+def find_all(view: View, pattern: Pattern) -> ReplyTask:
     """The reply to KEYS."""
     encoded: list[bytes] = []
     count = size_bytes = 0
@@ -411,7 +411,7 @@ def find_all(view: View, pattern: Pattern) -> Job:
     return b"".join([b"*%d\r\n" % count, *encoded])
 
 
-def find_some(view: View, cursor: int, pattern: Pattern, count: int, type_name: str | None = None) -> Job:
+def find_some(view: View, cursor: int, pattern: Pattern, count: int, type_name: str | None = None) -> ReplyTask:
     """The reply to SCAN: the next cursor, and the keys that match, and have this type, among the next `count`."""
     matching: list[bytes] = []
     size_bytes = 0

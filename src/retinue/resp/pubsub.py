@@ -4,7 +4,7 @@
 The message goes to those who are subscribed once that work has committed, so a client that subscribes and then reads a
 key misses neither the write nor its message. The publisher gets its reply after them, which is the backpressure.
 
-Deliveries and changes of subscriptions can be long. They run one after the other, in slices, as one job of the node.
+Deliveries and changes of subscriptions can be long. They run one after the other, in slices, as one task of the node.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
-from retinue.node.jobs import Pause
-from retinue.resp import sentinel
-from retinue.resp.keys import PATTERN_LIMIT_BYTES, Job, Pattern
-from retinue.resp.replies import LOADING, NULLS, CommandError, bulk, integer, push, read_only
-from retinue.resp.slots import DeferredSlot
+from retinue.node.tasks import Pause
+from retinue.resp.connections.slots import DeferredSlot
+from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, ReplyTask
+from retinue.resp.protocol.replies import LOADING, NULLS, CommandError, bulk, integer, push, read_only
+from retinue.resp.replication import sentinel
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
     from retinue.resp.server import RespServer
 
 log = logging.getLogger(__name__)
@@ -94,12 +94,12 @@ class PubSub:
         self._size_bytes = self._wildcard_bytes = self._sent_bytes = 0
         self._tasks: deque[Task] = deque()
 
-    # --- the job ---
+    # --- the task ---
 
     def _start(self, task: Task) -> None:
         self._tasks.append(task)
         if len(self._tasks) == 1:
-            self._server.node.jobs.run(self._run_tasks())
+            self._server.node.tasks.run(self._run_tasks())
 
     def _run_tasks(self) -> Task:
         while self._tasks:
@@ -186,7 +186,7 @@ class PubSub:
             else:
                 deque(removal, maxlen=0)
 
-    def _subscribe(self, client: RespConnection, names: list[bytes], is_pattern: bool) -> Job:
+    def _subscribe(self, client: RespConnection, names: list[bytes], is_pattern: bool) -> ReplyTask:
         own = client.subscriptions.of(is_pattern)
         new = dict.fromkeys([name for name in names if name not in own], True)
         yield None
@@ -236,7 +236,7 @@ class PubSub:
                 "use SUBSCRIBE, or patterns that end with their only *"
             )
 
-    def _unsubscribe(self, client: RespConnection, names: list[bytes], is_pattern: bool) -> Job:
+    def _unsubscribe(self, client: RespConnection, names: list[bytes], is_pattern: bool) -> ReplyTask:
         word, replies = b"punsubscribe" if is_pattern else b"unsubscribe", []
         for name in names or list(client.subscriptions.of(is_pattern)):
             own = client.subscriptions

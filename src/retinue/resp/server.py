@@ -1,4 +1,4 @@
-"""The Redis protocol server: listener, connection limits, long-running jobs, and one flush per loop iteration."""
+"""The Redis protocol server: listener, connection limits, long-running tasks, and one flush per loop iteration."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from prometheus_client.registry import Collector
 from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
-from retinue.resp.connection import RespConnection
-from retinue.resp.keepalives import Keepalives
+from retinue.resp.connections.connection import RespConnection
+from retinue.resp.connections.keepalives import Keepalives
+from retinue.resp.connections.scheduler import Scheduler
+from retinue.resp.connections.spool import Spools
+from retinue.resp.execution.scripts import Scripts
 from retinue.resp.keys import View
+from retinue.resp.protocol.replies import CommandError, error
 from retinue.resp.pubsub import PubSub
-from retinue.resp.replies import CommandError, error
-from retinue.resp.scheduler import Scheduler
-from retinue.resp.scripts import Scripts
-from retinue.resp.sentinel import SentinelEvents
-from retinue.resp.spool import Spools
+from retinue.resp.replication.sentinel import SentinelEvents
 from retinue.tls.layer import TlsPort
 from retinue.tokens import Authenticator, Role
 
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry, Metric
 
     from retinue.node.node import Node
-    from retinue.resp.keys import Job
-    from retinue.resp.slots import Slot
+    from retinue.resp.connections.slots import Slot
+    from retinue.resp.keys import ReplyTask
     from retinue.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -268,11 +268,11 @@ class RespServer(Collector):
         """The number of known commands received so far."""
         return sum(self.calls.values()) - self.calls["unknown"]
 
-    # --- long-running jobs ---
+    # --- long-running tasks ---
 
-    def start_job(self, slot: Slot, job: Job) -> None:
-        """Run a job in slices, and fill the slot with its reply."""
-        self.node.jobs.run(slot.fill_from(job))
+    def start_task(self, slot: Slot, task: ReplyTask) -> None:
+        """Run a task in slices, and fill the slot with its reply."""
+        self.node.tasks.run(slot.fill_from(task))
 
     # --- one flush per loop iteration ---
 

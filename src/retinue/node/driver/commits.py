@@ -145,7 +145,7 @@ class GroupCommit:
         self._share_gil(work, time.thread_time())
 
     def _share_gil(self, work: Future[Exception | None], cpu_at_rest_s: float) -> None:
-        """Keep a loop that never sleeps, as in a long job or a dump, from starving the thread.
+        """Keep a loop that never sleeps, as in a long task or a dump, from starving the thread.
 
         Such a loop releases the GIL for microseconds, too short for a thread on another core to wake. And each release
         restarts the interval after which that thread would demand the GIL.

@@ -78,8 +78,8 @@ from retinue.node.driver.leaders import Leaders
 from retinue.node.driver.loading import load_snapshot
 from retinue.node.driver.observer import WriteObserver
 from retinue.node.driver.ticker import Ticker
-from retinue.node.jobs import Jobs
 from retinue.node.requests import CoreRead, CoreRequest, Requests, new_future, resolve
+from retinue.node.tasks import SlicedTasks
 from retinue.node.ttl import now_ms as wall_ms
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.expiry import Expiry
@@ -127,8 +127,8 @@ class Driver:
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
         self.executor.pop_receipts.hold_ms = settings.pop_receipt_ms
-        self.jobs = Jobs()
-        self.expiry = Expiry(self.executor, self.jobs.run)
+        self.tasks = SlicedTasks()
+        self.expiry = Expiry(self.executor, self.tasks.run)
         self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
         self.is_loading = False  # The core is not stepped while a snapshot is loaded.
         self.started = False  # Set by the core's first step.
@@ -200,7 +200,7 @@ class Driver:
         await self.healing.stop()
         self._stopped = True
         self.ticker.stop()
-        self.jobs.stop()
+        self.tasks.stop()
         await self.exclusion.stop()
         await self._commits.stop()
         await self.peers.stop()
@@ -386,7 +386,7 @@ class Driver:
         """Stop stepping until a snapshot is loaded. The rest of this step's events goes back to the inbox."""
         self.is_loading = True
         self._inbox[:0] = unstepped
-        self.jobs.run(load_snapshot(self.replica.log, effect)).add_done_callback(self._loaded)
+        self.tasks.run(load_snapshot(self.replica.log, effect)).add_done_callback(self._loaded)
 
     def _loaded(self, loading: asyncio.Future[Received]) -> None:
         if loading.cancelled():
@@ -560,7 +560,7 @@ class Driver:
         if self.replica.log.flushed:
             self._free_flushed()
         if garbage and (self._freeing is None or self._freeing.done()):
-            self._freeing = self.jobs.run(free_garbage())
+            self._freeing = self.tasks.run(free_garbage())
         self.replica.compaction.store_is_behind = self.store.is_behind
         self.announcer.before_reclaiming(has_work=self.store.can_reclaim)
         self._commits.reclaim(partial(self._committed, []))
@@ -578,7 +578,7 @@ class Driver:
             if table.live_snapshots():
                 log.flushed.append(table)
             else:
-                self.jobs.run(table.release())
+                self.tasks.run(table.release())
 
     def _check_disk(self) -> None:
         if self.settings.memory or self._stopped:

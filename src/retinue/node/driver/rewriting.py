@@ -43,7 +43,7 @@ class Rewrite:
 
     async def run(self) -> None:
         """Raises `StorageError`, and `TableReplaced` if the node installs a snapshot meanwhile."""
-        store, jobs = self._store, self._driver.jobs
+        store, tasks = self._store, self._driver.tasks
         self._compaction.is_paused = True
         try:
             lost_commits = self._driver.replica.lost_commits
@@ -52,8 +52,8 @@ class Rewrite:
             if free_bytes(store.directory.path) < self._driver.replica.log.rows.size_bytes:
                 raise DiskFull("The disk has no space for a second copy of the data.")
             with closing(Replacement(store.directory, store.format)) as fresh:
-                await jobs.run(self._save_state(fresh.store))
-                await jobs.run(self._save_backlog(fresh.store))
+                await tasks.run(self._save_state(fresh.store))
+                await tasks.run(self._save_backlog(fresh.store))
                 await asyncio.to_thread(fresh.sync)
                 async with self._commits.paused():
                     self._finish(fresh)

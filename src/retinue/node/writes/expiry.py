@@ -1,6 +1,6 @@
 """Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`).
 
-The leader's table keeps an index of its TTLs up to date (`core/ttl_index.py`); a job fills it after a take-over. Each
+The leader's table keeps an index of its TTLs up to date (`core/ttl_index.py`); a task fills it after a take-over. Each
 tick takes the keys that are due out of it, and deletes them with ordinary commands of the executor, many keys in each.
 
 A backlog is paced by commits: each result makes room for the next command. The number of keys in flight, the *window*,
@@ -22,7 +22,7 @@ from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.executor import Executor
 
 COMMAND_KEYS = 1000
-"""Keys in one delete command, and in one step of the job that fills the index."""
+"""Keys in one delete command, and in one step of the task that fills the index."""
 
 MIN_WINDOW, MAX_WINDOW = 2 * COMMAND_KEYS, 128 * COMMAND_KEYS
 RETRY_MS = 1000
@@ -30,14 +30,14 @@ RETRY_MS = 1000
 
 
 class Expiry:
-    """Deletes expired values while this node is the leader. `run_job` starts sliced work, as `Jobs.run` does."""
+    """Deletes expired values while this node is the leader. `run_task` is `SlicedTasks.run`."""
 
-    def __init__(self, executor: Executor, run_job: Callable[[Generator[None, None, None]], object]) -> None:
+    def __init__(self, executor: Executor, run_task: Callable[[Generator[None, None, None]], object]) -> None:
         self.deleted = 0
         """Number of expired keys deleted so far."""
         self._executor = executor
         self._replica = executor.replica
-        self._run_job = run_job
+        self._run_task = run_task
         self._epoch = 0
         """The epoch in which this node serves; 0 if it does not."""
         self._table: Table | None = None
@@ -82,12 +82,12 @@ class Expiry:
         table = self._table = self._replica.log.rows
         table.ttl_index = TtlIndex()
         if table.may_expire:
-            self._run_job(_fill(table, table.ttl_index))
+            self._run_task(_fill(table, table.ttl_index))
 
     def _drop_index(self) -> None:
         table, self._table = self._table, None
         if table is not None and table.ttl_index is not None:
-            self._run_job(table.ttl_index.release())
+            self._run_task(table.ttl_index.release())
             table.ttl_index = None
 
     # --- deleting ---
@@ -137,7 +137,7 @@ def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) 
 
 
 def _fill(table: Table, index: TtlIndex) -> Generator[None, None, None]:
-    """The job that indexes the values which are older than the index. It ends early if that is dropped."""
+    """The task that indexes the values which are older than the index. It ends early if that is dropped."""
     for keys in table.key_pages():
         for start in range(0, len(keys), COMMAND_KEYS):
             if table.ttl_index is not index:

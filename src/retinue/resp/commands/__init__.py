@@ -9,7 +9,7 @@ A function takes the `ClientState` and the arguments, the command name first. It
 * `KeySteps` for a read-modify-write command; see `writes.py`;
 * `Atomic` for one that moves values between keys, and for a script; see `draft.py`;
 * `FlushAll`;
-* `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_job`.
+* `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_task`.
 """
 
 from retinue.resp.commands import (  # noqa: F401

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from retinue.core.names import DATABASES
-from retinue.resp.replies import CommandError
+from retinue.resp.protocol.replies import CommandError
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

@@ -1,4 +1,4 @@
-"""Commands that add to a number. `resp/counters.py` has the fast path of `INCR`."""
+"""Commands that add to a number. `resp/connections/counters.py` has the fast path of `INCR`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
-from retinue.resp.floats import add_floats, parse_float
-from retinue.resp.replies import CommandError, bulk, error, integer
-from retinue.resp.writes import KeySteps, StoredValue
+from retinue.resp.execution.writes import KeySteps, StoredValue
+from retinue.resp.protocol.floats import add_floats, parse_float
+from retinue.resp.protocol.replies import CommandError, bulk, error, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

@@ -1,4 +1,4 @@
-"""Commands that wait for elements. `resp/blocking.py` has the waiting."""
+"""Commands that wait for elements. `resp/execution/blocking.py` has the waiting."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ import msgspec
 
 from retinue.core.collection import LIST, STREAM, ZSET
 from retinue.node.writes.pop_receipts import Popped
-from retinue.resp.blocking import Attempt, Blocking, Taken
 from retinue.resp.commands import lists, sorted_sets
 from retinue.resp.commands.arguments import INTEGER_MAX, word_of
 from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of, read_later
 from retinue.resp.commands.streams import read_streams, stream_keys, stream_read_of
 from retinue.resp.commands.table import NO_KEY, READ, TWO_KEYS, WRITE, command, counted_keys
-from retinue.resp.draft import Draft
-from retinue.resp.edits import Edits
-from retinue.resp.floats import parse_score, score_reply
-from retinue.resp.keys import Job
-from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk
-from retinue.resp.writes import check_batch
+from retinue.resp.execution.blocking import Attempt, Blocking, Taken
+from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.edits import Edits
+from retinue.resp.execution.writes import check_batch
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.floats import parse_score, score_reply
+from retinue.resp.protocol.replies import NO_LIST, NULLS, CommandError, array, bulk
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -138,20 +138,20 @@ def blmove(client: ClientState, arguments: list[bytes]) -> Blocking:
 def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | None:
     """XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]: the entries of streams after these ids."""
     wanted = stream_read_of(client.view, arguments)
-    if (job := read_streams(client.view, client.protocol, wanted)) is not None:
+    if (task := read_streams(client.view, client.protocol, wanted)) is not None:
         return answer(
-            client, job, lambda: read_streams(client.view, client.protocol, wanted) or NO_LIST[client.protocol]
+            client, task, lambda: read_streams(client.view, client.protocol, wanted) or NO_LIST[client.protocol]
         )
     if wanted.block_ms is None:
         return NO_LIST[client.protocol]
 
     def attempt(draft: Draft) -> Taken | None:
-        job = read_streams(draft, client.protocol, wanted)
-        return None if job is None else (finish(draft, job), None)
+        task = read_streams(draft, client.protocol, wanted)
+        return None if task is None else (finish(draft, task), None)
 
     blocking = _blocking(client, stream_keys(arguments), STREAM, wanted.block_ms / 1000, attempt)
 
-    def read() -> bytes | Job:
+    def read() -> bytes | ReplyTask:
         # A key that gets another type does not end the wait.
         names = map(client.view.name_of, stream_keys(arguments))
         if client.node.key_changes.is_readable and "stream" in map(client.view.type_of, names):

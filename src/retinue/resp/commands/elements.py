@@ -14,7 +14,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.collection import HASH, ZSET, Collection, element_bytes
 from retinue.core.containers import SMALL_ELEMENTS, Elements, Map
-from retinue.node.jobs import SLICE_S
+from retinue.node.tasks import SLICE_S
 from retinue.resp.commands.arguments import (
     INTEGER_MAX,
     SYNTAX_ERROR,
@@ -25,17 +25,17 @@ from retinue.resp.commands.arguments import (
 )
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command
-from retinue.resp.draft import Atomic, Draft
-from retinue.resp.edits import Edits
-from retinue.resp.floats import score_reply, score_text
-from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Job, Pattern, View
-from retinue.resp.replies import NULLS, CommandError, bulk, reply_too_large
+from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Pattern, ReplyTask, View
+from retinue.resp.protocol.floats import score_reply, score_text
+from retinue.resp.protocol.replies import NULLS, CommandError, bulk, reply_too_large
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
 Editor = Callable[[Edits, list[bytes]], bytes]
-Reader = Callable[["ClientState", list[bytes]], bytes | Job]
+Reader = Callable[["ClientState", list[bytes]], bytes | ReplyTask]
 Keys = tuple[int, int, int]
 _T = TypeVar("_T")
 
@@ -44,7 +44,7 @@ NOT_POSITIVE = "ERR value is out of range, must be positive"
 NO_KEYS = "ERR numkeys should be greater than 0"
 
 STEP_BYTES = 16 << 10
-"""A job adds about so much to a reply in one step."""
+"""A task adds about so much to a reply in one step."""
 
 COPIES_PER_ITEM, _COMPARISONS_PER_ITEM = 100, 1000
 """So many references are copied, or bytes compared with a pattern, in the time that changing an element takes."""
@@ -80,7 +80,7 @@ def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
 
 
 def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Callable[[Reader], Reader]:
-    """Like `command`, for a read that may return a job. After its first step, the job must use no open container."""
+    """Like `command`, for a read that may return a task. After its first step, the task must use no open container."""
 
     def add(reader: Reader) -> Reader:
         @wraps(reader)
@@ -94,52 +94,52 @@ def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
     return add
 
 
-def answer(client: ClientState, job: Job, again: Callable[[], bytes | Job]) -> bytes | None:
-    """The reply of a job; or `None` if it is deferred, because the job is long and not part of atomic work.
+def answer(client: ClientState, task: ReplyTask, again: Callable[[], bytes | ReplyTask]) -> bytes | None:
+    """The reply of a task; or `None` if it is deferred, because the task is long and not part of atomic work.
 
     While another long read has its turn, this one keeps nothing: it is begun `again`.
     """
     if isinstance(view := client.view, Draft):
-        return finish(view, job)
+        return finish(view, task)
     ends_s = time.monotonic() + SLICE_S
     try:
-        next(job)
+        next(task)
         while time.monotonic() < ends_s:
-            next(job)
+            next(task)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
-    start_read(client, view.in_turn(_begun(view, again) if view.is_reading else _paused(job)))
+    start_read(client, view.in_turn(_begun(view, again) if view.is_reading else _paused(task)))
     return None
 
 
-def read_later(view: View, begin: Callable[[], bytes | Job]) -> Job:
+def read_later(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
     """Like `answer`, for a read whose reply is already deferred. Only a long one waits for its turn."""
-    job = _begun(view, begin)
+    task = _begun(view, begin)
     try:
-        next(job)
+        next(task)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
-    job = _begun(view, begin) if view.is_reading else _paused(job)
-    return (yield from view.in_turn(job))
+    task = _begun(view, begin) if view.is_reading else _paused(task)
+    return (yield from view.in_turn(task))
 
 
-def _paused(job: Job) -> Job:
+def _paused(task: ReplyTask) -> ReplyTask:
     yield None
-    return (yield from job)
+    return (yield from task)
 
 
-def _begun(view: View, begin: Callable[[], bytes | Job]) -> Job:
+def _begun(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
     pauses, begun = view.until_durable(), begin()
     reply = begun if isinstance(begun, bytes) else (yield from begun)
     yield from pauses
     return reply
 
 
-def finish(draft: Draft, job: Generator[Any, None, _T]) -> _T:
-    """Run a job as part of atomic work, and return its result. Raises `StepTooLarge`."""
+def finish(draft: Draft, task: Generator[Any, None, _T]) -> _T:
+    """Run a task as part of atomic work, and return its result. Raises `StepTooLarge`."""
     try:
         while True:
-            next(job)
+            next(task)
             draft.check()
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
@@ -209,7 +209,7 @@ def ranks_between(first: int, last: int, count: int) -> range:
 # --- replies ---
 
 
-def listing(view: View, head: bytes, replies: Iterable[bytes]) -> Job:
+def listing(view: View, head: bytes, replies: Iterable[bytes]) -> ReplyTask:
     """Join the parts of a reply in steps. Raises `CommandError` as soon as it gets too large."""
     body, pause_at = bytearray(head), STEP_BYTES
     for reply in replies:
@@ -237,7 +237,7 @@ def bulk_or_null(protocol: int, value: bytes | None) -> bytes:
     return NULLS[protocol] if value is None else bulk(value)
 
 
-def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, bytes]]) -> Job:
+def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, bytes]]) -> ReplyTask:
     """An array of fields, each with an encoded reply: of pairs in RESP3, and flat in RESP2."""
     form = b"*2\r\n$%d\r\n%b\r\n%b" if client.protocol == 3 else b"$%d\r\n%b\r\n%b"
     head = array_head(count if client.protocol == 3 else 2 * count)
@@ -292,7 +292,7 @@ def picks(view: View, container: Map, count: int) -> list[bytes]:
     return [chunks[(index := bisect_right(ends, rank))][rank - ends[index]] for rank in ranks]
 
 
-def random_elements(client: ClientState, arguments: list[bytes], type_: int, option: str = "") -> bytes | Job:
+def random_elements(client: ClientState, arguments: list[bytes], type_: int, option: str = "") -> bytes | ReplyTask:
     """The reply to `key [count [option]]`, where the option adds the values."""
     view, protocol = client.view, client.protocol
     if len(arguments) == 2:
@@ -323,7 +323,7 @@ def random_elements(client: ClientState, arguments: list[bytes], type_: int, opt
 _WITHOUT_VALUES = {"NOVALUES": (HASH, "HSCAN"), "NOSCORES": (ZSET, "ZSCAN")}
 
 
-def scan_elements(client: ClientState, arguments: list[bytes], type_: int) -> Job:
+def scan_elements(client: ClientState, arguments: list[bytes], type_: int) -> ReplyTask:
     """The reply to `key cursor [MATCH pattern] [COUNT count]`. A cursor is a place, and so valid on every node."""
     view, cursor = client.view, cursor_of(arguments[2])
     collection = view.collection(arguments[1], type_)

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from retinue.node.ttl import now_ms
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, printable, word_of
 from retinue.resp.commands.table import ONE_KEY, READ, WRITE, command
-from retinue.resp.replies import ONE, ZERO, CommandError, integer
-from retinue.resp.writes import KeySteps, StoredValue
+from retinue.resp.execution.writes import KeySteps, StoredValue
+from retinue.resp.protocol.replies import ONE, ZERO, CommandError, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

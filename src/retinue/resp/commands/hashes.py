@@ -18,11 +18,11 @@ from retinue.resp.commands.elements import (
     scan_elements,
     wrong_arity,
 )
-from retinue.resp.draft import Draft
-from retinue.resp.edits import Edits
-from retinue.resp.floats import add_floats, parse_float
-from retinue.resp.keys import Job
-from retinue.resp.replies import OK, ONE, ZERO, CommandError, bulk, integer
+from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.floats import add_floats, parse_float
+from retinue.resp.protocol.replies import OK, ONE, ZERO, CommandError, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -93,7 +93,7 @@ def hget(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @reading("hmget", -3)
-def hmget(client: ClientState, arguments: list[bytes]) -> Job:
+def hmget(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HMGET key field [field ...]: the values of fields of a hash."""
     values = list(map(_fields(client, arguments[1]).get, arguments[2:]))
     if isinstance(client.view, Draft) and client.view.taken and (jobs := [*filter(None, values)]):
@@ -121,7 +121,7 @@ def hlen(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @reading("hgetall", 2)
-def hgetall(client: ClientState, arguments: list[bytes]) -> Job:
+def hgetall(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HGETALL key: the fields of a hash with their values."""
     found = client.view.collection(arguments[1], HASH)
     head = b"%%%d\r\n" % found.count if client.protocol == 3 else array_head(2 * found.count)
@@ -129,19 +129,19 @@ def hgetall(client: ClientState, arguments: list[bytes]) -> Job:
 
 
 @reading("hkeys hvals", 2)
-def hkeys(client: ClientState, arguments: list[bytes]) -> Job:
+def hkeys(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HKEYS key: the fields of a hash. HVALS: their values."""
     found, side = client.view.collection(arguments[1], HASH), word_of(arguments[0]) == "HVALS"
     return listing(client.view, array_head(found.count), (bulk(pair[side]) for pair in all_of(client.view, found)))
 
 
 @reading("hrandfield", -2)
-def hrandfield(client: ClientState, arguments: list[bytes]) -> bytes | Job:
+def hrandfield(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """HRANDFIELD key [count [WITHVALUES]]: random fields of a hash; with a negative count they may repeat."""
     return random_elements(client, arguments, HASH, "WITHVALUES")
 
 
 @reading("hscan", -3)
-def hscan(client: ClientState, arguments: list[bytes]) -> Job:
+def hscan(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]: the fields of a hash, a page at a time."""
     return scan_elements(client, arguments, HASH)

@@ -18,7 +18,18 @@ from retinue.resp.commands.table import (
     subcommand_of,
 )
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern
-from retinue.resp.replies import NULLS, CommandError, array, bulk, integer, mapping, page, statuses, strings, text
+from retinue.resp.protocol.replies import (
+    NULLS,
+    CommandError,
+    array,
+    bulk,
+    integer,
+    mapping,
+    page,
+    statuses,
+    strings,
+    text,
+)
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

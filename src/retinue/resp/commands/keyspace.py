@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 from retinue.core.collection import TYPE_NAMES
 from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, each_option, integer_of, options_of, word_of
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
-from retinue.resp.draft import Atomic, Draft
-from retinue.resp.edits import copy_of
-from retinue.resp.keys import KEYS_PER_SLICE, Job, Pattern, count_many, find_all, find_some
-from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, array, bulk, integer, status, text
-from retinue.resp.writes import FlushAll, KeySteps
+from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.execution.edits import copy_of
+from retinue.resp.execution.writes import FlushAll, KeySteps
+from retinue.resp.keys import KEYS_PER_SLICE, Pattern, ReplyTask, count_many, find_all, find_some
+from retinue.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, array, bulk, integer, status, text
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -22,10 +22,10 @@ def is_long(client: ClientState, arguments: list[bytes]) -> bool:
     return len(arguments) > 2 * KEYS_PER_SLICE and not isinstance(client.view, Draft)
 
 
-def start_read(client: ClientState, job: Job) -> None:
-    """Start the job of a long read."""
-    next(job)  # It takes its snapshot now if it can: the state is durable at this point.
-    client.start_job(job)
+def start_read(client: ClientState, task: ReplyTask) -> None:
+    """Start the task of a long read."""
+    next(task)  # It takes its snapshot now if it can: the state is durable at this point.
+    client.start_task(task)
 
 
 @command("exists touch", -2, READ, ALL_KEYS)
@@ -92,7 +92,7 @@ def cursor_of(raw: bytes) -> int:
 @command("keys", 2, READ, in_multi=False, in_scripts=True, reads_keyspace=True)
 def keys(client: ClientState, arguments: list[bytes]) -> None:
     """KEYS pattern: the keys that match a pattern."""
-    client.start_job(find_all(client.view, Pattern(arguments[1])))
+    client.start_task(find_all(client.view, Pattern(arguments[1])))
 
 
 @command("scan", -2, READ, in_multi=False, reads_keyspace=True)
@@ -107,7 +107,7 @@ def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
     type_name = word_of(given["TYPE"]).lower() if "TYPE" in given else None
     if type_name not in (None, *TYPE_NAMES):
         return array([text("0"), array([])])
-    client.start_job(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX), type_name))
+    client.start_task(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX), type_name))
     return None
 
 

@@ -28,10 +28,10 @@ from retinue.resp.commands.elements import (
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, TWO_KEYS, counted_keys
-from retinue.resp.draft import Draft
-from retinue.resp.edits import Edit, Edits
-from retinue.resp.keys import Job, View
-from retinue.resp.replies import NO_LIST, NULLS, OK, ZERO, CommandError, bulk, integer
+from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.edits import Edit, Edits
+from retinue.resp.keys import ReplyTask, View
+from retinue.resp.protocol.replies import NO_LIST, NULLS, OK, ZERO, CommandError, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -151,7 +151,7 @@ def lset(edits: Edits, arguments: list[bytes]) -> bytes:
 
 
 @reading("lrange", 4)
-def lrange(client: ClientState, arguments: list[bytes]) -> Job:
+def lrange(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """LRANGE key start stop: the elements of a list between two indexes."""
     first, last = integer_of(arguments[2]), integer_of(arguments[3])
     order = client.view.collection(arguments[1], LIST).open().order
@@ -191,7 +191,7 @@ def _search(view: View, order: Any, element: bytes, wanted: int, length: int) ->
 
 
 @reading("lpos", -3)
-def lpos(client: ClientState, arguments: list[bytes]) -> Job:
+def lpos(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]: the indexes of an element in a list."""
     given = {"RANK": 1}
     for word, raw in each_option(arguments[3:], (), ("RANK", "COUNT", "MAXLEN")):

@@ -6,13 +6,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from retinue.node.limits import StepLimits
-from retinue.resp import sentinel
 from retinue.resp.commands.arguments import printable
 from retinue.resp.commands.table import READ, WRITE, command, container
-from retinue.resp.draft import Aborted, Atomic, Draft
-from retinue.resp.keys import Job, Pattern
+from retinue.resp.execution.draft import Aborted, Atomic, Draft
+from retinue.resp.keys import Pattern, ReplyTask
+from retinue.resp.protocol.replies import CommandError, array, bulk, integer, reply_too_large
 from retinue.resp.pubsub import CHANNEL_LIMIT_BYTES, EARLIER_WRITE_FAILED, MESSAGE_OVERHEAD_BYTES
-from retinue.resp.replies import CommandError, array, bulk, integer, reply_too_large
+from retinue.resp.replication import sentinel
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -65,12 +65,12 @@ def pubsub_channels(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError(
             f"ERR unknown subcommand or wrong number of arguments for '{printable(arguments[1])}'. Try PUBSUB HELP."
         )
-    client.start_job(
+    client.start_task(
         _matching(client.limits, list(client.server.pubsub.channels), Pattern(arguments[2] if arguments[2:] else b"*"))
     )
 
 
-def _matching(limits: StepLimits, channels: list[bytes], pattern: Pattern) -> Job:
+def _matching(limits: StepLimits, channels: list[bytes], pattern: Pattern) -> ReplyTask:
     found, size_bytes = [], 0
     for channel in channels:
         if pattern.matches(channel):

@@ -5,11 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from retinue.resp import info, sentinel
+from retinue.resp import info
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_between, integer_of, printable, word_of
 from retinue.resp.commands.table import COMMANDS, READ, command
-from retinue.resp.psync import MAX_FULL_SYNCS
-from retinue.resp.replies import LOADING, NO_LIST, OK, CommandError, array, integer, read_only, shut_out, strings, text
+from retinue.resp.protocol.replies import (
+    LOADING,
+    NO_LIST,
+    OK,
+    CommandError,
+    array,
+    integer,
+    read_only,
+    shut_out,
+    strings,
+    text,
+)
+from retinue.resp.replication import sentinel
+from retinue.resp.replication.psync import MAX_FULL_SYNCS
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

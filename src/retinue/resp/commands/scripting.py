@@ -1,4 +1,4 @@
-"""Commands that run and cache Lua scripts. `resp/scripts.py` has the cache."""
+"""Commands that run and cache Lua scripts. `resp/execution/scripts.py` has the cache."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from retinue.resp.commands.arguments import integer_of, word_of
 from retinue.resp.commands.table import READ, WRITE, command, container, counted_keys
-from retinue.resp.draft import Atomic
-from retinue.resp.replies import OK, CommandError, array, bulk, integer
+from retinue.resp.execution.draft import Atomic
+from retinue.resp.protocol.replies import OK, CommandError, array, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from retinue.core.collection import SET, ZSET, Collection
 from retinue.core.containers import SMALL_ELEMENTS, garbage
 from retinue.resp.keys import View
-from retinue.resp.replies import StepTooLarge
+from retinue.resp.protocol.replies import StepTooLarge
 
 STEP = 4000
 
@@ -17,7 +17,7 @@ INPUTS_PER_RESULT = 5
 """The copy of an operand takes a fraction of the memory of a result."""
 
 LOOKUPS = 50_000
-"""A job looks up at most so many members in one step."""
+"""A task looks up at most so many members in one step."""
 
 Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]

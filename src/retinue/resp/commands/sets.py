@@ -24,9 +24,9 @@ from retinue.resp.commands.elements import (
 )
 from retinue.resp.commands.set_algebra import combine, count_common, operands_of, operation_of, release
 from retinue.resp.commands.table import ALL_KEYS, NO_KEY, TWO_KEYS, counted_keys
-from retinue.resp.edits import Edits
-from retinue.resp.keys import Job
-from retinue.resp.replies import NULLS, ONE, ZERO, CommandError, bulk, integer
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.replies import NULLS, ONE, ZERO, CommandError, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -99,7 +99,7 @@ def smismember(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @reading("smembers", 2)
-def smembers(client: ClientState, arguments: list[bytes]) -> Job:
+def smembers(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """SMEMBERS key: the members of a set."""
     found = client.view.collection(arguments[1], SET)
     return listing(
@@ -108,13 +108,13 @@ def smembers(client: ClientState, arguments: list[bytes]) -> Job:
 
 
 @reading("srandmember", -2)
-def srandmember(client: ClientState, arguments: list[bytes]) -> bytes | Job:
+def srandmember(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """SRANDMEMBER key [count]: random members of a set; with a negative count they may repeat."""
     return random_elements(client, arguments, SET)
 
 
 @reading("sscan", -3)
-def sscan(client: ClientState, arguments: list[bytes]) -> Job:
+def sscan(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """SSCAN key cursor [MATCH pattern] [COUNT count]: the members of a set, a page at a time."""
     return scan_elements(client, arguments, SET)
 
@@ -123,7 +123,7 @@ def sscan(client: ClientState, arguments: list[bytes]) -> Job:
 
 
 @reading("sunion sinter sdiff", -2, ALL_KEYS)
-def sunion(client: ClientState, arguments: list[bytes]) -> Job:
+def sunion(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """SUNION key [key ...]: the members of any of these sets. SINTER: of all. SDIFF: of the first only."""
     members = yield from combine(client.view, operation_of(arguments[0]), operands_of(client.view, arguments[1:]))
     try:
@@ -143,7 +143,7 @@ def sunionstore(edits: Edits, arguments: list[bytes]) -> bytes:
 
 
 @reading("sintercard", -3, NO_KEY, movable_keys=counted_keys(1))
-def sintercard(client: ClientState, arguments: list[bytes]) -> Job:
+def sintercard(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """SINTERCARD numkeys key [key ...] [LIMIT limit]: how many members all these sets have in common."""
     end, limit = 2 + at_least(arguments[1], 1, NO_KEYS), 0
     if end > len(arguments):

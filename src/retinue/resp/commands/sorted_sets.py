@@ -25,11 +25,11 @@ from retinue.resp.commands.elements import (
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.draft import Draft
-from retinue.resp.edits import Edit, Edits
-from retinue.resp.floats import parse_score, score_reply
-from retinue.resp.keys import Job
-from retinue.resp.replies import NO_LIST, NULLS, CommandError, array, bulk, integer
+from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.edits import Edit, Edits
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.floats import parse_score, score_reply
+from retinue.resp.protocol.replies import NO_LIST, NULLS, CommandError, array, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -42,7 +42,7 @@ Scored = tuple[float, bytes]
 _FLAGS = frozenset(["NX", "XX", "GT", "LT", "CH", "INCR"])
 
 
-def member_listing(client: ClientState, count: int, pairs: Iterable[Scored], *, has_scores: bool) -> Job:
+def member_listing(client: ClientState, count: int, pairs: Iterable[Scored], *, has_scores: bool) -> ReplyTask:
     """An array of members, with or without their scores."""
     if has_scores:
         return pair_listing(client, count, ((member, score_reply(client.protocol, score)) for score, member in pairs))
@@ -143,7 +143,7 @@ def zscore(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @reading("zmscore", -3)
-def zmscore(client: ClientState, arguments: list[bytes]) -> Job:
+def zmscore(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZMSCORE key member [member ...]: the scores of members of a sorted set."""
     scores = list(map(client.view.collection(arguments[1], ZSET).open().items.get, arguments[2:]))
     return listing(client.view, array_head(len(scores)), (score_reply(client.protocol, score) for score in scores))
@@ -165,12 +165,12 @@ def zrank(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @reading("zrandmember", -2)
-def zrandmember(client: ClientState, arguments: list[bytes]) -> bytes | Job:
+def zrandmember(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """ZRANDMEMBER key [count [WITHSCORES]]: random members of a sorted set; with a negative count they may repeat."""
     return random_elements(client, arguments, ZSET, "WITHSCORES")
 
 
 @reading("zscan", -3)
-def zscan(client: ClientState, arguments: list[bytes]) -> Job:
+def zscan(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]: the members of a sorted set, a page at a time."""
     return scan_elements(client, arguments, ZSET)

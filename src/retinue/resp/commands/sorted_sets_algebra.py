@@ -22,10 +22,10 @@ from retinue.resp.commands.set_algebra import (
 )
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.edits import Edits
-from retinue.resp.floats import parse_score
-from retinue.resp.keys import Job, View
-from retinue.resp.replies import CommandError, integer
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import ReplyTask, View
+from retinue.resp.protocol.floats import parse_score
+from retinue.resp.protocol.replies import CommandError, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -69,7 +69,7 @@ def _combination_of(view: View, command: bytes, words: list[bytes]) -> Combinati
 
 
 @reading("zunion zinter zdiff", -3, NO_KEY, movable_keys=counted_keys(1))
-def zunion(client: ClientState, arguments: list[bytes]) -> Job:
+def zunion(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]; ZINTER; ZDIFF."""
     wanted = _combination_of(client.view, arguments[0], arguments[1:])
     scores = yield from combine(client.view, operation_of(arguments[0]), wanted.operands, wanted.aggregate)
@@ -93,7 +93,7 @@ def zunionstore(edits: Edits, arguments: list[bytes]) -> bytes:
 
 
 @reading("zintercard", -3, NO_KEY, movable_keys=counted_keys(1))
-def zintercard(client: ClientState, arguments: list[bytes]) -> Job:
+def zintercard(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZINTERCARD numkeys key [key ...] [LIMIT limit]: how many members all these sorted sets have in common."""
     wanted = _combination_of(client.view, arguments[0], arguments[1:])
     return integer((yield from count_common(client.view, wanted.operands, wanted.limit)))

@@ -13,10 +13,10 @@ from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
 from retinue.resp.commands.elements import editing, ranks_between, reading, slice_of
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import TWO_KEYS
-from retinue.resp.edits import Edits
-from retinue.resp.floats import parse_bound
-from retinue.resp.keys import Job
-from retinue.resp.replies import CommandError, integer
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.floats import parse_bound
+from retinue.resp.protocol.replies import CommandError, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -99,7 +99,7 @@ def _query_of(name: str, words: list[bytes]) -> Query:
 
 
 @reading("zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", -4)
-def zrange(client: ClientState, arguments: list[bytes]) -> Job:
+def zrange(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]: a range of a sorted set."""
     query = _query_of(word_of(arguments[0]), arguments[2:])
     ranks = query.ranks(order := client.view.collection(arguments[1], ZSET).open().order)

@@ -15,9 +15,9 @@ from retinue.resp.commands.arguments import word_of
 from retinue.resp.commands.elements import editing, run_editor
 from retinue.resp.commands.sorted_sets_ranges import FINDERS, Finder
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
-from retinue.resp.draft import Atomic, Draft, Repeated
-from retinue.resp.edits import Edits
-from retinue.resp.replies import integer
+from retinue.resp.execution.draft import Atomic, Draft, Repeated
+from retinue.resp.execution.edits import Edits
+from retinue.resp.protocol.replies import integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

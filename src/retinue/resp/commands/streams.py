@@ -21,9 +21,9 @@ from retinue.core.streams import (
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
-from retinue.resp.edits import Edits
-from retinue.resp.keys import Job, View
-from retinue.resp.replies import NO_LIST, NULLS, ZERO, CommandError, bulk, integer
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import ReplyTask, View
+from retinue.resp.protocol.replies import NO_LIST, NULLS, ZERO, CommandError, bulk, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -189,7 +189,7 @@ def xlen(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @reading("xrange xrevrange", -4)
-def xrange(client: ClientState, arguments: list[bytes]) -> bytes | Job:
+def xrange(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """XRANGE key start end [COUNT count]: the entries of a stream between two ids. XREVRANGE key end start: reverse."""
     step = 1 if word_of(arguments[0]) == "XRANGE" else -1
     start, end = arguments[2:4][::step]
@@ -258,8 +258,8 @@ def _after(view: View, raw_key: bytes, raw_id: bytes) -> int:
     return last_id(order) if raw_id in (b"$", b"+") else _id_of(raw_id)
 
 
-def read_streams(view: View, protocol: int, wanted: StreamRead) -> Job | None:
-    """The job that builds the reply to XREAD; `None` if no stream has new entries."""
+def read_streams(view: View, protocol: int, wanted: StreamRead) -> ReplyTask | None:
+    """The task that builds the reply to XREAD; `None` if no stream has new entries."""
     found = []
     for raw_key, after in wanted.after:
         collection = view.collection(raw_key, STREAM)

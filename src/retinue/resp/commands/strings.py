@@ -11,10 +11,10 @@ from retinue.resp.commands.arguments import SYNTAX_ERROR, TOO_LONG, integer_of, 
 from retinue.resp.commands.expiry import EXPIRY_OPTIONS, timestamp_of, with_expiry
 from retinue.resp.commands.keyspace import is_long, start_read
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, PAIRS, READ, WRITE, command
-from retinue.resp.draft import Atomic, Draft
+from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.execution.writes import Changes, KeySteps, StoredValue, check_batch
 from retinue.resp.keys import MgetReply, get_many
-from retinue.resp.replies import NULLS, OK, ONE, ZERO, CommandError, bulk, error, integer
-from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch
+from retinue.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, bulk, error, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

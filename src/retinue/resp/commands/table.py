@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, INTEGER, printable, word_of
-from retinue.resp.draft import Atomic
-from retinue.resp.replies import CommandError, array, status
-from retinue.resp.writes import Changes, FlushAll, KeySteps
+from retinue.resp.execution.draft import Atomic
+from retinue.resp.execution.writes import Changes, FlushAll, KeySteps
+from retinue.resp.protocol.replies import CommandError, array, status
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""Commands that begin and end a transaction. `resp/transactions.py` runs it."""
+"""Commands that begin and end a transaction. `resp/execution/transactions.py` runs it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from retinue.node.limits import LONG_BYTES
 from retinue.resp.commands.table import ALL_KEYS, PUBLIC, READ, command
-from retinue.resp.replies import OK, CommandError
+from retinue.resp.protocol.replies import OK, CommandError
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState

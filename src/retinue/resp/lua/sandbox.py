@@ -21,12 +21,12 @@ from lupa import lua51
 
 from retinue.node.allocator import trim_step
 from retinue.node.limits import LONG_BYTES, StepLimits
-from retinue.resp.collector import without_collections
+from retinue.resp.execution.step_clock import StepClock
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
+from retinue.resp.lua.collector import gc_paused
 from retinue.resp.lua.shebang import body_of
-from retinue.resp.replies import CommandError
-from retinue.resp.step_clock import StepClock
+from retinue.resp.protocol.replies import CommandError
 
 log = logging.getLogger(__name__)
 
@@ -127,7 +127,7 @@ class Sandbox:
     def check(self, source: bytes, clock: StepClock) -> None:
         """Raises `CommandError` unless the script compiles."""
         self._clock = clock
-        with without_collections():
+        with gc_paused():
             try:
                 self._bytecode(source)
             finally:
@@ -150,7 +150,7 @@ class Sandbox:
         """
         assert self._call is None, "a script cannot run a script"
         self._clock = clock
-        with without_collections():
+        with gc_paused():
             return self._execute(sha, source, keys, args, call, protocol)
 
     def _execute(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from retinue.resp.replies import CommandError
+from retinue.resp.protocol.replies import CommandError
 
 FLAGS = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
 _LINE_LIMIT_BYTES = 1024

@@ -21,9 +21,9 @@ from retinue.core.collection import (
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import INTERNAL_NAMES, Names
 from retinue.core.streams import decode_words
-from retinue.resp.translation import Translator
+from retinue.resp.replication.translation import Translator
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("retinue.resp.rdb")
 
 HEAD = b"REDIS0009"
 END = b"\xff" + bytes(8)  # without a checksum

@@ -1,7 +1,7 @@
 """Sliced work: the one mechanism for work that grows with the data, such as `KEYS`, sorting or loading a snapshot.
 
-A job is a generator that yields after each step of at most a few milliseconds. All jobs of a node share `SLICE_S` of
-each iteration of the event loop, in turn, so requests and heartbeats are served between them. A job that has to wait
+A task is a generator that yields after each step of at most a few milliseconds. All tasks of a node share `SLICE_S` of
+each iteration of the event loop, in turn, so requests and heartbeats are served between them. A task that has to wait
 yields a future, and gets its next step when that is done.
 """
 
@@ -17,27 +17,27 @@ from typing import Any, TypeVar
 SLICE_S = 0.002
 
 Pause = asyncio.Future[None] | None
-"""What a job yields."""
+"""What a task yields."""
 
 _T = TypeVar("_T")
 
 
-class Jobs:
-    """The jobs of one node."""
+class SlicedTasks:
+    """The tasks of one node."""
 
     def __init__(self) -> None:
         self._queue: deque[tuple[Iterator[Pause], asyncio.Future[Any]]] = deque()
         self._handle: asyncio.Handle | None = None
 
-    def run(self, job: Generator[Pause, None, _T]) -> asyncio.Future[_T]:
-        """Start a job. The future gets what it returns or raises; cancelling the future ends the job."""
+    def run(self, task: Generator[Pause, None, _T]) -> asyncio.Future[_T]:
+        """Start a task. The future gets what it returns or raises; cancelling the future ends the task."""
         future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
-        self._queue.append((job, future))
+        self._queue.append((task, future))
         self._schedule()
         return future
 
     def stop(self) -> None:
-        """Cancel all jobs."""
+        """Cancel all tasks."""
         while self._queue:
             self._queue.pop()[1].cancel()
 
@@ -49,22 +49,22 @@ class Jobs:
         self._handle = None
         queue, ends_s = self._queue, time.monotonic() + SLICE_S
         while queue and time.monotonic() < ends_s:
-            job, future = queue.popleft()
+            task, future = queue.popleft()
             if future.cancelled():
                 continue
             try:
-                awaited = next(job)
+                awaited = next(task)
             except StopIteration as done:
                 future.set_result(done.value)
             except Exception as error:
                 future.set_exception(error)
             else:
                 if awaited is None:
-                    queue.append((job, future))
+                    queue.append((task, future))
                 else:
-                    awaited.add_done_callback(partial(self._resume, job, future))
+                    awaited.add_done_callback(partial(self._resume, task, future))
         self._schedule()
 
-    def _resume(self, job: Iterator[Pause], future: asyncio.Future[Any], _awaited: object) -> None:
-        self._queue.append((job, future))
+    def _resume(self, task: Iterator[Pause], future: asyncio.Future[Any], _awaited: object) -> None:
+        self._queue.append((task, future))
         self._schedule()

@@ -29,14 +29,19 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.core.names import MARK_BYTE
 from retinue.node.writes.batch import put_bytes
 from retinue.node.writes.commands import LARGE_BYTES, Lane
-from retinue.resp.blocking import BlockedCommand, BlockedRead, Blocking
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands import CommandSpec, find
-from retinue.resp.counters import increment_of
-from retinue.resp.draft import Atomic, AtomicCommand, Draft, Repeated, RepeatedCommand
-from retinue.resp.keys import Job
-from retinue.resp.large_requests import check_request
-from retinue.resp.parser import (
+from retinue.resp.connections.counters import increment_of
+from retinue.resp.connections.large_requests import check_request
+from retinue.resp.connections.reply_budget import ReplyBudget, returns_value
+from retinue.resp.connections.scheduler import WEIGHT_BYTES, WINDOW
+from retinue.resp.connections.slots import DeferredSlot, Slot
+from retinue.resp.execution.blocking import BlockedCommand, BlockedRead, Blocking
+from retinue.resp.execution.draft import Atomic, AtomicCommand, Draft, Repeated, RepeatedCommand
+from retinue.resp.execution.transactions import ExecCommand, TransactionState
+from retinue.resp.execution.writes import Changes, FlushAll, KeySteps, PutCommand, StepsCommand
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.parser import (
     GET_STARTS,
     SET_START_BYTES,
     SET_STARTS,
@@ -50,22 +55,27 @@ from retinue.resp.parser import (
     lone_get,
     lone_set,
 )
-from retinue.resp.psync import PsyncReplica
-from retinue.resp.replies import INTERNAL_ERROR, LOADING, NULLS, OK, CommandError, bulk, error, read_only, refusal
-from retinue.resp.reply_budget import ReplyBudget, returns_value
-from retinue.resp.scheduler import WEIGHT_BYTES, WINDOW
-from retinue.resp.slots import DeferredSlot, Slot
-from retinue.resp.transactions import ExecCommand, TransactionState
-from retinue.resp.waits import FollowerWait
-from retinue.resp.writes import Changes, FlushAll, KeySteps, PutCommand, StepsCommand
+from retinue.resp.protocol.replies import (
+    INTERNAL_ERROR,
+    LOADING,
+    NULLS,
+    OK,
+    CommandError,
+    bulk,
+    error,
+    read_only,
+    refusal,
+)
+from retinue.resp.replication.psync import PsyncReplica
+from retinue.resp.replication.waits import FollowerWait
 from retinue.settings import join_address
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
-    from retinue.resp.scheduler import Scheduler
+    from retinue.resp.connections.scheduler import Scheduler
     from retinue.resp.server import RespServer
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("retinue.resp.connection")
 
 # Buffered replies beyond this are sent before the loop iteration ends, and the client must read them before it is
 # served further.
@@ -742,9 +752,9 @@ class RespConnection(ClientState, asyncio.Protocol):
         self._blocks_writes = True
         return slot
 
-    def start_job(self, job: Job) -> None:
-        """Reply with the result of a long-running job; other clients are served meanwhile."""
-        self.server.start_job(self.defer_reply(), job)
+    def start_task(self, task: ReplyTask) -> None:
+        """Reply with the result of a long-running task; other clients are served meanwhile."""
+        self.server.start_task(self.defer_reply(), task)
 
     def wait_for_followers(self, needed: int, timeout_ms: int, reply: Callable[[int], bytes]) -> None:
         """Reply when `needed` followers have all writes of this client; see `FollowerWait`."""

@@ -6,16 +6,16 @@ import logging
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
-from retinue.resp.replies import INTERNAL_ERROR, OK, CommandError, error, refusal
+from retinue.resp.protocol.replies import INTERNAL_ERROR, OK, CommandError, error, refusal
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from retinue.node.jobs import Pause
-    from retinue.resp.connection import RespConnection
-    from retinue.resp.keys import Job
+    from retinue.node.tasks import Pause
+    from retinue.resp.connections.connection import RespConnection
+    from retinue.resp.keys import ReplyTask
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("retinue.resp.slots")
 
 # Each access to an enum member costs a lookup.
 _COMMITTED = Outcome.COMMITTED
@@ -53,17 +53,17 @@ class Slot:
 
     settle = resolve  # the earlier name
 
-    def fill_from(self, job: Job) -> Generator[Pause, None, None]:
-        """Step a job while its client is connected, and set its reply."""
+    def fill_from(self, task: ReplyTask) -> Generator[Pause, None, None]:
+        """Step a task while its client is connected, and set its reply."""
         try:
             while not self.connection.closed:
-                yield next(job)
+                yield next(task)
         except StopIteration as done:
             self.fill(done.value)
         except CommandError as failed:
             self.fill(error(str(failed)))
         except Exception:
-            log.exception("the job of a command failed")
+            log.exception("the task of a command failed")
             self.fill(error(INTERNAL_ERROR))
 
 

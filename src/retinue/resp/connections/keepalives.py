@@ -15,10 +15,10 @@ import select
 import time
 from typing import TYPE_CHECKING
 
-from retinue.resp.transactions import ExecCommand
+from retinue.resp.execution.transactions import ExecCommand
 
 if TYPE_CHECKING:
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 INTERVAL_S = 0.5
 

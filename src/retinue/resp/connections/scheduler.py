@@ -18,13 +18,13 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING
 
-from retinue.resp.slots import DeferredSlot
+from retinue.resp.connections.slots import DeferredSlot
 
 if TYPE_CHECKING:
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
     from retinue.resp.server import RespServer
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("retinue.resp.scheduler")
 
 BUDGET_S = 0.005
 TURN_S = 0.002

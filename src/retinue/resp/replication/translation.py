@@ -19,7 +19,7 @@ from retinue.core.containers import SMALL_ELEMENTS, garbage
 from retinue.core.entries import Row
 from retinue.core.names import Names
 from retinue.core.streams import LAST_ID, decode_words, id_text
-from retinue.resp.replies import array, bulk
+from retinue.resp.protocol.replies import array, bulk
 
 POSTPONED_BYTES = 64 << 10
 STEP_COMMANDS = 500

@@ -16,13 +16,13 @@ from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
-from retinue.resp.draft import Atomic, Draft
-from retinue.resp.keys import Job
-from retinue.resp.replies import NO_LIST
-from retinue.resp.slots import DeferredSlot
+from retinue.resp.connections.slots import DeferredSlot
+from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol.replies import NO_LIST
 
 if TYPE_CHECKING:
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 Taken = tuple[bytes, Popped | None]
 """The reply, and what needs a receipt."""
@@ -38,7 +38,7 @@ class Blocking(Atomic, frozen=True):
     type: int
     timeout_s: float
     """0: forever."""
-    read: Callable[[], Job] | None = None
+    read: Callable[[], ReplyTask] | None = None
     """Of a command that only reads: an attempt outside the executor, whose reply is empty if there is nothing yet."""
     after_id: int = 0
     is_pop: bool = False
@@ -113,7 +113,7 @@ class BlockedCommand(DeferredSlot):
 class BlockedRead:
     """An `XREAD` that waits where no command can run in the executor. It goes on if the node becomes the leader."""
 
-    def __init__(self, connection: RespConnection, blocking: Blocking, read: Callable[[], Job]) -> None:
+    def __init__(self, connection: RespConnection, blocking: Blocking, read: Callable[[], ReplyTask]) -> None:
         self._connection = connection
         self._keys = blocking.keys
         self._raw_keys = [*map(connection.view.key_of, blocking.keys)]
@@ -122,9 +122,9 @@ class BlockedRead:
         self.ends_s = time.monotonic() + (blocking.timeout_s or math.inf)
         self._timer = loop.call_later(blocking.timeout_s, self.give_up) if blocking.timeout_s else None
         connection.node.key_changes.add(self._keys, self._wake)
-        connection.start_job(self._reply(read))
+        connection.start_task(self._reply(read))
 
-    def _reply(self, read: Callable[[], Job]) -> Job:
+    def _reply(self, read: Callable[[], ReplyTask]) -> ReplyTask:
         client = self._connection
         try:
             while client.blocked is self and not client.input_closed:

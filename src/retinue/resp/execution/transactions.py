@@ -8,16 +8,16 @@ from retinue.core.events import Outcome, Result
 from retinue.core.names import Database
 from retinue.node.limits import LONG_BYTES
 from retinue.node.writes.watched_keys import WatchedKeys
-from retinue.resp.draft import Atomic, AtomicCommand, Draft
+from retinue.resp.execution.draft import Atomic, AtomicCommand, Draft
 from retinue.resp.keys import View
-from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES
-from retinue.resp.replies import NO_LIST, CommandError, array, reply_too_large
+from retinue.resp.protocol.parser import ARGUMENT_OVERHEAD_BYTES
+from retinue.resp.protocol.replies import NO_LIST, CommandError, array, reply_too_large
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.resp.commands import CommandSpec
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 
 class TransactionState:

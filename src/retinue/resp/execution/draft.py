@@ -23,18 +23,26 @@ from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
+from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.slots import Slot
+from retinue.resp.execution.step_clock import StepClock
+from retinue.resp.execution.writes import (
+    Changes,
+    KeySteps,
+    StoredValue,
+    check_batch,
+    content_for,
+    stored_value_of,
+    sum_of,
+)
 from retinue.resp.keys import View
+from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message, Outbox
-from retinue.resp.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
-from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
-from retinue.resp.slots import Slot
-from retinue.resp.step_clock import StepClock
-from retinue.resp.writes import Changes, KeySteps, StoredValue, check_batch, content_for, stored_value_of, sum_of
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: send it again"
 
@@ -107,7 +115,7 @@ class Draft(View):
         if self.clock.is_over():
             raise StepTooLarge(self.clock.error)
         if garbage and self.clock.is_long:
-            garbage.clear()  # No job frees it until the work ends.
+            garbage.clear()  # No task frees it until the work ends.
         limits = self.limits
         held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
         if held_bytes + self.outbox.size_bytes > limits.step_bytes:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from retinue.resp.keys import Pattern
-from retinue.resp.replies import (
+from retinue.resp.protocol.replies import (
     NO_LIST,
     CommandError,
     array,

@@ -12,11 +12,11 @@ from itertools import product
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import CollectionRow
-from retinue.resp.replies import CommandError, error
+from retinue.resp.protocol.replies import CommandError, error
 
 if TYPE_CHECKING:
     from retinue.resp.commands import CommandSpec
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
     from retinue.resp.keys import View
 
 BUDGET_BYTES = 1 << 20

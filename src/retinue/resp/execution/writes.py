@@ -13,13 +13,13 @@ from retinue.core.events import Result
 from retinue.core.names import Database
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
-from retinue.resp.replies import WRONG_TYPE, CommandError, error, integer
-from retinue.resp.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
-from retinue.resp.slots import Slot
+from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.slots import Slot
+from retinue.resp.protocol.replies import WRONG_TYPE, CommandError, error, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 
 class StoredValue(msgspec.Struct, frozen=True, gc=False):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from retinue.resp.client_state import ClientState
-from retinue.resp.parser import ARGUMENT_OVERHEAD_BYTES, Oversized
-from retinue.resp.replies import CommandError
+from retinue.resp.protocol.parser import ARGUMENT_OVERHEAD_BYTES, Oversized
+from retinue.resp.protocol.replies import CommandError
 from retinue.settings import KEY_LIMIT_BYTES
 
 _PUSHES = frozenset((b"lpush", b"rpush", b"lpushx", b"rpushx", b"zadd", b"sadd", b"xadd", b"publish"))

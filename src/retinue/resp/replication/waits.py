@@ -6,12 +6,12 @@ import math
 import time
 from typing import TYPE_CHECKING
 
-from retinue.resp.replies import UNBLOCKED, error
+from retinue.resp.protocol.replies import UNBLOCKED, error
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 
 class FollowerWait:

@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING
 
 from retinue.core.table import Table, TableReplaced
 from retinue.errors import RetinueError
-from retinue.resp import rdb
-from retinue.resp.translation import Translator, command
+from retinue.resp.replication import rdb
+from retinue.resp.replication.translation import Translator, command
 
 if TYPE_CHECKING:
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("retinue.resp.psync")
 
 MAX_FULL_SYNCS = 4
 """The limit on concurrent full syncs: for each, this node holds a copy of the key table."""

@@ -7,7 +7,7 @@ import re
 import sys
 from decimal import Decimal, InvalidOperation, localcontext
 
-from retinue.resp.replies import NULLS, CommandError, bulk
+from retinue.resp.protocol.replies import NULLS, CommandError, bulk
 
 # More than Redis keeps, so that 64-bit integers stay exact.
 FLOAT_DIGITS = 34

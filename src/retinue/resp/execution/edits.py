@@ -10,9 +10,9 @@ import msgspec
 from retinue.core.collection import CONTAINER_BYTES, ELEMENT_BYTES, ZSET, Changes, Collection, Patch, size_of
 from retinue.core.entries import CollectionRow
 from retinue.node.limits import ITEM_BYTES
-from retinue.resp.draft import Draft
-from retinue.resp.replies import WRONG_TYPE, CommandError
-from retinue.resp.writes import StoredValue
+from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.writes import StoredValue
+from retinue.resp.protocol.replies import WRONG_TYPE, CommandError
 
 
 def _elements(edit: Edit, spans: Sequence[range]) -> Changes:

@@ -1,4 +1,4 @@
-"""Keeps Python's garbage collector out of the time of scripts: a full collection can outlast their cap."""
+"""Keeps Python's garbage collector out of the time of scripts: a full pass can outlast their cap."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from contextlib import contextmanager
 
 
 @contextmanager
-def without_collections() -> Iterator[None]:
-    """Postpone collections until the block ends."""
+def gc_paused() -> Iterator[None]:
+    """Pause the garbage collector until the block ends."""
     collecting = gc.isenabled()
     gc.disable()
     try:

@@ -8,10 +8,10 @@ from retinue.core.names import MARK_BYTE
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
 from retinue.resp.commands.arithmetic import incr
-from retinue.resp.writes import KeySteps, StepsCommand
+from retinue.resp.execution.writes import KeySteps, StepsCommand
 
 if TYPE_CHECKING:
-    from retinue.resp.connection import RespConnection
+    from retinue.resp.connections.connection import RespConnection
 
 _ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
 _DIGITS = 18

@@ -10,9 +10,9 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 from retinue.node.limits import StepLimits
-from retinue.resp.draft import Aborted, Draft
+from retinue.resp.execution.draft import Aborted, Draft
 from retinue.resp.keys import Pattern
-from retinue.resp.replies import CommandError, StepTooLarge, array, bulk, error, read_only
+from retinue.resp.protocol.replies import CommandError, StepTooLarge, array, bulk, error, read_only
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
