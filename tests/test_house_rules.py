@@ -19,7 +19,7 @@ EMPTY_NAMES = {"utils", "util", "helpers", "helper", "common", "base", "manager"
 
 # Files and functions that read rows, or run for each request, where a property of the view would cost a call.
 MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/replication/psync.py"}
-MAY_READ_THE_CORE |= {"resp/connections/connection.py", "resp/replication/sentinel.py:poll"}
+MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel.py:poll"}
 
 # Files and functions that change files without `files.py`, and why they may.
 MAY_WRITE_PLAINLY = {

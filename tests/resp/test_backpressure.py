@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 
 from retinue.core.entries import Change, Kind
 from retinue.node.limits import MIN_REPLY_BYTES
+from retinue.node.work import WINDOW_ITEMS
 from retinue.node.writes.commands import Lane
-from retinue.resp.connections.scheduler import WINDOW
-from retinue.resp.protocol.parser import first_chunk, leading_sets
+from retinue.resp.connections.fast_path import leading_sets
+from retinue.resp.protocol.parser import first_chunk
 from tests.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -34,7 +35,7 @@ async def samples_while_busy(ends, data, sample):
     for end in ends:
         end.data_received(data)
     samples = [sample()]
-    while any(end.slots or end.backlog or end.unparsed for end in ends):
+    while any(end.slots or end.requests.backlog or end.requests.unparsed for end in ends):
         await asyncio.sleep(0)
         samples.append(sample())
     return samples
@@ -55,7 +56,7 @@ def test_pipelines_of_many_clients_all_succeed_with_few_writes_in_flight(
     served, depth = start_leader(), 500 // keys
     conns, ends = clients(served, connect, 30)
     pending = host.run(samples_while_busy(ends, encoded(*request_) * depth, lambda: served.node.executor.pending))
-    assert max(pending) * keys <= 2 * WINDOW
+    assert max(pending) * keys <= 2 * WINDOW_ITEMS
     assert all(conn.read(len(reply) * depth) == reply * depth for conn in conns)
     assert served.resp.scheduler.in_flight == 0
 
@@ -74,7 +75,7 @@ def test_a_waiting_client_is_not_read_from_and_gets_all_replies_after_its_eof(ho
 
     async def receive():
         end.data_received(encoded("SET", "k", "v") * 3000 + encoded("GET", "k"))
-        return end.transport.is_reading(), len(end.backlog)
+        return end.transport.is_reading(), len(end.requests.backlog)
 
     assert host.run(receive()) == (False, 0)
     conn.socket.shutdown(socket.SHUT_WR)
@@ -108,7 +109,7 @@ def test_without_commits_waiting_writes_fail_and_reads_are_served(host, connect)
 def test_a_refused_write_before_a_wait_holds_no_part_of_the_window(start_leader, connect):
     served = start_leader()
     waiting, other = connect(served), connect(served)
-    waiting.send(encoded("MSET", *range(2 * WINDOW + 1)) + encoded("WAIT", 1, 0))
+    waiting.send(encoded("MSET", *range(2 * WINDOW_ITEMS + 1)) + encoded("WAIT", 1, 0))
     wait_until(lambda: any(end.follower_wait for end in served.resp.connections.values()))
     other.send(encoded("SET", "k", "v") * 100)
     assert other.read(500) == b"+OK\r\n" * 100

@@ -248,8 +248,8 @@ def test_long_reads_run_one_at_a_time_and_keep_nothing_while_they_wait(
 ) -> None:
     async def take_turn():
         ended = asyncio.get_running_loop().create_future()
-        served.node.tasks.run(served.resp.view.in_turn(each for each in [ended]))
-        await until(lambda: served.resp.view.is_reading)
+        served.node.tasks.run(served.resp.view.long_reads.in_order(each for each in [ended]))
+        await until(lambda: served.resp.view.long_reads)
         return ended
 
     async def end_turn(ended):

@@ -17,7 +17,8 @@ import pytest
 from retinue import tokens
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
-from retinue.resp.connections.connection import QUEUE_LIMIT, RespConnection
+from retinue.resp.connections.connection import RespConnection
+from retinue.resp.connections.turns import QUEUE_LIMIT
 from retinue.resp.server import BUFFER_LIMIT_BYTES
 from tests.fast_forward import is_silent
 from tests.resp.serving import Connect, Raw, encoded
@@ -121,7 +122,8 @@ def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     """Advances the clock of Redis connections, so that a timeout can be too long for any stall of the machine."""
     skipped_s: list[float] = []
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + sum(skipped_s))
-    for module in "client_state", "connection", "scheduler", "server":
+    parts = [f"connections.{part}" for part in ("connection", "dispatch", "fast_path", "scheduler", "turns")]
+    for module in "client_state", "server", *parts:
         monkeypatch.setattr(f"retinue.resp.{module}.time", clock)
     monkeypatch.setattr("retinue.resp.server.SWEEP_INTERVAL_S", 0.05)
     return skipped_s.append
@@ -150,7 +152,9 @@ def test_a_client_that_never_reads_costs_little_and_is_closed(
     for _ in range(50):
         assert other("STRLEN", "large") == b":1000000"
     assert connection.transport.get_write_buffer_size() < 4_000_000
-    assert connection.parser.buffered_bytes + sum(len(each) for each in connection.backlog) < 2_000_000
+    assert (
+        connection.requests.parser.buffered_bytes + sum(len(each) for each in connection.requests.backlog) < 2_000_000
+    )
     wait_until(lambda: not connection.transport.is_reading())
     assert sum(map(len, served.resp.spools[connection.id])) < 13 << 20
     # The timeout starts again whenever the kernel takes more of the replies.
@@ -210,7 +214,7 @@ def test_reading_pauses_while_a_client_has_too_much_in_flight(connect: Connect, 
     for turn in range(1, turns + 1):
         assert all(conn.reply() == b"+OK\r\n" for _ in range(sets))
         assert conn.reply() == b":%d\r\n" % turn
-        most = max([most, *[len(each.backlog) for each in open_connections(alone)]])
+        most = max([most, *[len(each.requests.backlog) for each in open_connections(alone)]])
     assert most < 15_000
 
 
@@ -285,9 +289,9 @@ def test_a_value_that_comes_alone_is_not_taken_for_a_command(
     conn = connect(served)
     head = encoded("SET", "k", value)[: -len(value) - 2]
     conn.send(head)
-    wait_until(lambda: any(each.parser.buffered_bytes for each in open_connections(served)))
+    wait_until(lambda: any(each.requests.parser.buffered_bytes for each in open_connections(served)))
     conn.send(value)
-    wait_until(lambda: any(each.parser.missing_bytes == len(b"\r\n") for each in open_connections(served)))
+    wait_until(lambda: any(each.requests.parser.missing_bytes == len(b"\r\n") for each in open_connections(served)))
     conn.send(b"\r\n")
     assert conn.reply() == b"+OK\r\n"
     assert conn("GET", "k") == b"$%d\r\n%b" % (len(value), value)
@@ -428,7 +432,7 @@ def test_a_set_waits_while_its_client_does_not_read(
         if flushes:
             connection.flush()
         connection.data_received(encoded("SET", "k", "v"))
-        count = len(connection.backlog)
+        count = len(connection.requests.backlog)
         connection.resume_writing()
         return count
 

@@ -9,13 +9,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from retinue.core.entries import content_of
+from retinue.resp.connections.fast_path import lone_get, lone_set, only_sets, whole_requests
 from retinue.resp.protocol.parser import (
     Oversized,
     RequestParser,
-    lone_command,
-    lone_get,
-    lone_set,
-    only_sets,
     split_line,
 )
 from tests.resp.serving import encoded
@@ -240,12 +237,16 @@ def test_the_fast_path_of_get_takes_only_one_complete_request(name: bytes, key: 
         assert data != whole
 
 
-@given(st.lists(words, max_size=4), st.integers(0, 3), st.sampled_from([b"", b"*", b"\r\n", b"$1\r\nx\r\n", PING]))
-def test_the_fast_path_of_other_commands_takes_only_one_complete_request(arguments, cut, more):
-    whole = encoded(*arguments)
+@given(
+    st.lists(st.lists(words, max_size=4), max_size=3),
+    st.integers(0, 9),
+    st.sampled_from([b"", b"*", b"\r\n", b"$1\r\nx\r\n", PING]),
+)
+def test_the_fast_path_of_other_commands_takes_only_complete_requests(requests, cut, more):
+    whole = b"".join(encoded(*arguments) for arguments in requests)
     data = whole[: len(whole) - cut] + more
-    found = lone_command(data)
+    found = whole_requests(data)
     if found is not None:
-        assert data == encoded(*found)
-    elif arguments and not any(b"\r\n" in argument for argument in arguments):
+        assert data == b"".join(encoded(*arguments) for arguments in found)
+    elif all(requests) and not any(b"\r\n" in argument for arguments in requests for argument in arguments):
         assert data != whole

@@ -10,22 +10,51 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, TypeVar
 
 SLICE_S = 0.002
 
-Pause = asyncio.Future[None] | None
+_T = TypeVar("_T")
+
+
+class _Ticket:
+    """A place in a `TaskQueue`. Unlike a future, it resumes its task without waiting for the next loop iteration."""
+
+    resume: Callable[[object], None] | None = None
+
+    def add_done_callback(self, resume: Callable[[object], None]) -> None:
+        self.resume = resume
+
+
+Pause = asyncio.Future[None] | _Ticket | None
 """What a task yields."""
 
-_T = TypeVar("_T")
+
+class TaskQueue(deque[_Ticket]):
+    """Runs tasks, or parts of tasks, one at a time. It is empty while none runs."""
+
+    def in_order(self, task: Generator[Pause, None, _T]) -> Generator[Pause, None, _T]:
+        """Wrap a task so that it waits for all in this queue that had their first step before it."""
+        self.append(ticket := _Ticket())
+        try:
+            while self[0] is not ticket:
+                yield ticket
+            return (yield from task)
+        finally:
+            self.remove(ticket)
+            if self and (resume := self[0].resume) is not None:
+                self[0].resume = None
+                resume(ticket)
 
 
 class SlicedTasks:
     """The tasks of one node."""
 
     def __init__(self) -> None:
+        self.long_reads = TaskQueue()
+        """Together, long reads could fill the memory with copies and replies, and each snapshot slows every write."""
         self._queue: deque[tuple[Iterator[Pause], asyncio.Future[Any]]] = deque()
         self._handle: asyncio.Handle | None = None
 

@@ -1,7 +1,7 @@
-"""Turns: many tasks that become ready together, such as watchers, share a part of each iteration of the event loop.
+"""Turns: asyncio tasks that become ready together, such as watchers, share a part of each loop iteration.
 
-This is for work that must stay in its own task, because it ends in a write to a client. Other work is a task
-(`tasks.py`).
+This is for work that must stay in its own asyncio task, because it ends in a write to a client. Other work is a
+sliced task (`tasks.py`).
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Redis protocol (RESP) server of a node, for unmodified Redis clients.
 
-Start at `commands`, which has every command; they see a client as `client_state`. `parser` turns bytes into requests;
-`connection` keeps their order, sends the replies and has the fast path of SET. `writes`, `counters` and `transactions`
-build write commands for the executor, `keys` finds keys, `info` describes the node, `sentinel` names the leader, and
-`psync` replicates to Redis and Valkey servers. `server` listens, and enforces the limits across all clients.
+`server` listens, and enforces the limits across all clients. A request is parsed by `protocol/`, started by
+`connections/`, and defined in `commands/`, which see their client as `client_state` and the data through `keys`.
+`execution/` has writes as the executor runs them, and `replication/` has `WAIT`, Sentinel and PSYNC.
 """
 
 from retinue.resp.server import RespServer

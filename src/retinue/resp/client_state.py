@@ -1,4 +1,4 @@
-"""All that a command may use of its client. `connection.py` adds the buffers, the order of replies and backpressure."""
+"""All that a command may use of its client. `connections/` adds the buffers, the order of replies and backpressure."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ class ClientState(ABC):
         # Not the user name that the client sent: any name is accepted with a token, and it may itself be a token.
         user = self.role.name.lower() if self.token else "default"
         patterns = len(self.subscriptions.patterns)
-        queued = self.transaction.queued if self.transaction.begun else -1
+        queued = len(self.transaction.commands) if self.transaction.begun else -1
         flags = self.type_flag if queued < 0 else self.type_flag.replace("N", "") + "x"
         return (
             f"id={self.id} addr={self.address} laddr={self.local_address} name={self.name} "
@@ -173,10 +173,6 @@ class ClientState(ABC):
     @abstractmethod
     def set_role(self, role: Role) -> None:
         """Set the client's role."""
-
-    @abstractmethod
-    def execute(self) -> None:
-        """Run the transaction, and reply when what it writes has committed."""
 
     @abstractmethod
     def defer_reply(self) -> Slot:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import re
 import secrets
 import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from itertools import islice, repeat, takewhile
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from retinue.core.collection import HASH, TYPE_NAMES, Collection
 from retinue.core.entries import CollectionRow, Row
@@ -18,8 +17,8 @@ from retinue.core.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYT
 from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
 from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS, StepLimits
-from retinue.node.tasks import Pause
-from retinue.node.ttl import alive, alive_now, now_ms
+from retinue.node.tasks import Pause, TaskQueue
+from retinue.node.ttl import alive, alive_now
 from retinue.node.writes.commands import LONG_SEARCH_KEYS
 from retinue.resp.protocol.replies import (
     LOADING,
@@ -39,8 +38,6 @@ if TYPE_CHECKING:
 
 ReplyTask = Generator[Pause, None, bytes]
 """A long-running command: yields where other clients may run, and returns the reply."""
-
-_T = TypeVar("_T")
 
 KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
@@ -67,26 +64,26 @@ class View:
         self.database = database
         self.name_of = database.name_of
         """The name of a key that is only read or deleted. A `key` that is a `str` is such a name."""
-        self.key_of = node.names.key_of
-        self.now_ms: Callable[[], int] = now_ms
-        self.now_ns: Callable[[], int] = time.time_ns
-        """The wall clock of commands."""
         self.limits = node.limits
         self._node = node
         self._replica = node.replica
         self._exclusion = node.exclusion
-        self._long_reads: list[asyncio.Future[None]] = []
-        """At most one, which is done when the read that has its turn ends; see `in_turn`."""
+
+    def key_of(self, name: str) -> bytes:
+        """The key that has this name."""
+        return self._node.names.key_of(name)
+
+    def now_ns(self) -> int:
+        """The wall clock of commands."""
+        return time.time_ns()
+
+    def now_ms(self) -> int:
+        """Like `now_ns`, in milliseconds."""
+        return self.now_ns() // 1_000_000
 
     def select(self, database: Database) -> None:
         """Show another database."""
         self.database, self.name_of = database, database.name_of
-
-    def of(self, database: Database) -> View:
-        """A view of another database. The long reads of both take turns."""
-        view = copy.copy(self)
-        view.select(database)
-        return view
 
     def name_to_write(self, raw_key: bytes) -> str:
         """The name of a key that may get a value. Raises `CommandError` if it is too long."""
@@ -166,22 +163,9 @@ class View:
         return self.find(key) is not None
 
     @property
-    def is_reading(self) -> bool:
-        """Whether a long read has its turn."""
-        return bool(self._long_reads)
-
-    def in_turn(self, read: Generator[Pause, None, _T]) -> Generator[Pause, None, _T]:
-        """Run a long read, whose first step copies what it reads, after all earlier ones.
-
-        Together they could fill the memory with copies and replies, and each snapshot slows every write.
-        """
-        while self._long_reads:
-            yield self._long_reads[0]
-        self._long_reads.append(asyncio.get_running_loop().create_future())
-        try:
-            return (yield from read)
-        finally:
-            self._long_reads.pop().set_result(None)
+    def long_reads(self) -> TaskQueue:
+        """The queue of the node's long reads, each of which copies what it reads in its first step."""
+        return self._node.tasks.long_reads
 
     def until_durable(self) -> Iterable[Pause]:
         """The pauses of a task until the state that reads show now is durable."""
@@ -195,11 +179,6 @@ class View:
         self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
     ) -> Generator[Pause, None, None]:
         """Pass the rows of these keys to `take` in slices, all as of one instant."""
-        return self.in_turn(self._read_many(raw_keys, take))
-
-    def _read_many(
-        self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
-    ) -> Generator[Pause, None, None]:
         try:
             self._untrusted()  # Raises on a leader that does not know what is committed.
             snapshot, is_alive = self._replica.all_rows(), alive_now(self._replica)
@@ -386,14 +365,15 @@ class MgetReply:
 
 def get_many(view: View, raw_keys: list[bytes], values: MgetReply) -> ReplyTask:
     """The reply to a long MGET."""
-    yield from view.read_many(raw_keys, values.add)
+    yield from view.long_reads.in_order(view.read_many(raw_keys, values.add))
     return values.reply()
 
 
 def count_many(view: View, raw_keys: list[bytes]) -> ReplyTask:
     """The reply to a long EXISTS."""
     counts: list[int] = []
-    yield from view.read_many(raw_keys, lambda rows: counts.append(sum([row is not None for row in rows])))
+    read = view.read_many(raw_keys, lambda rows: counts.append(sum([row is not None for row in rows])))
+    yield from view.long_reads.in_order(read)
     return integer(sum(counts))
 
 

@@ -1,20 +1,20 @@
 """Subscriptions, and the delivery of messages to them.
 
-`PUBLISH` writes no log entry. It runs in its connection's lane, and leaves its message in the `Outbox` of its draft.
+`PUBLISH` writes no log entry. It runs in its connection's lane, and leaves its message in its draft.
 The message goes to those who are subscribed once that work has committed, so a client that subscribes and then reads a
 key misses neither the write nor its message. The publisher gets its reply after them, which is the backpressure.
 
-Deliveries and changes of subscriptions can be long. They run one after the other, in slices, as one task of the node.
+Deliveries and changes of subscriptions can be long. They run one after the other, as sliced tasks.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from typing import TYPE_CHECKING
 
-from retinue.node.tasks import Pause
+from retinue.node.tasks import Pause, TaskQueue
 from retinue.resp.connections.slots import DeferredSlot
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, ReplyTask
 from retinue.resp.protocol.replies import LOADING, NULLS, CommandError, bulk, integer, push, read_only
@@ -54,16 +54,6 @@ Message = tuple[bytes, bytes]
 Task = Generator[Pause, None, None]
 
 
-class Outbox:
-    """The messages of one run of a transaction, a script or a lone `PUBLISH`."""
-
-    __slots__ = ("messages", "size_bytes")
-
-    def __init__(self) -> None:
-        self.messages: list[Message] = []
-        self.size_bytes = 0
-
-
 class Subscriptions:
     """The subscriptions of one client, in the order in which it made them."""
 
@@ -92,22 +82,10 @@ class PubSub:
         self._server = server
         self._compiled: dict[bytes, Pattern] = {}
         self._size_bytes = self._wildcard_bytes = self._sent_bytes = 0
-        self._tasks: deque[Task] = deque()
-
-    # --- the task ---
+        self._tasks = TaskQueue()
 
     def _start(self, task: Task) -> None:
-        self._tasks.append(task)
-        if len(self._tasks) == 1:
-            self._server.node.tasks.run(self._run_tasks())
-
-    def _run_tasks(self) -> Task:
-        while self._tasks:
-            try:
-                yield from self._tasks[0]
-            except Exception:
-                log.exception("a message could not be delivered, or a subscription not be changed")
-            self._tasks.popleft()
+        self._server.node.tasks.run(self._tasks.in_order(task))
 
     # --- publishing ---
 
@@ -116,11 +94,11 @@ class PubSub:
         matching = [len(self.patterns[name]) for name, pattern in self._compiled.items() if pattern.matches(channel)]
         return len(self.channels.get(channel, ())) + sum(matching)
 
-    def publish(self, messages: list[Message], then: Callable[[], None] = lambda: None) -> None:
+    def publish(self, messages: Sequence[Message], then: Callable[[], None] = lambda: None) -> None:
         """Deliver messages, after all earlier ones, and call `then`."""
         self._start(self._deliver(messages, then))
 
-    def _deliver(self, messages: list[Message], then: Callable[[], None]) -> Task:
+    def _deliver(self, messages: Sequence[Message], then: Callable[[], None]) -> Task:
         for channel, payload in messages:
             items = [bulk(channel), bulk(payload)]
             if channel in self.channels:
@@ -135,7 +113,7 @@ class PubSub:
     def _fan_out(self, name: bytes, is_pattern: bool, items: list[bytes]) -> Task:
         encoded: dict[int, bytes] = {}
         for connection in list(self._index(is_pattern).get(name, ())):
-            # It may have been reset or closed meanwhile.
+            # The connection may have been reset or closed meanwhile.
             if name in connection.subscriptions.of(is_pattern) and not connection.transport.is_closing():
                 if connection.protocol not in encoded:
                     encoded[connection.protocol] = push(connection.protocol, items)
@@ -154,7 +132,7 @@ class PubSub:
             )
             connection.abort()
             return
-        connection.schedule_flush()  # It gives a slot to a write on a fast path.
+        connection.schedule_flush()  # This gives a slot to a write on a fast path.
         slots = connection.slots
         if not slots or (len(slots) == 1 and isinstance(slots[0], DeferredSlot) and slots[0].reply is None):
             connection.write(message)
@@ -205,8 +183,8 @@ class PubSub:
                 self._add(client, name, compiled.get(name), new[name])
             replies.append(_confirmation(client, b"psubscribe" if is_pattern else b"subscribe", bulk(name)))
             yield None
-        if client.subscriptions.needing_leader and not self._server.sentinel_events.is_leading:  # It ended meanwhile.
-            client.end()
+        if client.subscriptions.needing_leader and not self._server.sentinel_events.is_leading:
+            client.end()  # The leadership has ended meanwhile.
         return b"".join(replies)
 
     def _check_leader(self) -> None:

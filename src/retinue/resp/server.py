@@ -18,8 +18,8 @@ from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.connections.keepalives import Keepalives
+from retinue.resp.connections.requests import Spools
 from retinue.resp.connections.scheduler import Scheduler
-from retinue.resp.connections.spool import Spools
 from retinue.resp.execution.scripts import Scripts
 from retinue.resp.keys import View
 from retinue.resp.protocol.replies import CommandError, error
@@ -77,8 +77,8 @@ class RespServer(Collector):
     def __init__(self, node: Node, settings: Settings, registry: CollectorRegistry) -> None:
         self.node = node
         self.settings = settings
-        self.view = View(node, node.names.databases[0])
-        self.views = [self.view.of(database) for database in node.names.databases]
+        self.views = [View(node, database) for database in node.names.databases]
+        self.view = self.views[0]
         self.scripts = Scripts(find_for_script, node.limits)
         self.scheduler = Scheduler(self)
         self.spools = Spools(node.limits)

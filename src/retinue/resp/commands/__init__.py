@@ -4,11 +4,11 @@ A command is one function, whose decorator declares everything else. A subcomman
 Redis (`client|id`), after a call of `container` for its command.
 
 A function takes the `ClientState` and the arguments, the command name first. It returns
-* `bytes`, the reply, for a read. A read runs once all earlier commands have their replies;
+* `bytes`, the reply, for a read. `connections/dispatch.py` decides when it runs;
 * `Changes` for a blind write, which reads nothing;
-* `KeySteps` for a read-modify-write command; see `writes.py`;
-* `Atomic` for one that moves values between keys, and for a script; see `draft.py`;
-* `FlushAll`;
+* `KeySteps` for a read-modify-write command; see `execution/writes.py`;
+* `Atomic` for a script, a change of collections, or a move between keys; see `execution/draft.py`;
+* `FlushAll`, or the `TransactionState` that `EXEC` is to run;
 * `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_task`.
 """
 

@@ -1,4 +1,4 @@
-"""Commands that add to a number. `resp/connections/counters.py` has the fast path of `INCR`."""
+"""Commands that add to a number. `resp/connections/fast_path.py` has the fast path of `INCR`."""
 
 from __future__ import annotations
 

@@ -108,7 +108,7 @@ def answer(client: ClientState, task: ReplyTask, again: Callable[[], bytes | Rep
             next(task)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
-    start_read(client, view.in_turn(_begun(view, again) if view.is_reading else _paused(task)))
+    start_read(client, view.long_reads.in_order(_begun(view, again) if view.long_reads else _paused(task)))
     return None
 
 
@@ -119,8 +119,8 @@ def read_later(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
         next(task)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]
-    task = _begun(view, begin) if view.is_reading else _paused(task)
-    return (yield from view.in_turn(task))
+    task = _begun(view, begin) if view.long_reads else _paused(task)
+    return (yield from view.long_reads.in_order(task))
 
 
 def _paused(task: ReplyTask) -> ReplyTask:

@@ -30,16 +30,16 @@ def publish(client: ClientState, arguments: list[bytes]) -> Atomic:
 
 
 def _publish(channel: bytes, payload: bytes, draft: Draft) -> bytes:
-    client, outbox = draft.client, draft.outbox
+    client = draft.client
     if client.has_failed_write:
         raise Aborted(EARLIER_WRITE_FAILED)
-    outbox.size_bytes += len(channel) + len(payload) + MESSAGE_OVERHEAD_BYTES
-    if outbox.messages and outbox.size_bytes > (limit_bytes := client.limits.batch_bytes):
+    draft.message_bytes += len(channel) + len(payload) + MESSAGE_OVERHEAD_BYTES
+    if draft.messages and draft.message_bytes > (limit_bytes := client.limits.batch_bytes):
         raise Aborted(
             f"ERR a transaction or script publishes at most {limit_bytes} bytes (batch_limit_bytes). Nothing was "
             "written or sent: use a plain pipeline."
         )
-    outbox.messages.append((channel, payload))
+    draft.messages.append((channel, payload))
     return integer(client.server.pubsub.count_receivers(channel))
 
 

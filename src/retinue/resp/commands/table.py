@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, INTEGER, printable, word_of
 from retinue.resp.execution.draft import Atomic
+from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.execution.writes import Changes, FlushAll, KeySteps
 from retinue.resp.protocol.replies import CommandError, array, status
 from retinue.tokens import Role
@@ -20,11 +23,13 @@ PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 # Key positions among the arguments: first, last, and step.
 NO_KEY, ONE_KEY, TWO_KEYS, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, 2, 1), (1, -1, 1), (1, -1, 2)
 
-Run = Callable[["ClientState", list[bytes]], "bytes | Changes | KeySteps | Atomic | FlushAll | None"]
+Work = bytes | Changes | KeySteps | Atomic | FlushAll | TransactionState | None
+"""What the function of a command returns; see `__init__.py`."""
+Run = Callable[["ClientState", list[bytes]], Work]
 KeyFinder = Callable[[list[bytes]], list[bytes]]
 
 
-class CommandSpec(NamedTuple):
+class CommandSpec(msgspec.Struct, frozen=True):
     """An entry of the command table."""
 
     name: str
@@ -56,6 +61,8 @@ class CommandSpec(NamedTuple):
     """Finds the keys that have no fixed position."""
     may_write: bool = False
     """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
+    amplifies: bool = False
+    """Whether it is a write that may store more than its request has. Assumed if it has a source and a destination."""
 
     def allow(self, role: Role) -> None:
         """Raise `CommandError` if a client with this role may not use the command."""
@@ -96,7 +103,8 @@ def command(
 
     `fields` are the optional fields of `CommandSpec`. A subcommand must be registered after its command.
     """
-    fields = {"in_scripts": keys != NO_KEY, "reads_keyspace": keys != NO_KEY} | fields
+    amplifies = keys == TWO_KEYS or "movable_keys" in fields or "store" in names
+    fields = {"in_scripts": keys != NO_KEY, "reads_keyspace": keys != NO_KEY, "amplifies": amplifies} | fields
 
     def add(run: Run) -> Run:
         summary = (run.__doc__ or "").partition("\n")[0]
@@ -110,7 +118,7 @@ def command(
             else:
                 COMMANDS[word] = known
                 if name not in SUBCOMMANDS and not known.may_write:
-                    FAST_COMMANDS[word] = known
+                    FAST_COMMANDS[word] = FAST_COMMANDS[word.upper()] = known
         return run
 
     return add
@@ -131,7 +139,7 @@ def container(name: str, alone: Run | None = None, **fields: bool) -> None:
 
 def find(client: ClientState, arguments: list[bytes]) -> CommandSpec:
     """Look up the command of a request. Raises `CommandError` if it is unknown or not allowed."""
-    found = FAST_COMMANDS.get(arguments[0].lower())
+    found = FAST_COMMANDS.get(arguments[0])
     # The fast path, with `CommandSpec.takes` inlined.
     if found is not None and client.role >= found.role:  # noqa: SIM102
         if len(arguments) == found.arity or len(arguments) >= -found.arity > 0:
@@ -148,14 +156,16 @@ def find(client: ClientState, arguments: list[bytes]) -> CommandSpec:
     if not found.takes(arguments):
         raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
     if found.may_write and client.role >= WRITE and (client.node.cluster.leads or client.node.cluster.is_candidate):
-        return found._replace(role=WRITE)  # Otherwise the script runs as a read, and its writes get errors.
+        return msgspec.structs.replace(found, role=WRITE)  # Otherwise the writes of the script get errors.
     return found
 
 
 def find_for_script(arguments: list[bytes]) -> CommandSpec:
     """Look up a command that a script calls. Raises `CommandError`."""
-    found = COMMANDS.get(arguments[0].lower())
-    if found is None or (found := subcommand_of(found, arguments)) is None:
+    found = FAST_COMMANDS.get(arguments[0])
+    if found is None and (known := COMMANDS.get(arguments[0].lower())) is not None:
+        found = subcommand_of(known, arguments)
+    if found is None:
         raise CommandError(f"ERR Unknown Redis command called from script ('{printable(arguments[0])}')")
     if not found.takes(arguments):
         raise CommandError("ERR Wrong number of args calling Redis command from script")

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from retinue.node.limits import LONG_BYTES
 from retinue.resp.commands.table import ALL_KEYS, PUBLIC, READ, command
+from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.protocol.replies import OK, CommandError
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ def multi(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @command("exec", 1, PUBLIC, queued=False)
-def execute(client: ClientState, arguments: list[bytes]) -> None:
+def execute(client: ClientState, arguments: list[bytes]) -> TransactionState:
     """EXEC: runs the queued commands, all or none."""
     if not client.transaction.begun:
         raise CommandError("ERR EXEC without MULTI")
@@ -33,7 +34,8 @@ def execute(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     if client.transaction.buffered_bytes > LONG_BYTES:
         client.node.announce_long_step()
-    client.execute()
+    transaction, client.transaction = client.transaction, TransactionState(client.node)
+    return transaction
 
 
 @command("discard", 1, PUBLIC, queued=False)

@@ -1,20 +1,21 @@
-"""Memory for the replies of writes that return a value, such as `GETEX`.
+"""Memory for the replies of commands in a lane: writes such as `GETEX`, transactions, and reads between writes.
 
-Such a reply is built when the write runs, long after it was submitted, and is held until the write commits. So its size
-is estimated beforehand, and a connection submits no more writes than `BUDGET_BYTES` covers. If the values have grown
-meanwhile, the replies count towards the server's buffer limit, and beyond that of a reply the writes are refused.
+Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
+is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the values have grown
+meanwhile, the replies count towards the server's buffer limit, and beyond that of a reply commands are refused.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import product
 from typing import TYPE_CHECKING
 
 from retinue.core.entries import CollectionRow
 from retinue.resp.protocol.replies import CommandError, error
+from retinue.tokens import Role
 
 if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
     from retinue.resp.connections.connection import RespConnection
     from retinue.resp.keys import View
@@ -22,6 +23,13 @@ if TYPE_CHECKING:
 BUDGET_BYTES = 1 << 20
 
 _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
+
+_LOOKUPS = {"hget", "hexists", "hlen", "lindex", "llen", "scard", "sismember", "ttl", "type", "xlen", "zcard", "zscore"}
+"""Reads that are cheap on a collection of any size, so that they can be run once more to measure their reply."""
+
+_UNBOUNDED = {"eval", "evalsha", "hrandfield", "srandmember", "zrandmember"}
+_UNBOUNDED |= {"blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"}
+"""Commands whose reply has no bound that is known beforehand."""
 
 SMALL_REPLY_BYTES = 1024
 """Replies up to this size are not counted: the write window bounds their number."""
@@ -34,36 +42,54 @@ TOO_MANY_REPLIES = error(
 class ReplyBudget:
     """The replies of one connection's writes, since it last had none in flight."""
 
-    __slots__ = ("_expected_bytes", "_largest_write_bytes", "held_bytes")
+    __slots__ = ("_expected_bytes", "_largest_write_bytes", "_written_bytes", "held_bytes", "values_may_grow")
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
         """No write is in flight."""
-        self.held_bytes = self._expected_bytes = self._largest_write_bytes = 0
-
-    @property
-    def is_used_up(self) -> bool:
-        """Whether further writes must wait until all replies are sent."""
-        return self._expected_bytes > BUDGET_BYTES or self.held_bytes > BUDGET_BYTES
+        self.held_bytes = self._expected_bytes = self._largest_write_bytes = self._written_bytes = 0
+        self.values_may_grow = False
+        """A write in flight may store more than its request has, as `COPY` does."""
 
     def estimate(self, view: View, raw_key: bytes) -> int:
         """The size of a key's value when the next write runs: the current one, or that of a write in flight.
 
         For a collection, that is its average element.
         """
-        with suppress(CommandError):  # The command will reply with this error.
-            if (row := view.row(raw_key)) is not None:
-                size_bytes = (
-                    row.size_bytes // row.collection.count if isinstance(row, CollectionRow) else len(row.value)
-                )
-                return max(size_bytes, self._largest_write_bytes)
-        return self._largest_write_bytes
+        try:
+            row = view.find(view.name_of(raw_key))
+        except CommandError:  # The command will reply with this error.
+            row = None
+        if row is None:
+            return self._largest_write_bytes
+        size_bytes = row.size_bytes // row.collection.count if isinstance(row, CollectionRow) else len(row.value)
+        return max(size_bytes, self._largest_write_bytes)
+
+    def bound(self, client: ClientState, command: CommandSpec, arguments: list[bytes], queued_bytes: int = 0) -> int:
+        """The size of a reply at most, after the writes in flight and a transaction. `BUDGET_BYTES` if unknown."""
+        written_bytes = self._written_bytes + queued_bytes
+        if command.role is Role.WRITE and not (command.name in _UNBOUNDED or returns_value(command, arguments)):
+            return 0
+        if self.values_may_grow or command.movable_keys or not command.keys[0] or command.name in _UNBOUNDED:
+            return BUDGET_BYTES
+        try:
+            if command.name in _LOOKUPS and isinstance(reply := command.run(client, arguments), bytes):
+                return len(reply) + written_bytes
+            stored_bytes = sum(row.size_bytes for row in map(client.view.row, command.keys_in(arguments)) if row)
+        except CommandError:
+            return BUDGET_BYTES
+        return (stored_bytes + written_bytes) * (len(arguments) - 1)  # Each argument may ask for the same bytes.
+
+    def has_room_for(self, reply_bytes: int) -> bool:
+        """Whether replies of this size fit beside those that are expected."""
+        return self._expected_bytes + reply_bytes < BUDGET_BYTES and self.held_bytes < BUDGET_BYTES
 
     def reserve(self, write_bytes: int, reply_bytes: int) -> None:
-        """Account for a write that is submitted."""
+        """Account for a command that is submitted."""
         self._expected_bytes += reply_bytes
+        self._written_bytes += write_bytes
         if write_bytes > self._largest_write_bytes:
             self._largest_write_bytes = write_bytes
 

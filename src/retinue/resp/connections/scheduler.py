@@ -13,12 +13,15 @@ A lone small request takes no turn and no part of the window: there is at most o
 from __future__ import annotations
 
 import logging
+import math
 import re
 import time
 from collections import deque
 from typing import TYPE_CHECKING
 
+from retinue.node.work import WINDOW_ITEMS
 from retinue.resp.connections.slots import DeferredSlot
+from retinue.resp.connections.turns import take_turn
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
@@ -28,10 +31,8 @@ log = logging.getLogger("retinue.resp.scheduler")
 
 BUDGET_S = 0.005
 TURN_S = 0.002
-
-WINDOW = 2048
-"""No turn starts writes while this weight is in flight. A write weighs 1 for each key and each `WEIGHT_BYTES`."""
-WEIGHT_BYTES = 8192
+REFILL_BELOW_S = 0.004
+"""A refill costs a loop iteration, which a budget that is nearly full does not need."""
 
 SHORT_BYTES = 1024
 SHORT_TURNS = 16
@@ -68,14 +69,18 @@ class Scheduler:
 
     def __init__(self, server: RespServer) -> None:
         self.in_flight = 0
-        """The weight of the writes that turns have started, and whose replies have not been sent."""
+        """The items (`node/work.py`) of the writes that turns have started, and whose replies have not been sent."""
         self.allowance = 0
-        """The weight that the current turn may still start. The connection subtracts what it starts."""
+        """The items that the current turn may still start. The connection subtracts what it starts."""
+        self.in_turn = False
+        """Commands start in a turn, not as a lone request."""
+        self.turn_ends_s = math.inf
+        """When the current turn ends; never until it has made progress, by a command or a part of a large request."""
         self.left_s = BUDGET_S
         """What remains of the budget of this loop iteration."""
         self._server = server
         self._max_pending = server.settings.max_pending_writes
-        self._window = min(WINDOW, self._max_pending)
+        self._window = min(WINDOW_ITEMS, self._max_pending)
         self._for_time, self._for_window = _Queue(), _Queue()
         self._for_disk: dict[RespConnection, None] = {}
         self._stalled_until_s = 0.0
@@ -125,19 +130,21 @@ class Scheduler:
     def charge(self, begun_s: float) -> None:
         """Take the time since `begun_s` from the budget."""
         self.left_s -= time.monotonic() - begun_s
-        if not self._is_scheduled:
+        if self.left_s < REFILL_BELOW_S and not self._is_scheduled:
             self._schedule()
 
     def _run_turn(self, connection: RespConnection, *, may_write: bool) -> None:
         begun_s = time.monotonic()
         given = self.allowance = self._max_pending - self.in_flight if may_write and self._has_room else 0
+        self.in_turn = True
         try:
-            connection.take_turn(begun_s + TURN_S)
-            if weight := given - self.allowance:
-                self._add_to_window(connection, weight)
+            take_turn(connection, begun_s + TURN_S)
+            if items := given - self.allowance:
+                self._add_to_window(connection, items)
         except Exception:
             log.exception("the input of the Redis client at %s could not be handled: closed", connection.address)
             connection.transport.abort()
+        self.in_turn, self.turn_ends_s = False, math.inf
         self.charge(begun_s)
 
     def _schedule(self) -> None:
@@ -174,20 +181,20 @@ class Scheduler:
         self._stalled_until_s = time.monotonic() + self._server.settings.write_timeout_ms / 1000
         self._schedule()
 
-    def _add_to_window(self, connection: RespConnection, weight: int) -> None:
+    def _add_to_window(self, connection: RespConnection, items: int) -> None:
         """Count the writes of a turn until the last pending one is finished; a connection's writes finish in order."""
         for slot in reversed(connection.slots):
             if slot.reply is None and not isinstance(slot, DeferredSlot):
-                self.in_flight += weight
-                connection.turns_in_flight.append((slot, weight))
+                self.in_flight += items
+                connection.turns_in_flight.append((slot, items))
                 return
 
     def release(self, connection: RespConnection) -> None:
         """Take the finished writes of a connection out of the window; all of them if it is closed."""
         started = connection.turns_in_flight
         while started and (started[0][0].reply is not None or connection.closed):
-            slot, weight = started.popleft()
-            self.in_flight -= weight
+            slot, items = started.popleft()
+            self.in_flight -= items
             if slot.reply and not slot.reply.startswith(b"-"):
                 self._stalled_until_s = 0.0
         if self._for_window.count:
@@ -196,6 +203,7 @@ class Scheduler:
 
 def _is_short(connection: RespConnection) -> bool:
     """Whether a turn is likely to be short. A script is little input, but may be much work."""
-    if connection.input_bytes + len(connection.unparsed) > SHORT_BYTES:
+    requests = connection.requests
+    if requests.in_flight_bytes + len(requests.unparsed) > SHORT_BYTES:
         return False
-    return not _SCRIPT.search(connection.backlog[0][0] if connection.backlog else connection.unparsed[:16])
+    return not _SCRIPT.search(requests.backlog[0][0] if requests.backlog else requests.unparsed[:16])

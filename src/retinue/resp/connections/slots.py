@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
+from retinue.resp.connections.states import LONE_WRITE
 from retinue.resp.protocol.replies import INTERNAL_ERROR, OK, CommandError, error, refusal
 
 if TYPE_CHECKING:
@@ -46,12 +47,10 @@ class Slot:
             if result.reason in (Reason.TIMEOUT, Reason.EXPIRED, Reason.UNCONFIRMED):
                 self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)
-        elif self.connection.lone_slot is self:
+        elif self.connection.state is LONE_WRITE:
             self.connection.reply_now(reply, result.version)
         else:
             self.fill(reply * count, result.version)
-
-    settle = resolve  # the earlier name
 
     def fill_from(self, task: ReplyTask) -> Generator[Pause, None, None]:
         """Step a task while its client is connected, and set its reply."""

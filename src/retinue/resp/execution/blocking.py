@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 
 from retinue.core.events import Result
 from retinue.node.writes.batch import State
-from retinue.node.writes.commands import Lane
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
 from retinue.resp.connections.slots import DeferredSlot
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
 
 Taken = tuple[bytes, Popped | None]
-"""The reply, and what needs a receipt."""
+"""The reply, and what needs a pop receipt."""
 
 Attempt = Callable[[Draft], Taken | None]
 """Returns `None` if there is nothing yet."""
@@ -60,12 +59,14 @@ class BlockedCommand(DeferredSlot):
         self.ends_s = time.monotonic() + (timeout_s or math.inf)
         self._timer = connection.server.loop.call_later(timeout_s, self.give_up) if timeout_s else None
 
-    def begin(self, lane: Lane, blocking: Blocking) -> None:
+    def begin(self, blocking: Blocking) -> None:
         """Make the first attempt, after the earlier writes of the connection."""
         client = self.connection
-        waiter = client.node.begin_waiting(lane, self, client.id, blocking.keys, blocking.type)
+        client.blocked = self
+        client.add_slot(self, is_barrier=True)
+        waiter = client.node.begin_waiting(client.lane, self, client.id, blocking.keys, blocking.type)
         waiter.after_id, waiter.is_pop = blocking.after_id, blocking.is_pop
-        self._waiter = waiter if client.blocked is self else None  # It may have been refused at once.
+        self._waiter = waiter if client.blocked is self else None  # The command may have been refused at once.
         if self.is_abandoned:
             self.give_up()
 
@@ -98,7 +99,7 @@ class BlockedCommand(DeferredSlot):
     def end(self, result: Result | None) -> None:
         """Reply. A node that stops leading closes the connection instead: workers reconnect, but exit on an error."""
         client = self.connection
-        client.blocked = self._waiter = None  # It refers to this command: without the GC, neither would be freed.
+        client.blocked = self._waiter = None  # The waiter refers to this command: only the GC would free them.
         if self._timer is not None:
             self._timer.cancel()
         if result is DEPOSED or (result is None and client.closing):

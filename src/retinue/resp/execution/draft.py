@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -17,15 +16,12 @@ import msgspec
 from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import garbage
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.events import Outcome, Result
 from retinue.core.names import TAKEN_JOBS_NAME
 from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
-from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
-from retinue.resp.connections.slots import Slot
-from retinue.resp.execution.step_clock import StepClock
+from retinue.resp.execution.step_clock import LONG_S, StepClock
 from retinue.resp.execution.writes import (
     Changes,
     KeySteps,
@@ -36,18 +32,12 @@ from retinue.resp.execution.writes import (
     sum_of,
 )
 from retinue.resp.keys import View
-from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error, refusal
-from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message, Outbox
+from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error
+from retinue.resp.pubsub import Message
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
-    from retinue.resp.connections.connection import RespConnection
-
-PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: send it again"
-
-KEY_S = 1e-5
-"""The time of the work counts towards a step of the executor like one key for each such span."""
 
 
 class Aborted(Exception):
@@ -72,16 +62,15 @@ class Draft(View):
     """
 
     def __init__(self, client: ClientState, state: State | None = None) -> None:
-        super().__init__(client.node, client.view.database)
+        View.__init__(self, client.node, client.view.database)
         self.client = client
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
         self.has_listed_keys = False
-        self.clock = StepClock(client.node.limits, client.node.announce_long_step)
-        self.outbox = Outbox()
-        """The messages to send if the work commits."""
-        begun_ns = time.time_ns()
-        self.now_ns, self.now_ms = lambda: begun_ns, lambda: begun_ns // 1_000_000
+        self.begun_s = time.monotonic()
+        self.messages: list[Message] = []
+        """What is published if the work commits."""
+        self.message_bytes = 0
         self.is_writable = state is not None
         self.changed_elements = 0
         self.taken: list[bytes] = []
@@ -89,9 +78,23 @@ class Draft(View):
         self.is_unfinished = False
         """See `Repeated`."""
         self._state = state
+        self._clock: StepClock | None = None
+        self._now_ns = 0
         self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
         self._changed_bytes = self._key_bytes = self._patched_keys = 0
+
+    @property
+    def clock(self) -> StepClock:
+        """The clock of the work. Only scripts and long work need one."""
+        if self._clock is None:
+            self._clock = StepClock(self.limits, self._node.announce_long_step, self.begun_s)
+        return self._clock
+
+    def now_ns(self) -> int:
+        """The wall clock when the work first asked for it."""
+        self._now_ns = self._now_ns or time.time_ns()
+        return self._now_ns
 
     def run(self, work: Callable[[Draft], bytes]) -> tuple[bytes, Writes]:
         """The reply of `work`, and the last write of each key."""
@@ -101,7 +104,7 @@ class Draft(View):
             reply = work(self)
             self.check()
         except (Aborted, CommandError) as failed:
-            self.outbox.messages.clear()
+            self.messages.clear()
             for stored in self._changed.values():
                 if stored is not None and stored.patch is not None:
                     stored.patch.base.open()  # Undo a large patch now, while the step is announced.
@@ -112,13 +115,13 @@ class Draft(View):
 
     def check(self) -> None:
         """Announce the work if it is long. Raises `CommandError` beyond a limit."""
-        if self.clock.is_over():
+        if time.monotonic() > self.begun_s + LONG_S and self.clock.is_over():
             raise StepTooLarge(self.clock.error)
         if garbage and self.clock.is_long:
             garbage.clear()  # No task frees it until the work ends.
         limits = self.limits
         held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
-        if held_bytes + self.outbox.size_bytes > limits.step_bytes:
+        if held_bytes + self.message_bytes > limits.step_bytes:
             raise StepTooLarge(f"ERR {limits.memory_error}")
         if (keys := len(self._changed)) <= limits.batch_keys and self._changed_bytes <= limits.batch_bytes:
             return
@@ -144,6 +147,10 @@ class Draft(View):
     def get(self, key: str) -> StoredValue | None:
         """The stored value of a key."""
         return stored_value_of(self.find(key))
+
+    def show(self, values: dict[str, StoredValue | None]) -> None:
+        """Let reads see these values instead of the current ones."""
+        self._changed = values
 
     def candidates(self, prefix: bytes) -> Iterable[str]:
         """Every key with `prefix` that may exist, perhaps twice. Until the index is built, this passes over all."""
@@ -201,7 +208,8 @@ class Draft(View):
         """Run a command and return its reply."""
         try:
             # The client's token may have lost the role since the command was queued.
-            command.allow(self.client.role)
+            if self.client.role < command.role:
+                command.allow(self.client.role)
             result = command.run(self.client, arguments)
             if isinstance(result, bytes):
                 return result
@@ -229,69 +237,3 @@ class Draft(View):
                 self.put(key, after)
             replies.append(reply)
         return sum_of(replies)
-
-
-class AtomicCommand(Slot):
-    """Atomic work as the executor runs it."""
-
-    __slots__ = ("_commit_reply", "_has_writes", "_is_unfinished", "_messages", "_work", "keys", "needs_confirmation")
-    reads = True
-
-    def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
-        super().__init__(connection)
-        self.keys = list(dict.fromkeys(atomic.keys))
-        self._work = atomic.work
-        self._commit_reply = b""
-        self._messages: list[Message] = []
-        self._has_writes = self._is_unfinished = self.needs_confirmation = False
-
-    def run(self, state: State) -> Writes:
-        """Do the work, and add the keys that it turned out to use."""
-        connection, draft = self.connection, Draft(self.connection, state)
-        reply, writes = draft.run(self._work)
-        if draft.taken and writes:
-            draft.report_taken(connection.lane)
-        self.keys = list(dict.fromkeys(self.keys) | draft.used)
-        self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
-        outbox, self._is_unfinished = draft.outbox, draft.is_unfinished
-        state.work = int((time.monotonic() - draft.clock.begun_s) / KEY_S)
-        if len(reply) + outbox.size_bytes > SMALL_REPLY_BYTES:
-            if connection.reply_budget.held_bytes > draft.limits.reply_bytes:
-                self._commit_reply, self._messages = TOO_MANY_REPLIES, []
-                return ()
-            reply = charge_reply(connection, reply, outbox.size_bytes)
-        self._commit_reply, self._messages, self._has_writes = reply, outbox.messages, bool(writes)
-        return writes
-
-    def finish(self, result: Result) -> None:
-        """Deliver the messages, and reply."""
-        if not self._messages or result.outcome is not Outcome.COMMITTED:
-            self.resolve(result, self._commit_reply)
-        elif self.connection.has_failed_write:  # One that was refused alone, in the same batch.
-            self.resolve(result, self._commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
-        else:
-            self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))
-
-
-class RepeatedCommand(AtomicCommand):
-    """A `Repeated` removal. Its replies are summed, and later commands must wait for it."""
-
-    __slots__ = ("_replies",)
-
-    def __init__(self, connection: RespConnection, repeated: Repeated) -> None:
-        super().__init__(connection, repeated)
-        self._replies: list[bytes] = []
-
-    def finish(self, result: Result) -> None:
-        """Run again, or reply."""
-        is_committed = result.outcome is Outcome.COMMITTED
-        reply = self._commit_reply if is_committed else refusal(self.connection.node, result)
-        if reply[:1] == b"-":
-            self.connection.has_failed_write = True
-            # The code of the error stays, because clients retry or fail over on it.
-            self.fill(error(f"{reply[1:].split()[0].decode()} {PARTLY_REMOVED}") if self._replies else reply)
-        elif self._is_unfinished:
-            self._replies.append(reply)
-            self.connection.node.submit(self.connection.lane, self, is_limited=False)
-        else:
-            self.resolve(result, sum_of([*self._replies, reply]))

@@ -76,10 +76,8 @@ class Scripts:
         sha = script.lower() if is_sha else self.load(script, draft)
         if sha not in self._sources:
             raise CommandError(NO_SCRIPT)
-        from retinue.resp.lua import flags_of
-
         source = self._sources[sha] = self._sources.pop(sha)
-        call = partial(self._call, draft, is_read_only or "no-writes" in flags_of(source))
+        call = partial(self._call, draft, is_read_only or self._sandbox.is_read_only(source))
         protocol, database = draft.client.protocol, draft.database
         try:
             return self._sandbox.run(sha.decode(), source, keys, args, call, protocol, draft.clock)

@@ -17,7 +17,7 @@ READER_LIMIT_S = 0.6
 
 
 class StepClock:
-    """Runs from its creation. `announce` makes the cluster wait for this node."""
+    """Runs from `begun_s`, or from its creation. `announce` makes the cluster wait for this node."""
 
     __slots__ = (
         "_announce_at_s",
@@ -25,17 +25,15 @@ class StepClock:
         "_cpu_begun_s",
         "_limits",
         "announce",
-        "begun_s",
         "has_script",
         "is_for_reader",
     )
 
-    def __init__(self, limits: StepLimits, announce: Callable[[], None]) -> None:
+    def __init__(self, limits: StepLimits, announce: Callable[[], None], begun_s: float = 0.0) -> None:
         self.announce = announce
         self.has_script = self.is_for_reader = False
-        self.begun_s = time.monotonic()
         self._limits = limits
-        self._announce_at_s = self._check_at_s = self.begun_s + LONG_S
+        self._announce_at_s = self._check_at_s = (begun_s or time.monotonic()) + LONG_S
         self._cpu_begun_s = 0.0
 
     def is_over(self) -> bool:

@@ -8,7 +8,8 @@ from retinue.core.events import Outcome, Result
 from retinue.core.names import Database
 from retinue.node.limits import LONG_BYTES
 from retinue.node.writes.watched_keys import WatchedKeys
-from retinue.resp.execution.draft import Atomic, AtomicCommand, Draft
+from retinue.resp.execution.atomic import AtomicCommand
+from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.keys import View
 from retinue.resp.protocol.parser import ARGUMENT_OVERHEAD_BYTES
 from retinue.resp.protocol.replies import NO_LIST, CommandError, array, reply_too_large
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.resp.commands import CommandSpec
     from retinue.resp.connections.connection import RespConnection
+
+_WRITE = Role.WRITE  # Each access to an enum member costs a lookup.
 
 
 class TransactionState:
@@ -31,22 +34,30 @@ class TransactionState:
         self.writes = False
         """One of the commands may write."""
         self.buffered_bytes = 0
-        self.selects = False
-        """One of the commands is `SELECT`."""
+        self.commands: list[tuple[CommandSpec, list[bytes]]] = []
+        self.argument_count = 0
+        self.amplifies = False
+        """See `CommandSpec.amplifies`."""
+        self.concerns_client = False
+        """One of the commands, such as `SELECT`, may read or change the client's state, so later commands wait."""
         self._selected: Database | None = None
         """The database at the end of the last run, if that was complete."""
         self._mark = ""
-        """That of the first marked name among the watched keys."""
+        """The mark of the first marked name among the watched keys."""
         self._node = node
-        self._commands: list[tuple[CommandSpec, list[bytes]]] = []
         self._watched = WatchedKeys()
 
-    def add(self, command: CommandSpec, arguments: list[bytes], limit_bytes: int) -> None:
-        """Queue a command. Raises `CommandError`."""
-        self._hold(arguments, limit_bytes)
-        self._commands.append((command, arguments))
-        self.selects |= command.name == "select"
-        self.writes |= command.role is Role.WRITE
+    def add(self, command: CommandSpec, arguments: list[bytes], limit_bytes: int) -> int:
+        """Queue a command, and return the memory that it takes. Raises `CommandError`."""
+        size_bytes = self._hold(arguments, limit_bytes)
+        self.commands.append((command, arguments))
+        self.argument_count += len(arguments)
+        if command.role is _WRITE:
+            self.writes = True
+            self.amplifies |= command.amplifies
+        elif not command.reads_keyspace:
+            self.concerns_client = True
+        return size_bytes
 
     def watch(self, raw_key: bytes, view: View, limit_bytes: int) -> None:
         """Watch a key. Raises `CommandError`."""
@@ -59,49 +70,42 @@ class TransactionState:
 
     def unwatch(self) -> None:
         """Unwatch all keys."""
-        self._node.unwatch_keys(self._watched)
+        if self._watched.versions:
+            self._node.unwatch_keys(self._watched)
 
     def note_refusal(self) -> None:
         """The transaction was refused. If it records a popped job in a hash, as Celery does, the job goes back."""
-        values = [arguments[-1] for command, arguments in self._commands if command.name == "hset"]
+        values = [arguments[-1] for command, arguments in self.commands if command.name == "hset"]
         self._node.give_back_recorded(values)
 
-    def _hold(self, arguments: list[bytes], limit_bytes: int) -> None:
+    def _hold(self, arguments: list[bytes], limit_bytes: int) -> int:
         size_bytes = sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
         if self.buffered_bytes + size_bytes > limit_bytes:
             setting = self._node.limits.setting_of(limit_bytes)
             raise CommandError(f"ERR a transaction has at most {limit_bytes} bytes ({setting})")
         self.buffered_bytes += size_bytes
-
-    @property
-    def queued(self) -> int:
-        """The number of queued commands."""
-        return len(self._commands)
+        return size_bytes
 
     @property
     def has_only_scripts(self) -> bool:
         """Whether each queued command is a script."""
-        return all(command.name in ("eval", "evalsha") for command, _ in self._commands)
-
-    @property
-    def argument_count(self) -> int:
-        """The number of arguments of all queued commands."""
-        return sum([len(arguments) for _, arguments in self._commands])
+        return all(command.name in ("eval", "evalsha") for command, _ in self.commands)
 
     def keys(self, view: View) -> list[str]:
         """The keys that are watched, or named by a command. Those after a `SELECT` are found by running it."""
-        named = [view.name_of(raw) for command, arguments in self._commands for raw in command.keys_in(arguments)]
-        return [*self._watched.versions, *named]
+        named = {raw_key: None for command, arguments in self.commands for raw_key in command.keys_in(arguments)}
+        return [*self._watched.versions, *map(view.name_of, named)]
 
     def run(self, draft: Draft) -> bytes:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
         if self.buffered_bytes > LONG_BYTES:
             draft.clock.announce()
         self._selected = None
-        if self._mark not in ("", draft.database.mark) or self._watched.is_broken(self._node.cluster.epoch, draft.find):
+        is_renamed = self._mark not in ("", draft.database.mark)
+        if is_renamed or (self._watched.versions and self._watched.is_broken(self._node.cluster.epoch, draft.find)):
             return NO_LIST[draft.client.protocol]
         replies, size_bytes = [], 0
-        for command, arguments in self._commands:
+        for command, arguments in self.commands:
             replies.append(draft.reply(command, arguments))
             draft.check()
             size_bytes += len(replies[-1])
@@ -109,6 +113,15 @@ class TransactionState:
                 raise reply_too_large(draft.limits, "split the transaction")
         self._selected = draft.database
         return array(replies)
+
+    def run_reads(self, connection: RespConnection) -> None:
+        """Run a transaction that does not write, and reply."""
+        try:
+            reply, _ = Draft(connection).run(self.run)
+            connection.send_reply(reply)
+            self.keep_database(connection)
+        finally:
+            self.unwatch()
 
     def keep_database(self, connection: RespConnection) -> None:
         """The last run counts, and so does its `SELECT`."""

@@ -120,12 +120,12 @@ class StepsCommand(Slot):
     __slots__ = ("_needs_string", "_step", "commit_reply", "keys")
     reads = needs_confirmation = True
 
-    def __init__(self, connection: RespConnection, keys: list[str], step: KeyStep, needs_string: bool = False) -> None:
+    def __init__(self, connection: RespConnection, steps: KeySteps) -> None:
         self.connection = connection
         self.reply = None
-        self.keys = keys
-        self._needs_string = needs_string
-        self._step = step
+        self.keys = steps.keys if len(steps.keys) == 1 else list(dict.fromkeys(steps.keys))
+        self._needs_string = steps.needs_string
+        self._step = steps.step
         self.commit_reply = b""
         """The reply if the entry commits."""
 

@@ -25,7 +25,7 @@ from retinue.resp.execution.step_clock import StepClock
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls
 from retinue.resp.lua.collector import gc_paused
-from retinue.resp.lua.shebang import body_of
+from retinue.resp.lua.shebang import body_of, flags_of
 from retinue.resp.protocol.replies import CommandError
 
 log = logging.getLogger(__name__)
@@ -123,6 +123,10 @@ class Sandbox:
             load((resources.files(__package__) / f"{name}.lua").read_bytes(), b"=sandbox")(shared)
         self._dump, self._store, self._add_inputs = shared[b"dump"], shared[b"store"], shared[b"add_inputs"]
         self._run, self._tidy = shared[b"run"], shared[b"tidy"]
+
+    def is_read_only(self, source: bytes) -> bool:
+        """Whether a script declares that it does not write. Raises `CommandError` for a bad declaration."""
+        return "no-writes" in flags_of(source)
 
     def check(self, source: bytes, clock: StepClock) -> None:
         """Raises `CommandError` unless the script compiles."""

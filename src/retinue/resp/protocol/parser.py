@@ -1,4 +1,4 @@
-"""Incremental parser of RESP requests, and the recognizers of the fast paths.
+"""Incremental parser of RESP requests.
 
 A request is a line `*<number of arguments>`, then for each argument a line `$<size>` and its bytes; or it is an inline
 command, a line of words quoted as in a shell. Anything else closes the connection with Redis's own error.
@@ -7,9 +7,6 @@ command, a line of words quoted as in a shell. Anything else closes the connecti
 from __future__ import annotations
 
 import re
-
-from retinue.core.entries import RichValue, content_of
-from retinue.core.names import MARK_START
 
 INLINE_LIMIT_BYTES = 64 * 1024
 ARGUMENTS_MAX = (1 << 31) - 1
@@ -26,19 +23,6 @@ _ARRAY, _ZERO = b"*0"
 # The sizes of nearly all arguments, by their header lines: a lookup is faster than parsing a number.
 _SIZES = {b"$%d" % size: size for size in range(1000)}
 _COUNTS = {b"*%d" % count: count for count in range(1, UNAUTHENTICATED_ARGUMENTS_MAX + 1)}
-
-# `SET key value` as text: the possible prefixes before a key of each size, and the header of a value of each size.
-SET_STARTS = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
-_SET_HEADS = [[(start + line).decode() for start in SET_STARTS if size] for line, size in _SIZES.items()]
-_SIZE_LINES = [line.decode() for line in _SIZES]
-SET_START_BYTES = len(SET_STARTS[0])
-_SET_LINES = 7
-
-# `GET key`: the size of the key, by all lines before it.
-GET_STARTS = (b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n")
-_GET_KEY_SIZES = {start + line: size for start in GET_STARTS for line, size in _SIZES.items()}
-
-_LONE_LIMIT_BYTES = 2048
 
 # The first line of an HTTP request. Its method may be the name of a command.
 _HTTP = re.compile(rb"\S+ \S+ HTTP/[0-9.]+\r?")
@@ -74,6 +58,8 @@ class RequestParser:
         """Set once, on malformed input; all further input is ignored."""
         self.foreign = ""
         """The name of another protocol that the client speaks, set with `error`. It gets no reply; nothing runs."""
+        self.buffered_bytes = 0
+        """The memory that the partial request takes; 0 only between requests."""
         # The partial request: its complete arguments and their bytes, how many are missing, and the start of the next
         # one, which cannot be parsed until `_needed` bytes of it have arrived.
         self._arguments: list[bytes] = []
@@ -83,11 +69,9 @@ class RequestParser:
         self._needed = 0
         self._skipped = 0  # how much of an oversized argument has yet to arrive
 
-    @property
-    def buffered_bytes(self) -> int:
-        """The memory that the partial request takes; 0 only between requests."""
-        is_partial = bool(self._missing or self._skipped)
-        return len(self._rest) + self._taken + ARGUMENT_OVERHEAD_BYTES * len(self._arguments) + is_partial
+    def _measure(self) -> None:
+        overhead_bytes = ARGUMENT_OVERHEAD_BYTES * len(self._arguments) + (1 if self._missing or self._skipped else 0)
+        self.buffered_bytes = len(self._rest) + self._taken + overhead_bytes
 
     @property
     def missing_bytes(self) -> int:
@@ -103,6 +87,7 @@ class RequestParser:
         elif self._rest:
             self._rest += data
             if len(self._rest) < self._needed:
+                self._measure()
                 return []
             data = bytes(self._rest)
             self._rest.clear()
@@ -113,6 +98,7 @@ class RequestParser:
                 self._rest += data[position:]
             elif left:
                 self._skipped = -left
+            self._measure()
             if self.buffered_bytes > self.request_limit:
                 self._arguments, self._taken = Oversized(self._arguments[:1]), 0
                 self._arguments.is_too_long = True
@@ -120,6 +106,7 @@ class RequestParser:
             self.error = f"Protocol error: {problem}"
             self._arguments, self._taken, self._missing, self._skipped = [], 0, 0, 0
             self._rest.clear()
+        self._measure()
         return commands
 
     def _read(self, data: bytes, commands: list[list[bytes]]) -> int:
@@ -223,74 +210,6 @@ def first_line(data: memoryview, size_bytes: int, missing_bytes: int) -> bytes:
         return bytes(data[:missing_bytes])
     line, end, _ = bytes(data[:size_bytes]).partition(b"\n")
     return line + end
-
-
-def lone_get(data: bytes) -> bytes | None:
-    """The key, if `data` is exactly one `GET key`: the fast path of GET, for keys below 1,000 bytes."""
-    if len(data) > _LONE_LIMIT_BYTES:
-        return None
-    lines = data.rsplit(b"\r\n", 2)
-    return lines[1] if len(lines) == 3 and _GET_KEY_SIZES.get(lines[0]) == len(lines[1]) and not lines[2] else None
-
-
-def lone_command(data: bytes) -> list[bytes] | None:
-    """The arguments, if `data` is exactly one request with a few small arguments, none with a CRLF."""
-    if len(data) > _LONE_LIMIT_BYTES:
-        return None
-    lines = data.split(b"\r\n")
-    arguments, index = lines[2::2], 1
-    if lines[-1] or _COUNTS.get(lines[0]) != len(arguments) or len(lines) % 2:
-        return None
-    for argument in arguments:
-        if _SIZES.get(lines[index]) != len(argument):
-            return None
-        index += 2
-    return arguments
-
-
-def lone_set(data: bytes) -> tuple[str, str | RichValue] | None:
-    """Key and value, if `data` is exactly one `SET key value`.
-
-    This is the fast path of SET, for the usual case: an ASCII key, sizes below 1,000 bytes, no CRLF in key or value.
-    """
-    if len(data) > _LONE_LIMIT_BYTES:
-        return None
-    is_ascii = data.isascii()
-    text = data.decode() if is_ascii else data.decode("latin-1")  # One character for each byte.
-    try:
-        head, key, size, value, rest = text.rsplit("\r\n", 4)
-        if head not in _SET_HEADS[len(key)] or size != _SIZE_LINES[len(value)] or rest or key[0] == MARK_START:
-            return None
-    except (ValueError, IndexError):  # Too few lines, or a size above the tables.
-        return None
-    if is_ascii:
-        return key, value
-    return (key, content_of(value.encode("latin-1"))) if key.isascii() else None
-
-
-def only_sets(data: bytes) -> list[tuple[str, str | RichValue, int]]:
-    """Key, value and bytes of each request, if `data` is a pipeline of such `SET`s and nothing else; else empty."""
-    start, sets = data[:SET_START_BYTES], []
-    if start not in SET_STARTS or data.find(start, 1, _LONE_LIMIT_BYTES) < 0:
-        return []
-    for rest in data.split(start)[1:]:
-        request = start + rest
-        found = lone_set(request)
-        if found is None:
-            return []
-        sets.append((found[0], found[1], len(request)))
-    return sets
-
-
-def leading_sets(data: bytes, limit: int) -> list[tuple[str, str | RichValue, int]]:
-    """Like `only_sets`, for at most the first `limit` requests, and without a last one that is incomplete."""
-    start = data[:SET_START_BYTES]
-    if len(data) > limit * SET_START_BYTES and data.count(start) > limit:
-        return only_sets(data[: -len(start + data.split(start, limit + 1)[-1])])
-    last = data.rfind(start)
-    lines = data.count(b"\r\n", last)
-    is_cut = lines < _SET_LINES or (lines <= _SET_LINES + 2 and start.startswith(data[data.rfind(b"*") :]))
-    return only_sets(data[:last] if is_cut else data)
 
 
 def _number(text: bytes) -> int:

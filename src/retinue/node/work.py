@@ -1,0 +1,17 @@
+"""The one unit of work, the *item*: what it takes to change one key or element. Here are its prices and its budgets.
+
+Items decide how work is shared out. What refuses a step is its memory and CPU time (`limits.py`).
+"""
+
+# --- what counts as one item, beside a key or an element ---
+
+ITEM_S = 1e-5
+"""The running time of a command, transaction or script."""
+
+BYTES_PER_ITEM = 8192
+"""The bytes of a request or a reply."""
+
+# --- budgets ---
+
+WINDOW_ITEMS = 2048
+"""No pipeline starts a write while so much is in flight (`resp/connections/scheduler.py`)."""

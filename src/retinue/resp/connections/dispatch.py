@@ -1,0 +1,208 @@
+"""Starting one request: it is refused, queued for `EXEC`, run as a read, or submitted to the connection's lane.
+
+Commands take effect in arrival order. The lane keeps that order, so its commands start without waiting for each other,
+and share log entries. These are the writes, the transactions that write, and short reads between them. Any other
+command starts once all earlier ones have their replies.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from retinue.core.events import Outcome, Reason, Result
+from retinue.node.work import BYTES_PER_ITEM
+from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec, Work, find
+from retinue.resp.connections.large_requests import check_request
+from retinue.resp.connections.reply_budget import returns_value
+from retinue.resp.connections.slots import Slot
+from retinue.resp.execution.atomic import AtomicCommand, PipelinedRead, RepeatedCommand
+from retinue.resp.execution.blocking import BlockedCommand, BlockedRead, Blocking
+from retinue.resp.execution.draft import Atomic, Draft, Repeated
+from retinue.resp.execution.transactions import ExecCommand, TransactionState
+from retinue.resp.execution.writes import FlushAll, KeySteps, PutCommand, StepsCommand
+from retinue.resp.protocol.parser import UNAUTHENTICATED_BULK_MAX, Oversized
+from retinue.resp.protocol.replies import INTERNAL_ERROR, LOADING, CommandError, error, read_only, refusal
+
+if TYPE_CHECKING:
+    from retinue.resp.connections.connection import RespConnection
+
+log = logging.getLogger("retinue.resp.connection")
+
+LOOKAHEAD = 16
+"""A read joins the lane only if a write may follow within so many requests. Otherwise waiting is cheaper."""
+
+_OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
+_WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
+
+
+def start(connection: RespConnection, arguments: list[bytes]) -> bool:
+    """Start a request; false if it must wait for earlier replies, or for the scheduler."""
+    if connection.closing or connection.write_paused:
+        return connection.closing
+    transaction = connection.transaction
+    try:
+        if type(arguments) is Oversized or connection.requests.in_flight_bytes > connection.limits.small_request_bytes:
+            check_request(connection, arguments)
+        command = find(connection, arguments)
+        if transaction.begun and command.queued:
+            _queue(connection, command, arguments)
+            return True
+    except CommandError as refused:
+        _refuse(connection, arguments[0], str(refused))
+        return True
+    if connection.slots and connection.has_barrier:
+        return False
+    try:
+        if command.role is WRITE or (transaction.writes and command.name == "exec"):
+            if not _admit_write(connection, command, arguments):
+                return False
+            connection.last_command = command.name
+            _submit(connection, command.run(connection, arguments))
+        elif command.name == "multi" or (not connection.slots and _may_read(connection)):
+            connection.last_command = command.name
+            _reply_to_read(connection, command.run(connection, arguments))
+        elif not (connection.slots and _submit_read(connection, command, arguments)):
+            return False
+    except CommandError as refused:
+        connection.send_reply(error(str(refused)))
+    except Exception:
+        log.exception("the command %s failed", command.name)
+        connection.send_reply(error(INTERNAL_ERROR))
+    connection.server.calls[command.name] += 1
+    return True
+
+
+def _refuse(connection: RespConnection, name: bytes, reason: str) -> None:
+    """Reply to a command that can neither run nor be queued. It fails a transaction; a refused EXEC ends it."""
+    if name.lower() == b"exec":
+        connection.discard()
+        reason = f"EXECABORT Transaction discarded because of: {reason.removeprefix('ERR ')}"
+    connection.transaction.failed = connection.transaction.begun
+    connection.send_reply(error(reason))
+
+
+def _queue(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
+    """Queue a command for EXEC. Raises `CommandError` if that is not possible, which aborts the transaction."""
+    if not command.in_multi:
+        raise CommandError(f"ERR {command.name.upper()} is not possible inside MULTI")
+    replica = connection.node.replica
+    if command.role is WRITE and replica.leadership is None:
+        raise CommandError(LOADING if replica.is_candidate else read_only(connection.node))
+    limit_bytes = connection.limits.transaction_bytes if connection.role else UNAUTHENTICATED_BULK_MAX
+    connection.server.track_buffered(connection.transaction.add(command, arguments, limit_bytes))
+    connection.send_reply(b"+QUEUED\r\n")
+
+
+# --- reads ---
+
+
+def _may_read(connection: RespConnection) -> bool:
+    """Whether the visible state is durable, and the turn is not over. If not, the scheduler gives another turn."""
+    if connection.node.is_syncing():
+        connection.scheduler.wait_for_disk(connection)
+        return False
+    if time.monotonic() > connection.scheduler.turn_ends_s:
+        connection.scheduler.wait_for_time(connection)
+        return False
+    return True
+
+
+def _reply_to_read(connection: RespConnection, work: Work) -> None:
+    if isinstance(work, bytes):
+        connection.send_reply(work)
+    elif isinstance(work, TransactionState):
+        work.run_reads(connection)
+    elif type(work) is Atomic:
+        reply, _ = Draft(connection).run(work.work)
+        connection.send_reply(reply)
+    elif work is not None:
+        _submit(connection, work)  # `XREAD BLOCK` waits as a blocking pop does.
+
+
+def _submit_read(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
+    """Put a short read between two writes into the lane. False if it must wait for the earlier replies instead."""
+    budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
+    if not command.reads_keyspace or scheduler.allowance <= 0 or not connection.node.cluster.serving:
+        return False
+    is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
+    if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):
+        return False
+    if not budget.has_room_for(reply_bytes := budget.bound(connection, command, arguments)):
+        return False
+    read = PipelinedRead(connection, command, arguments)
+    budget.reserve(0, reply_bytes)
+    scheduler.allowance -= len(read.keys) + reply_bytes // BYTES_PER_ITEM
+    connection.add_slot(read, is_barrier=False)
+    connection.node.submit(connection.lane, read, is_limited=False)
+    return True
+
+
+# --- writes ---
+
+
+def _admit_write(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
+    """Take a write's share of the window and of the reply budget; false if it must wait. Raises `CommandError`."""
+    scheduler, budget, transaction = connection.scheduler, connection.reply_budget, connection.transaction
+    reply_bytes = budget.estimate(connection.view, arguments[1]) if returns_value(command, arguments) else 0
+    if not scheduler.in_turn:
+        return reply_bytes < BYTES_PER_ITEM
+    if transaction.begun:
+        items, size_bytes = transaction.argument_count // 2 + 1, transaction.buffered_bytes
+        budget.values_may_grow |= transaction.amplifies
+        if connection.slots:
+            reply_bytes = sum(budget.bound(connection, *queued, size_bytes) for queued in transaction.commands)
+    else:
+        items, size_bytes = 1 if len(arguments) < 4 else len(command.keys_in(arguments)), sum(map(len, arguments))
+        budget.values_may_grow |= command.amplifies
+    if connection.slots and not budget.has_room_for(reply_bytes):
+        return False
+    if scheduler.allowance <= 0:
+        if not scheduler.is_stalled:
+            scheduler.wait_for_window(connection)
+            return False
+        if transaction.begun:
+            transaction.note_refusal()
+            connection.discard()
+        connection.has_failed_write = True
+        raise CommandError(refusal(connection.node, _OVERLOADED).decode().removeprefix("-").rstrip())
+    budget.reserve(size_bytes, reply_bytes)
+    scheduler.allowance -= items + (size_bytes + reply_bytes) // BYTES_PER_ITEM
+    return True
+
+
+def _submit(connection: RespConnection, work: Work) -> None:
+    """Give a write to the executor, behind the earlier commands of this connection. Raises `CommandError`."""
+    node, is_barrier = connection.node, False
+    leadership = node.replica.leadership
+    if leadership is not None and not leadership.recovered and isinstance(work, (Atomic, KeySteps)):
+        connection.has_failed_write = True
+        raise CommandError(LOADING)
+    command: AtomicCommand | StepsCommand | PutCommand
+    if type(work) is Atomic:
+        command = AtomicCommand(connection, work)
+    elif type(work) is KeySteps:
+        command = StepsCommand(connection, work)
+    elif type(work) is tuple:
+        if len(work) == 1 and connection.try_put(work[0]):
+            return
+        command = PutCommand(connection, work)
+    elif type(work) is TransactionState:
+        command, is_barrier = ExecCommand(connection, work), work.concerns_client
+    elif type(work) is Repeated:
+        command, is_barrier = RepeatedCommand(connection, work), True
+    elif type(work) is Blocking:
+        if work.read is not None and (leadership is None or not leadership.able or leadership.transfer.transferee):
+            connection.blocked = BlockedRead(connection, work, work.read)
+        else:
+            BlockedCommand(connection, work).begin(work)
+        return
+    else:
+        assert isinstance(work, FlushAll), "a write command returns no reply"
+        connection.add_slot(slot := Slot(connection), is_barrier=True)
+        node.submit_flush(connection.lane, slot.resolve, work.database)
+        return
+    connection.add_slot(command, is_barrier=is_barrier)
+    node.submit(connection.lane, command)

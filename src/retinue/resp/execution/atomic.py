@@ -1,0 +1,126 @@
+"""Work on a draft as the executor runs it. Each of these commands is also the slot of its reply."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from retinue.core.entries import Row
+from retinue.core.events import Outcome, Result
+from retinue.node.work import ITEM_S
+from retinue.node.writes.batch import State
+from retinue.node.writes.commands import Writes
+from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.slots import Slot
+from retinue.resp.execution.draft import Atomic, Draft, Repeated
+from retinue.resp.execution.writes import stored_value_of, sum_of
+from retinue.resp.protocol.replies import error, refusal
+from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message
+
+if TYPE_CHECKING:
+    from retinue.resp.commands import CommandSpec
+    from retinue.resp.connections.connection import RespConnection
+
+PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: send it again"
+
+
+class AtomicCommand(Slot):
+    """Atomic work as the executor runs it."""
+
+    __slots__ = ("_commit_reply", "_has_writes", "_is_unfinished", "_messages", "_work", "keys", "needs_confirmation")
+    reads = True
+
+    def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
+        self.connection = connection
+        self.reply = None
+        self.keys = atomic.keys if len(atomic.keys) == 1 else list(dict.fromkeys(atomic.keys))
+        self._work = atomic.work
+        self._commit_reply = b""
+        self._messages: Sequence[Message] = ()
+        self._has_writes = self._is_unfinished = self.needs_confirmation = False
+
+    def run(self, state: State) -> Writes:
+        """Do the work, and add the keys that it turned out to use."""
+        connection, draft = self.connection, Draft(self.connection, state)
+        reply, writes = draft.run(self._work)
+        if draft.taken and writes:
+            draft.report_taken(connection.lane)
+        if [*draft.used] != self.keys:
+            self.keys = list(dict.fromkeys(self.keys) | draft.used)
+        self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
+        self._is_unfinished = draft.is_unfinished
+        state.work = int((time.monotonic() - draft.begun_s) / ITEM_S)
+        if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
+            if connection.reply_budget.held_bytes > draft.limits.reply_bytes:
+                self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
+                return ()
+            reply = charge_reply(connection, reply, draft.message_bytes)
+        self._commit_reply, self._messages, self._has_writes = reply, draft.messages, bool(writes)
+        return writes
+
+    def finish(self, result: Result) -> None:
+        """Deliver the messages, and reply."""
+        if not self._messages or result.outcome is not Outcome.COMMITTED:
+            self.resolve(result, self._commit_reply)
+        elif self.connection.has_failed_write:  # An earlier write in the same batch was refused alone.
+            self.resolve(result, self._commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
+        else:
+            self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))
+
+
+class RepeatedCommand(AtomicCommand):
+    """A `Repeated` removal. Its replies are summed, and later commands must wait for it."""
+
+    __slots__ = ("_replies",)
+
+    def __init__(self, connection: RespConnection, repeated: Repeated) -> None:
+        super().__init__(connection, repeated)
+        self._replies: list[bytes] = []
+
+    def finish(self, result: Result) -> None:
+        """Run again, or reply."""
+        is_committed = result.outcome is Outcome.COMMITTED
+        reply = self._commit_reply if is_committed else refusal(self.connection.node, result)
+        if reply[:1] == b"-":
+            self.connection.has_failed_write = True
+            # The code of the error stays, because clients retry or fail over on it.
+            self.fill(error(f"{reply[1:].split()[0].decode()} {PARTLY_REMOVED}") if self._replies else reply)
+        elif self._is_unfinished:
+            self._replies.append(reply)
+            self.connection.node.submit(self.connection.lane, self, is_limited=False)
+        else:
+            self.resolve(result, sum_of([*self._replies, reply]))
+
+
+class PipelinedRead(AtomicCommand):
+    """A read between two writes of a pipeline. It sees the batch, but does not fail with it."""
+
+    __slots__ = ("_committed_rows",)
+
+    def __init__(self, connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
+        keys = list(map(connection.view.name_of, command.keys_in(arguments)))
+        super().__init__(connection, Atomic(keys, lambda draft: draft.reply(command, arguments)))
+        self._committed_rows: dict[str, Row | None] = {}
+
+    def run(self, state: State) -> Writes:
+        """Read the batch, and remember the rows from before it."""
+        self._committed_rows = {key: self.connection.view.find(key) for key in self.keys}
+        super().run(state)
+        self.needs_confirmation = False
+        return ()
+
+    def finish(self, result: Result) -> None:
+        """Reply. If the batch has not committed, read again without it."""
+        if result.outcome is Outcome.COMMITTED:
+            self.fill(self._commit_reply)
+            return
+        node, draft = self.connection.node, Draft(self.connection)
+        if result.outcome is Outcome.UNKNOWN:  # The node may show the entry by now, with the writes after this read.
+            draft.show({key: stored_value_of(row) for key, row in self._committed_rows.items()})
+        reply, _ = draft.run(self._work)
+        if node.is_syncing():
+            node.when_synced(partial(self.fill, reply))
+        else:
+            self.fill(reply)

@@ -1,0 +1,74 @@
+"""Reads and transactions between the writes of a pipeline share their log entries, and reply as if they had waited."""
+
+import pytest
+
+from tests.resp.serving import encoded
+from tests.serving import Cluster
+
+
+def replies(conn, commands):
+    conn.send(b"".join(encoded(*command.split()) for command in commands))
+    return [conn.reply().removesuffix(b"\r\n") for _ in commands]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["HSET large f {}", "HGET large f"],
+        ["HSET small f {}", "HVALS small"],
+        ["SET k {}", "GET k"],
+        ["DEL k", "SET k {}", "MGET absent k"],
+        ["MULTI", "INCR n", "HSET large f {}", "HGET large f", "EXEC"],
+    ],
+    ids=" ".join,
+)
+def test_fifty_rounds_take_one_or_two_entries(start_leader, connect, commands):
+    served = start_leader()
+    conn = connect(served)
+    conn("HSET", "large", *range(20_000))
+    since = served.last_version
+    found = replies(conn, [command.format(number) for number in range(50) for command in commands])
+    assert [int(reply.split()[-1]) for reply in found[len(commands) - 1 :: len(commands)]] == list(range(50))
+    assert served.last_version - since <= 2
+
+
+def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(host, connect):
+    cluster = Cluster(host, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=1500)
+    try:
+        conn = connect(cluster.leader)
+        assert conn("HSET", "h", "f", "old") == b":1"
+        with cluster.holding_back():
+            for code in (b"-UNKNOWN", b"-"):  # The second pipeline waits behind the first, and gets no version.
+                before, read, after = replies(conn, ["HSET h f before", "HGET h f", "HSET h f after"])
+                assert (before[: len(code)], read, after[: len(code)]) == (code, b"$3\r\nold", code)
+    finally:
+        cluster.stop()
+
+
+def test_a_follower_serves_the_reads_between_the_writes_that_it_refuses(cluster, connect):
+    found = replies(connect(cluster.followers[0]), ["INCR mixed", "GET mixed", "INCR mixed"])
+    assert [reply.split()[0] for reply in found] == [b"-READONLY", b"$-1", b"-READONLY"]
+
+
+@pytest.mark.parametrize("read", [["INCR n", "GET k"], ["MULTI", "INCR n", "GET k", "EXEC"]], ids=["plain", "MULTI"])
+@pytest.mark.parametrize("first", ["PING", "COPY large k", "SETRANGE k 899999 x"])
+def test_large_replies_are_not_held_all_at_once(start_leader, connect, first, read):
+    served = start_leader()
+    conn = connect(served)
+    conn("SET", "k" if first == "PING" else "large", bytes(900_000))
+    since = served.last_version
+    assert sum(len(reply) > 900_000 for reply in replies(conn, [first, *read * 12])) == 12
+    assert served.last_version - since >= 4
+
+
+@pytest.mark.parametrize(("command", "counted"), [("UNWATCH", b":2"), ("SELECT 1", b":1")])
+def test_a_transaction_that_changes_the_client_ends_before_the_next_begins(start_leader, connect, command, counted):
+    conn = connect(start_leader())
+    assert replies(conn, ["MULTI", "INCR n", command, "EXEC", "MULTI", "INCR n"])[-1] == b"+QUEUED"
+    assert conn("EXEC") == b"*1\r\n" + counted
+
+
+@pytest.mark.parametrize("write", ["SET k 2", "DEL k", "SET absent 1"])
+def test_a_write_in_the_same_entry_breaks_a_watch(start_leader, connect, write):
+    commands = ["SET k 1", "WATCH k absent", write, "MULTI", "INCR n", "EXEC"]
+    assert replies(connect(start_leader()), commands)[-1] == b"*-1"
