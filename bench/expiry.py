@@ -19,7 +19,7 @@ if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
 from bench.harness import at_least
-from bench.lockstep import VALUE, command
+from bench.workloads import VALUE, command
 from retinue import LocalCluster
 
 PIPELINE = 1000

@@ -1,12 +1,14 @@
-"""Instructions per operation on six nodes, counted with callgrind. They repeat within a percent on a busy machine.
+"""Instructions per operation on a cluster, counted with callgrind. They repeat within a percent on a busy machine.
 
     python bench/instructions.py                     # this checkout
     python bench/instructions.py HEAD~1              # a commit beside it
     python bench/instructions.py a018815 HEAD --workload SET --workload GET --sharded
+    python bench/instructions.py --nodes 3 --only leader --workload "RQ job"
     python bench/instructions.py --client            # `bench/client_calls.py`
 
-It needs valgrind, and takes about a minute for each commit. `bench/lockstep.py` has the workloads. The counts include
-their clients, about three thousand a request, and exclude the kernel, ticks and cache misses.
+It needs valgrind, and takes about a minute for each commit. `bench/lockstep.py` runs the workloads. The counts include
+their clients, about four thousand a request, and exclude the kernel, ticks and cache misses. `--only` leaves out the
+clients and the other nodes, except that the shared event loop counts for the leader.
 """
 
 from __future__ import annotations
@@ -30,6 +32,9 @@ from retinue.errors import EXIT_DONE, EXIT_FAILED
 
 WORKING_TREE = "this checkout"
 
+# With `--only`, the followers run inside `ffi_call`. So do the clients, if it is the leader that is counted.
+_COLLECT = {"leader": ["--toggle-collect=ffi_call", "--collect-atstart=yes"], "follower": ["--toggle-collect=ffi_call"]}
+
 
 def _source_of(commit: str, folder: Path) -> Path:
     if commit == WORKING_TREE:
@@ -40,18 +45,27 @@ def _source_of(commit: str, folder: Path) -> Path:
     return folder / "src"
 
 
-def count(commit: str, script: str, arguments: Sequence[str]) -> dict[str, float]:
+def _program(parsed: argparse.Namespace, folder: Path) -> list[str]:
+    if parsed.client:
+        return [str(CHECKOUT / "bench" / "client_calls.py")]
+    options = {"--sharded": parsed.sharded, f"--only={parsed.only}": parsed.only, f"--data={folder}": parsed.synced}
+    chosen = [option for option, is_chosen in options.items() if is_chosen]
+    return [str(CHECKOUT / "bench" / "lockstep.py"), f"--nodes={parsed.nodes}", *chosen, *parsed.workload]
+
+
+def count(commit: str, parsed: argparse.Namespace) -> dict[str, float]:
     """Thousands of instructions per operation, by workload. Raises `CalledProcessError`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         environment = os.environ | {"PYTHONPATH": str(_source_of(commit, folder)), "PYTHONHASHSEED": "0"}
         valgrind = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid"]
-        program = [sys.executable, "-P", str(CHECKOUT / "bench" / script), "--callgrind", *arguments]
+        valgrind += _COLLECT.get(parsed.only, [])
+        program = [sys.executable, "-P", *_program(parsed, folder), "--callgrind"]
         printed = subprocess.check_output([*valgrind, f"--callgrind-out-file={folder}/out", *program], env=environment)
-        counts = {}
+        counts, nodes = {}, parsed.nodes - 1 if parsed.only == "follower" else 1
         for number, (workload, operations) in enumerate(map(json.loads, printed.splitlines()), 1):
             (total,) = re.findall(rb"^totals: (\d+)", (folder / f"out.{2 * number}").read_bytes(), re.MULTILINE)
-            counts[workload] = int(total) / operations / 1000
+            counts[workload] = int(total) / operations / nodes / 1000
         return counts
 
 
@@ -61,14 +75,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("commits", nargs="*", metavar="COMMIT", help="fewer than two are followed by this checkout")
     parser.add_argument("--workload", action="append", default=[], help="only this one; may be repeated")
     parser.add_argument("--sharded", action="store_true", help="on a table that is split into shards")
+    parser.add_argument("--nodes", type=int, choices=range(2, 8), default=6, help="in the cluster (6)")
+    parser.add_argument("--only", choices=_COLLECT, help="count one node, without the clients")
+    parser.add_argument("--synced", action="store_true", help="with stores on disk instead of in memory")
     parser.add_argument("--client", action="store_true", help="count the blocking client instead, beside redis-py")
     parsed = parser.parse_args(arguments)
-    script = "client_calls.py" if parsed.client else "lockstep.py"
     if shutil.which("valgrind") is None:
         parser.error("valgrind is not installed (on Debian: apt install valgrind)")
     commits = parsed.commits if len(parsed.commits) > 1 else [*parsed.commits, WORKING_TREE]
     try:
-        counts = [count(commit, script, ["--sharded"] * parsed.sharded + parsed.workload) for commit in commits]
+        counts = [count(commit, parsed) for commit in commits]
     except subprocess.CalledProcessError as error:
         print(f"{error.cmd[0]} failed: see above. An old commit may lack a workload.", file=sys.stderr)
         return EXIT_FAILED

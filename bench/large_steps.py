@@ -18,9 +18,9 @@ if __name__ == "__main__":
 
 from bench.elements import adding, started
 from bench.harness import at_least, console, new_table, run_command
-from bench.lockstep import command
 from bench.size import memory_bytes
 from bench.systems.contract import Tools
+from bench.workloads import command
 from retinue.errors import EXIT_DONE
 from retinue.settings import MIB
 

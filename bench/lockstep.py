@@ -1,9 +1,10 @@
-"""Fixed workloads on six nodes in one thread, with clocks and timers stopped, so that their cost repeats exactly.
+"""Fixed workloads on a cluster in one thread, with clocks and timers stopped, so that their cost repeats exactly.
 
     python bench/lockstep.py [--sharded] [WORKLOAD ...]      # Python calls per operation, as JSON
 
 `bench/instructions.py` runs this under callgrind, also on other commits. So it uses only what all since a018815 have.
-Clients take turns in rounds: all send a request, then all read their reply.
+Clients take turns in rounds: all send a request, then all read their reply. `bench/workloads.py` and
+`bench/workloads_jobs.py` have the rounds.
 """
 
 from __future__ import annotations
@@ -11,11 +12,12 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextvars
+import ctypes
 import gc
-import hashlib
 import itertools
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -25,20 +27,25 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from types import FrameType
-from typing import Any, NamedTuple
+from typing import Any
 
 import uvloop
 
+if __name__ == "__main__":
+    sys.path.append(str(Path(__file__).resolve().parents[1]))
+
 import retinue
+from bench.workloads import COMMANDS, KEYS, SCRIPT, VALUE, Round, command, set_key
+from bench.workloads_jobs import JOBS
 from retinue.cluster.ports import free_ports
 from retinue.core import entries
+from retinue.links.link import Link
 from retinue.node.node import Node
 from retinue.server import NodeServer, open_store
 from retinue.settings import load
 
-FOLLOWERS, KEYS, SHARDED_KEYS, EXPIRING_KEYS = 5, 256, 20_000, 2000
-VALUE = "v" * 100
-SCRIPT = "local n = redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 1000) return n"
+SHARDED_KEYS, EXPIRING_KEYS = 20_000, 2000
+WORKLOADS = COMMANDS | JOBS
 EXPIRY = "expiry"
 
 _ROLE = contextvars.ContextVar("role", default="")
@@ -48,45 +55,21 @@ Measure = Callable[[str, int], AbstractContextManager[None]]
 """Wraps the measured part of a workload, given its name and its number of operations."""
 
 
-def command(*words: object) -> bytes:
-    """A request of the Redis protocol."""
-    return "".join([f"*{len(words)}\r\n", *(f"${len(str(word))}\r\n{word}\r\n" for word in words)]).encode()
+def _through_ffi(function: Callable[..., None], *argument_types: type[Any]) -> Callable[..., None]:
+    """Wrap a function so that it runs inside libffi's `ffi_call`, by which callgrind can tell it from the rest."""
+    return ctypes.PYFUNCTYPE(None, *argument_types)(function)
 
 
-def _key(number: int, prefix: str = "key") -> str:
-    return f"{prefix}:{number % KEYS:012}"
+def _mark_followers() -> None:
+    """Let the followers' links receive through `ffi_call`. Without timers, a follower does all its work there."""
+    initialize = Link.__init__
 
+    def initialize_and_mark(link: Link, *arguments: Any, **options: Any) -> None:
+        initialize(link, *arguments, **options)
+        if _ROLE.get() == "follower":
+            vars(link)["data_received"] = _through_ffi(link.data_received, ctypes.py_object)
 
-def _set(number: int, *options: object) -> bytes:
-    return command("SET", _key(number), VALUE, *options)
-
-
-def _put(number: int) -> bytes:
-    return f"PUT /kv/{_key(number)} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(VALUE)}\r\n\r\n{VALUE}".encode()
-
-
-class Workload(NamedTuple):
-    """`request` gives the n-th request, which has `operations` of them. Each reply begins with `reply`."""
-
-    clients: int
-    request: Callable[[int], bytes]
-    reply: bytes = b"+OK"
-    operations: int = 1
-
-
-_SHA = hashlib.sha1(SCRIPT.encode(), usedforsecurity=False).hexdigest()
-WORKLOADS = {
-    "SET, one client": Workload(1, _set),
-    "SET, pipelines of 16": Workload(1, lambda n: b"".join(_set(16 * n + each) for each in range(16)), operations=16),
-    "SET": Workload(64, _set),
-    "GET": Workload(64, lambda n: command("GET", _key(n)), b"$100"),
-    "SET EX": Workload(64, lambda n: command("SET", _key(n, "ttl"), VALUE, "EX", 1000)),
-    "SET NX": Workload(64, lambda n: command("SET", f"new:{n:012}", VALUE, "NX")),
-    "INCR": Workload(64, lambda n: command("INCR", _key(n, "num")), b":"),
-    "script": Workload(64, lambda n: command("EVALSHA", _SHA, 1, _key(n, "lua")), b":"),
-    "HSET": Workload(64, lambda n: command("HSET", "hash", _key(n), VALUE), b":"),
-    "HTTP PUT": Workload(64, _put, b"HTTP/1.1 200"),
-}
+    Link.__init__ = initialize_and_mark  # type: ignore[assignment,method-assign]
 
 
 class StoppableLoop(uvloop.Loop):
@@ -112,30 +95,78 @@ class StoppableLoop(uvloop.Loop):
         self._timers, self.longest_s = None, _LINGER_S
         stopped = itertools.repeat(time.monotonic()).__next__
         vars(time).update(monotonic=stopped, perf_counter=stopped, thread_time=stopped)
+        # Each reading of the wall clock is a millisecond later, so that renewing a TTL always changes it.
+        vars(time).update(time_ns=itertools.count((int(time.time()) + 1) * 10**9, 10**6).__next__)
+
+
+class Player:
+    """Plays rounds on the clients' sockets, and checks the replies."""
+
+    def __init__(self, clients: Sequence[socket.socket], rounds: Sequence[Round]) -> None:
+        self._requests = [[(clients[each.client], each.request) for each in one if each.request] for one in rounds]
+        self._replies = [
+            [(clients[each.client], re.compile(each.reply)) for each in reversed(one) if each.reply] for one in rounds
+        ]
+        self._awaited: list[tuple[socket.socket, re.Pattern[bytes]]] = []
+        self._received = b""
+        self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    async def play(self, *, is_marked: bool = False) -> None:
+        """The leader replies in order, so only the last client of each round is watched."""
+        loop, watched = asyncio.get_running_loop(), {replies[0][0] for replies in self._replies}
+        advance = _through_ffi(self._advance) if is_marked else self._advance
+        for client in watched:
+            loop.add_reader(client, advance)
+        advance()
+        await self._ended
+        for client in watched:
+            loop.remove_reader(client)
+
+    def _advance(self) -> None:
+        while self._awaited:
+            client, reply = self._awaited[-1]
+            try:
+                chunk = client.recv(16_384, socket.MSG_DONTWAIT)
+            except BlockingIOError:  # The last client is or becomes readable, so this is called again.
+                return
+            received = self._received = self._received + chunk
+            if reply.match(received):
+                self._received = b""
+                self._awaited.pop()
+            elif not chunk or re.search(rb"(?m)^-", received) or received.count(b"\n") >= reply.pattern.count(rb"\n"):
+                print(f"Expected {reply.pattern!r}, but the reply is {received!r}.", file=sys.stderr)
+                os._exit(1)
+        if self._requests:
+            list(itertools.starmap(socket.socket.send, self._requests.pop(0)))
+            self._awaited = self._replies.pop(0)
+        elif not self._ended.done():
+            self._ended.set_result(None)
 
 
 class Lockstep:
-    """Six nodes in memory, with write quorum 3, and their clients."""
+    """A cluster with a majority as its write quorum, and its clients."""
 
-    def __init__(self, loop: StoppableLoop) -> None:
+    def __init__(self, loop: StoppableLoop, *, marks_clients: bool) -> None:
         self._loop = loop
+        self._marks_clients = marks_clients
         self._servers: list[NodeServer] = []
 
-    async def start(self, keys: int) -> None:
-        """Start the nodes, write so many keys, and stop the time."""
-        vars(entries)["CACHED_BATCHES"] *= FOLLOWERS + 1  # In processes of their own, each would have this cache.
-        first, *others = free_ports(FOLLOWERS + 1)
-        shared = {"memory": True, "failover_ms": 0, "peer_timeout_ms": 600_000, "write_timeout_ms": 60_000}
+    async def start(self, nodes: int, keys: int, data: Path | None) -> None:
+        """Start the nodes, write so many keys, and stop the time. Without a folder for `data` they run in memory."""
+        vars(entries)["CACHED_BATCHES"] *= nodes  # In processes of their own, each would have this cache.
+        first, *others = free_ports(nodes)
+        shared = {"failover_ms": 0, "peer_timeout_ms": 600_000, "write_timeout_ms": 60_000}
         followers = ",".join(f"http://127.0.0.1:{port}" for port in others)
         for own in (*({"role": "follower", "port": port} for port in others), {"port": first, "followers": followers}):
+            store = {"data_dir": str(data / str(own["port"]))} if data else {"memory": True}
             context = contextvars.copy_context()
             context.run(_ROLE.set, str(own.get("role", "leader")))
-            await self._loop.create_task(self._start_node(shared | own), context=context)
+            await self._loop.create_task(self._start_node(shared | own | store), context=context)
         replicas = [server.node.replica for server in self._servers]
         while not replicas[-1].serving or any(replica.leader is None for replica in replicas):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         await asyncio.sleep(0.2)
-        await self._send(command("SCRIPT", "LOAD", SCRIPT), *map(_set, range(KEYS)))
+        await self._send(command("SCRIPT", "LOAD", SCRIPT), *(set_key(number).request for number in range(KEYS)))
         await self._send(*(command("SET", f"old:{number:012}", VALUE) for number in range(keys)))
         self._loop.stop_time()
         gc.disable()
@@ -161,52 +192,27 @@ class Lockstep:
         port = leader.http.port if name.startswith("HTTP") else leader.resp.port
         clients = [socket.create_connection(("127.0.0.1", port)) for _ in range(workload.clients)]
         await asyncio.sleep(_LINGER_S)
-        requests = map(workload.request, itertools.count())
+        repetitions = map(workload.rounds, itertools.count())
 
-        def rounds(operations: int) -> list[list[bytes]]:
-            count = operations // (len(clients) * workload.operations)
-            return [list(itertools.islice(requests, len(clients))) for _ in range(count)]
+        def player(count: int) -> Player:
+            return Player(clients, list(itertools.chain.from_iterable(itertools.islice(repetitions, count))))
 
-        await self._play(clients, rounds(2 * KEYS), workload.reply)
-        measured = rounds(2 * KEYS if len(clients) * workload.operations > 1 else 64)
+        await player(workload.repetitions).play()
+        last_warm_up, measured = player(1), player(workload.repetitions)
         self._loop.longest_s = 0
-        await self._play(clients, rounds(64), workload.reply)
-        with measure(name, len(measured) * len(clients) * workload.operations):
-            await self._play(clients, measured, workload.reply)
+        await last_warm_up.play()
+        with measure(name, workload.repetitions * workload.operations):
+            await measured.play(is_marked=self._marks_clients)
         self._loop.longest_s = _LINGER_S  # Else the next workload would wait for these clients.
-        await self._play(clients, rounds(64), workload.reply)
+        await player(1).play()
         for client in clients:
             client.close()
-
-    async def _play(self, clients: Sequence[socket.socket], rounds: list[list[bytes]], reply: bytes) -> None:
-        """The leader replies in order, so a round is usually over when its last client has a reply."""
-        loop, ended, remaining = self._loop, self._loop.create_future(), iter(rounds)
-        unanswered: list[socket.socket] = []
-
-        def play() -> None:
-            try:
-                while unanswered:
-                    if not (received := unanswered[-1].recv(4096, socket.MSG_DONTWAIT)).startswith(reply):
-                        sys.exit(f"Unexpected reply: {received!r}")
-                    unanswered.pop()
-            except BlockingIOError:  # The last client is still readable, so this is called again.
-                return
-            if requests := next(remaining, None):
-                list(map(socket.socket.send, clients, requests))
-                unanswered.extend(reversed(clients))
-            else:
-                loop.remove_reader(clients[-1])
-                ended.set_result(None)
-
-        loop.add_reader(clients[-1], play)
-        play()
-        await ended
 
     async def _expire(self, measure: Measure) -> None:
         leader = self._servers[-1].node
         for is_measured in (False, True):
             await self._send(*(command("SET", f"exp:{each:012}", VALUE, "PXAT", 1) for each in range(EXPIRING_KEYS)))
-            await self._send(_set(0))  # Followers apply an entry when the next one arrives.
+            await self._send(set_key(0).request)  # Followers apply an entry when the next one arrives.
             remaining = len(leader.replica.log.rows) - EXPIRING_KEYS
             with measure(EXPIRY, EXPIRING_KEYS) if is_measured else nullcontext():
                 token = _ROLE.set("leader")
@@ -214,13 +220,14 @@ class Lockstep:
                 _ROLE.reset(token)
                 while len(leader.replica.log.rows) > remaining:  # noqa: ASYNC110
                     await asyncio.sleep(0)
-                await self._send(_set(0))
+                await self._send(set_key(0).request)
 
 
 class CallCounter:
     """Counts the calls of functions in `retinue`, on the leader and on one follower."""
 
-    def __init__(self) -> None:
+    def __init__(self, followers: int) -> None:
+        self._followers = followers
         self.calls: dict[str, dict[str, float]] = {}
         self.by_function: dict[str, dict[str, float]] = {}
 
@@ -236,7 +243,7 @@ class CallCounter:
         sys.setprofile(count)
         yield
         sys.setprofile(None)
-        for role, nodes in (("leader", 1), ("follower", FOLLOWERS)):
+        for role, nodes in (("leader", 1), ("follower", self._followers)):
             each = {function: n / operations / nodes for (own, function), n in counts.most_common() if own == role}
             self.calls.setdefault(name, {})[role] = round(sum(each.values()), 2)
             self.by_function[f"{name}: {role}"] = {function: round(n, 2) for function, n in each.items() if n >= 0.1}
@@ -259,8 +266,10 @@ def dumped(name: str, operations: int) -> Iterator[None]:
 
 
 async def _run(loop: StoppableLoop, parsed: argparse.Namespace) -> None:
-    nodes, counter = Lockstep(loop), CallCounter()
-    await nodes.start(SHARDED_KEYS if parsed.sharded else 0)
+    nodes, counter = Lockstep(loop, marks_clients=parsed.only == "leader"), CallCounter(parsed.nodes - 1)
+    if parsed.only:
+        _mark_followers()
+    await nodes.start(parsed.nodes, SHARDED_KEYS if parsed.sharded else 0, parsed.data)
     if parsed.callgrind:
         start_callgrind()
     for name in parsed.workloads or (*WORKLOADS, EXPIRY):
@@ -274,8 +283,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("workloads", nargs="*", metavar="WORKLOAD", help=", ".join(map(repr, (*WORKLOADS, EXPIRY))))
     parser.add_argument("--sharded", action="store_true", help="with so many other keys that the table is split")
+    parser.add_argument("--nodes", type=int, choices=range(2, 8), default=6, help="in the cluster (6)")
+    parser.add_argument("--data", type=Path, metavar="DIR", help="an empty folder for synced stores (in memory)")
     parser.add_argument("--functions", action="store_true", help="list the calls by function")
     parser.add_argument("--callgrind", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--only", choices=("leader", "follower"), help=argparse.SUPPRESS)
     loop = StoppableLoop()
     loop.run_until_complete(_run(loop, parser.parse_args()))
     os._exit(0)

@@ -24,6 +24,12 @@ BUDGETS = {
     "INCR": {"leader": 18, "follower": 0.7},
     "script": {"leader": 136.2, "follower": 3.7},
     "HSET": {"leader": 81.4, "follower": 1.9},
+    "ZINCRBY": {"leader": 91.4, "follower": 3.9},
+    "LPUSH and RPOP": {"leader": 201.8, "follower": 0.7},
+    "MULTI of ten": {"leader": 505, "follower": 9.8},
+    "HSET and HGET, pipelines of 50": {"leader": 337, "follower": 59},
+    "Celery job": {"leader": 2257, "follower": 289},
+    "RQ job": {"leader": 7976, "follower": 1251},
     "HTTP PUT": {"leader": 71.8, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }
