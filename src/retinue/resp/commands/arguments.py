@@ -30,6 +30,8 @@ def printable(raw: bytes) -> str:
 
 def integer_of(raw: bytes, message: str = NO_INTEGER) -> int:
     """Parse a 64-bit integer in Redis's format. Raises `CommandError`."""
+    if raw.isdigit() and len(raw) < 19 and raw >= b"1":  # The usual case: small, positive, and without a leading zero.
+        return int(raw)
     if INTEGER.fullmatch(raw) and INTEGER_MIN <= (number := int(raw)) <= INTEGER_MAX:
         return number
     raise CommandError(message)

@@ -54,24 +54,29 @@ def ttl(client: ClientState, arguments: list[bytes]) -> bytes:
     return integer((max(row.expires_ms - since_ms, 0) + unit_ms // 2) // unit_ms)
 
 
-@command("expire pexpire expireat pexpireat", -3, WRITE, ONE_KEY)
-def expire(client: ClientState, arguments: list[bytes]) -> KeySteps:
-    """[P]EXPIRE key time [NX | XX | GT | LT]: a value expires after this time. [P]EXPIREAT: at this time since 1970."""
-    given = set(map(word_of, arguments[3:]))
-    for raw in arguments[3:]:
+def _conditions_of(words: list[bytes]) -> set[str]:
+    given = set(map(word_of, words))
+    for raw in words:
         if word_of(raw) not in ("NX", "XX", "GT", "LT"):
             raise CommandError(f"ERR Unsupported option {printable(raw)}")
     if "NX" in given and len(given) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {"GT", "LT"} <= given:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
+    return given
+
+
+@command("expire pexpire expireat pexpireat", -3, WRITE, ONE_KEY)
+def expire(client: ClientState, arguments: list[bytes]) -> KeySteps:
+    """[P]EXPIRE key time [NX | XX | GT | LT]: a value expires after this time. [P]EXPIREAT: at this time since 1970."""
+    given = _conditions_of(arguments[3:]) if len(arguments) > 3 else ()
     timestamp = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], client.view.now_ms, positive=False)
 
     def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if stored is None:
             return ZERO, None
         before = stored.expires_ms
-        refused = (
+        refused = given and (
             ("NX" in given and before)
             or ("XX" in given and not before)
             or ("GT" in given and (not before or timestamp <= before))

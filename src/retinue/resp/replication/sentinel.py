@@ -234,7 +234,7 @@ class SentinelEvents:
                 self._stranded.append(connection.id)
 
     def _close_stranded(self) -> None:
-        """They have the new leader's address now, in case they are Sentinel's clients."""
+        """Close the subscribers that were kept until they had the new leader's address, as Sentinel's clients need."""
         stranded, self._stranded = self._stranded, []
         for connection in filter(None, map(self._server.connections.get, stranded)):
             connection.end()
