@@ -55,7 +55,7 @@ def test_pipelines_of_many_clients_all_succeed_with_few_writes_in_flight(
 ):
     served, depth = start_leader(), 500 // keys
     conns, ends = clients(served, connect, 30)
-    pending = host.run(samples_while_busy(ends, encoded(*request_) * depth, lambda: served.node.executor.pending))
+    pending = host.run(samples_while_busy(ends, encoded(*request_) * depth, lambda: served.node.executor.queue.pending))
     assert max(pending) * keys <= 2 * WINDOW_ITEMS
     assert all(conn.read(len(reply) * depth) == reply * depth for conn in conns)
     assert served.resp.scheduler.in_flight == 0
@@ -124,7 +124,7 @@ def test_a_client_that_is_gone_leaves_the_window(host, start_leader, connect):
         end.transport.abort()
 
     host.run(write_and_leave())
-    wait_until(lambda: served.resp.scheduler.in_flight == 0 == served.node.executor.pending)
+    wait_until(lambda: served.resp.scheduler.in_flight == 0 == served.node.executor.queue.pending)
     other.send(encoded("SET", "k", "v") * 100)
     assert other.read(500) == b"+OK\r\n" * 100
 

@@ -114,7 +114,7 @@ def test_no_pipeline_passes_waiters_that_cannot_join_the_entry_of_the_push(three
         connect(leader).send(encoded("SET", "pending", 1))
         wait_until(lambda: leader.last_version > version)
         connect(leader).send(encoded("INCR", "pending") + encoded(*rest))
-        wait_until(lambda: executor.pending == 3)
+        wait_until(lambda: executor.queue.pending == 3)
         connect(leader).send(encoded("RPUSH", "q", "a") + encoded(*rest))
         wait_until(lambda: executor.waiters.deferred)
     assert waiter.reply() == pair("q", "a")
@@ -333,12 +333,12 @@ def test_a_pop_that_is_paused_does_not_run_for_each_push_of_a_pipeline(three, co
     """That work would delay a planned transfer until it deposes the leader, with writes in flight."""
     leader, executor, pusher = three.leader, three.leader.node.executor, connect(three.leader)
     waiting = [block(connect(leader), leader, "BLPOP", "q", 0) for _ in range(10)]
-    wait_until(lambda: not executor.pending)
+    wait_until(lambda: not executor.queue.pending)
     executor.pop_receipts.is_stopping, version = True, leader.last_version
     with three.holding_back():
         pusher.send(encoded("RPUSH", "q", "a") * 20)
         wait_until(lambda: leader.last_version > version)
-        assert executor.pending <= 20 + len(waiting)
+        assert executor.queue.pending <= 20 + len(waiting)
     assert [pusher.line() for _ in range(20)][-1] == b":20"
     executor.pop_receipts.is_stopping = False
     assert [conn.reply() for conn in waiting] == [pair("q", "a")] * 10
@@ -348,12 +348,12 @@ def test_readers_of_a_later_id_do_not_run_for_each_entry_before_it(three, connec
     leader, executor, writer = three.leader, three.leader.node.executor, connect(three.leader)
     readers = [block(connect(leader), leader, "XREAD", "BLOCK", 0, "STREAMS", "s", "20-0") for _ in range(3)]
     # The first tick of an epoch runs every waiter once, for the patches of earlier leaders.
-    wait_until(lambda: executor.waiters._epoch == executor.replica.epoch and not executor.pending)
+    wait_until(lambda: executor.waiters._epoch == executor.replica.epoch and not executor.queue.pending)
     version = leader.last_version
     with three.holding_back():
         writer.send(b"".join(encoded("XADD", "s", number, "field", "early") for number in range(1, 21)))
         wait_until(lambda: leader.last_version > version)
-        assert executor.pending <= 20
+        assert executor.queue.pending <= 20
     writer.send(encoded("XADD", "s", "20-1", "field", "wanted"))
     for reader in readers:
         assert reader.reply() == b"*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$4\r\n20-1\r\n" + encoded("field", "wanted")

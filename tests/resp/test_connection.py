@@ -368,7 +368,7 @@ def test_a_pipeline_of_sets_shares_a_slot_up_to_the_limit_of_pending_writes(
     assert host.run(in_flight()) == slots
     assert [conn.reply().split()[0] for _ in range(count)] == [b"+OK"] * count
     assert conn("GET", "shared") == b"$2\r\n%d" % (count - 1)
-    assert served.node.executor.pending == 0
+    assert served.node.executor.queue.pending == 0
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ def test_exec_fails_if_a_watched_key_was_set_and_deleted(conn, connect, writes):
 
 def test_a_connection_leaves_no_watched_key_behind(start_leader, connect):
     served = start_leader()
-    watchers = served.node.executor.watchers
+    watchers = served.node.executor.watched_keys
     for ending in (
         ["UNWATCH"],
         ["RESET"],

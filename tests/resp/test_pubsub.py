@@ -214,7 +214,7 @@ def test_only_the_last_run_of_a_script_publishes(cluster: Cluster, connect: Conn
         writer.send(encoded("SET", "undeclared", "new"))
         wait_until(lambda: leader.last_version > before)
         publisher.send(encoded("EVAL", "return redis.call('publish', 'c', redis.call('get', 'undeclared'))", 0))
-        wait_until(lambda: "undeclared" in leader.node.executor._held)
+        wait_until(lambda: "undeclared" in leader.node.executor.queue.held)
     assert publisher.reply() == b":1\r\n"
     assert received(listener) == [message("c", "new")]
 

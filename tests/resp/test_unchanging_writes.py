@@ -29,14 +29,14 @@ def test_without_a_confirmation_it_is_refused_and_can_be_repeated(three, connect
     executor = leader.node.executor
     *conns, counter, transaction = [connect(leader) for _ in range(len(WRITES) + 2)]
     with three.holding_back():
-        timeout_ms, executor.timeout_ms = executor.timeout_ms, 1000
+        timeout_ms, executor.queue.timeout_ms = executor.queue.timeout_ms, 1000
         for conn, write in zip(conns, WRITES, strict=True):
             conn.send(encoded(*write))
         counter.send(encoded("INCR", "text"))
         assert [transaction("MULTI"), transaction("DEL", "none")] == [b"+OK", b"+QUEUED"]
         assert transaction("EXEC").startswith(b"-NOREPLICAS Too few followers confirmed")
         assert {conn.line().split()[0] for conn in (*conns, counter)} == {b"-NOREPLICAS"}
-        executor.timeout_ms = timeout_ms
+        executor.queue.timeout_ms = timeout_ms
     assert [write for write in WRITES if counter(*write).startswith(b"-")] == []
     assert leader.last_version == version
 

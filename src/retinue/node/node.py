@@ -154,7 +154,7 @@ class Node:
         self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
         self.limits = self.executor.limits
-        self.note_taken = self.executor.reserve.note_taken
+        self.note_taken = self.executor.admission.reserve.note_taken
         self.give_back_recorded = self.executor.pop_receipts.give_back_recorded
         self.announce_long_step = self.driver.announce_long_step
         self.watches = Watches(self.driver)
@@ -175,18 +175,18 @@ class Node:
         self._indexing: asyncio.Future[None] | None = None
         self.started_s = time.monotonic()
         # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
-        self.try_put = self.executor.try_put
+        self.try_put = self.executor.fast_paths.try_put
         """The fast path of an unconditional put, such as a lone `SET`."""
-        self.try_put_all = self.executor.try_put_all
+        self.try_put_all = self.executor.fast_paths.try_put_all
         """The fast path of a pipeline of unconditional puts."""
-        self.try_update = self.executor.try_update
+        self.try_update = self.executor.fast_paths.try_update
         """The fast path of a counter, such as a lone `INCR`."""
         self.submit = self.executor.submit
         """Run a command after the earlier ones of its lane."""
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
-        self.is_syncing = self.is_unsettled = self.driver.is_syncing
-        """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
+        self.is_syncing = self.driver.is_syncing
+        """Whether a read must wait for the disk; see `when_synced`."""
 
     # --- lifecycle ---
 
@@ -341,7 +341,7 @@ class Node:
 
     def unwatch_keys(self, watched: WatchedKeys) -> None:
         """Undo all calls of `watch_key` for `watched`."""
-        self.executor.watchers.remove(watched)
+        self.executor.watched_keys.remove(watched)
 
     def _try_put(self, change: Change, request_id: str, fingerprint: int | None, finish: Finish) -> bool:
         """Batch a small put with writes of other keys, if the executor's fast path accepts it."""
@@ -351,9 +351,9 @@ class Node:
         size_bytes = put_bytes(change)
         content = content_of(value, change.encoding, change.expires_ms)
         if not request_id:
-            return self.executor.try_put(key, content, size_bytes, finish, exclusive=True)
+            return self.executor.fast_paths.try_put(key, content, size_bytes, finish, exclusive=True)
         fingerprint = change.fingerprint() if fingerprint is None else fingerprint
-        return self.executor.try_put_once(key, content, size_bytes, finish, request_id, fingerprint)
+        return self.executor.fast_paths.try_put_once(key, content, size_bytes, finish, request_id, fingerprint)
 
     def _write_error(self, result: Result, key: str, name: str) -> RetinueError:
         """The error of a failed write. A failed condition reveals the state of `key`, so it has a session token."""
@@ -466,9 +466,6 @@ class Node:
     def when_synced(self, callback: Callable[[], None]) -> None:
         """While `is_syncing`: call `callback` as soon as that ends, before the next write. It must not raise."""
         self.driver.on_synced.append(callback)
-
-    when_settled = when_synced
-    """The earlier name."""
 
     def _read_response(
         self, key: str, name: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None

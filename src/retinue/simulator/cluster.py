@@ -110,7 +110,7 @@ class SimulatedCluster:
             executor, first = self.nodes[node].executor, changes[0]
             if len(changes) == 1 and first.kind == Kind.PUT and not conditions and acks is None:
                 put = first.key, content_of(first.value), len(first.value)
-                if executor.try_put_once(*put, finish, request_id, first.fingerprint()):
+                if executor.fast_paths.try_put_once(*put, finish, request_id, first.fingerprint()):
                     return
             write = SoloWrite(
                 changes, finish, now_ms, deadline, conditions=conditions, request_id=request_id, acks=acks

@@ -240,7 +240,7 @@ class _Client:
         *actions, last = [self._draw() for _ in range(self.random.randint(1, 4))]
         command, lane = _Command(self.ledger, last, end), Lane()
         is_lone_set = last.name == "set" and not actions
-        if is_lone_set and node.executor.try_put(last.key, last.argument.decode(), 100, command.finish):
+        if is_lone_set and node.executor.fast_paths.try_put(last.key, last.argument.decode(), 100, command.finish):
             self.ledger.ran(command, last, None)
             return
         for action in actions:

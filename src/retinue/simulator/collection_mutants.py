@@ -1,4 +1,4 @@
-"""Mutants of collections, blocking pops and their receipts. See `mutants.py`."""
+"""Mutants of collections, blocking pops and their pop receipts. See `mutants.py`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from retinue.core.events import Outcome, Result
 from retinue.core.log import Log
 from retinue.core.table import Table, TableSnapshot
 from retinue.core.transfer import LeadershipTransfer
+from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import Batch, PatchContent, State
 from retinue.node.writes.commands import Lane
-from retinue.node.writes.executor import Executor
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.waiters import Waiter, Waiters
 from retinue.simulator.faults import draw_collections, draw_waiting
@@ -79,25 +79,25 @@ class _ChangesStayInContainer(Batch):
 
 
 @mutant("no patch gets a version before the collections flag", draw_collections)
-class _NoCollectionsFlag(Executor):
+class _NoCollectionsFlag(Admission):
     def allows_collections(self) -> bool:
         return True
 
 
-# --- receipts ---
+# --- pop receipts ---
 
 
-@mutant("the entry of a blocking pop stores its element in a receipt", draw_collections)
+@mutant("the entry of a blocking pop stores its element in a pop receipt", draw_collections)
 class _NoReceipt(PopReceipts):
     def issue(self, state: State, popped: Popped) -> tuple[bytes, tuple[str, Content]]:
         return super().issue(state, msgspec.structs.replace(popped, elements=[]))
 
 
-@mutant("a new leader gives back the elements of all receipts", draw_collections)
+@mutant("a new leader gives back the elements of all pop receipts", draw_collections)
 class _InheritedReceiptsDropped(PopReceipts):
     def inherited(self) -> list[bytes]:
-        for receipt in super().inherited():
-            self.hold(receipt, receipt)
+        for pop_receipt in super().inherited():
+            self.hold(pop_receipt, pop_receipt)
         return []
 
 
@@ -113,7 +113,7 @@ class _AbandonedPopsKept(Waiters):
         return result.outcome is Outcome.COMMITTED
 
 
-@mutant("a leadership transfer waits until the receipts are drained", draw_collections)
+@mutant("a leadership transfer waits until the pop receipts are drained", draw_collections)
 class _TransfersUndrained(LeadershipTransfer):
     def is_drained(self) -> bool:
         return True

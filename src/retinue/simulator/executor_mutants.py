@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Iterable, Sequence
 
 from retinue.core.commit_order import CommitOrder
 from retinue.core.entries import Content, Row
@@ -10,11 +10,16 @@ from retinue.core.events import Reply, Write
 from retinue.core.leader import Leadership
 from retinue.node.writes.batch import Batch, State
 from retinue.node.writes.commands import Command, Lane, SoloWrite
+from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.executor import Executor
+from retinue.node.writes.queue import WriteQueue
+from retinue.node.writes.step import StepRunner
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_stale_leaders, draw_transferring
 from retinue.simulator.mutant_registry import mutant
 from retinue.simulator.pipelines import PipelineClient
+
+# --- same step ---
 
 
 @mutant("commands run in the step that gives their entry its version", draw_pipelined)
@@ -32,37 +37,49 @@ class _VersionsComeLater(Executor):
 
 
 @mutant("no command runs during a leadership transfer", draw_transferring)
-class _RunsDuringTransfer(Executor):
+class _RunsDuringTransfer(KeyConflicts):
     def transfers_leadership(self, leadership: Leadership) -> bool:
         return False
 
 
+# --- no dirty reads ---
+
+
 @mutant("a command waits for pending writes of the keys that it reads", draw_pipelined)
-class _ConditionsOnPending(Executor):
-    def is_about_to_change(self, key: str, now_ms: int) -> bool:
+class _ConditionsOnPending(KeyConflicts):
+    def is_changing(self, key: str, now_ms: int, leadership: Leadership) -> bool:
         return False
 
 
 @mutant("a command waits for the other entries of its own step", draw_pipelined)
-class _ReadsPastClosedBatch(Executor):
+class _ReadsPastClosedBatch(KeyConflicts):
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
-        self._owners.clear()
+        self.owners.clear()
         return super().must_wait(keys, reads, state, leadership)
 
 
+# --- one entry per lane ---
+
+
 @mutant("a connection has writes in at most one entry in flight", draw_pipelined)
-class _PipelinesOverlap(Executor):
-    def _join(self, batch: Batch, state: State, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
-        super()._join(batch, state, Lane(), ran)
+class _PipelinesOverlap(WriteQueue):
+    def join(self, batch: Batch, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
+        super().join(batch, Lane(), ran)
         batch.deadline = max(batch.deadline, lane.deadline)
         if lane.commands:
             self.hold(lane)
 
 
+# --- held keys ---
+
+
 @mutant("a command that waits holds its keys", draw_pipelined)
-class _WaitingHoldsNothing(Executor):
+class _WaitingHoldsNothing(WriteQueue):
     def hold(self, lane: Lane) -> None:
-        self._lanes.append(lane)
+        self.lanes.append(lane)
+
+
+# --- log, then reply ---
 
 
 @mutant("every write is logged, also one that its entry overwrites", draw_pipelined)
@@ -72,29 +89,40 @@ class _OnlyLastWriteLogged(Batch):
 
 
 @mutant("a reply that depends on the batch waits for its entry", draw_pipelined)
-class _RepliesBeforeEntry(Executor):
+class _RepliesBeforeEntry(StepRunner):
     def needs_entry(self, state: State) -> bool:
         return state.has_written
 
 
+# --- confirmed no-ops ---
+
+
 @mutant("a write that changes nothing waits for a confirmation of the leadership", draw_stale_leaders)
-class _RepliesUnconfirmed(Executor):
+class _RepliesUnconfirmed(StepRunner):
     def may_be_replaced(self, leadership: Leadership) -> bool:
         return False
 
 
+# --- separate delays ---
+
+
 @mutant("with simulated delays independent commands do not share an entry", draw_pipelined)
-class _DelaysAreShared(Executor):
-    @property
+class _DelaysAreShared(WriteQueue):
     def separates_writes(self) -> bool:
         return False
+
+
+# --- watched keys ---
 
 
 @mutant("a transaction fails when a watched key was written, also if it is absent again", draw_pipelined)
 class _WatchedKeysForgotten(Executor):
     def watch(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
         super().watch(watched, key, row)
-        self.watchers[key].remove(watched)
+        self.watched_keys[key].remove(watched)
+
+
+# --- pinned TTLs ---
 
 
 @mutant("a value does not expire while a pending entry relies on it", draw_pipelined)
@@ -108,15 +136,18 @@ class _StrongReadsJudgeLate(PipelineClient):
     checks_ttl_on_arrival = False
 
 
+# --- commit order ---
+
+
 @mutant("no version commits before an earlier batch with one of its keys", draw_pipelined)
 class _OvertakesBatches(CommitOrder):
-    def follows_batch(self, version: int, keys: Collection[str]) -> bool:
+    def follows_batch(self, version: int, keys: Iterable[str]) -> bool:
         return False
 
 
 @mutant("no version commits before an earlier entry that has read one of its keys", draw_pipelined)
 class _OvertakesReaders(CommitOrder):
-    def follows_reader(self, version: int, keys: Collection[str]) -> bool:
+    def follows_reader(self, version: int, keys: Iterable[str]) -> bool:
         return False
 
 

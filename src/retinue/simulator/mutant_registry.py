@@ -22,9 +22,13 @@ from retinue.core.replica import Replica
 from retinue.core.table import Table
 from retinue.core.takeover import Merge, Takeover
 from retinue.core.transfer import LeadershipTransfer
+from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import Batch
+from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.queue import WriteQueue
+from retinue.node.writes.step import StepRunner
 from retinue.node.writes.waiters import Waiters
 from retinue.simulator.faults import SeedPlan, draw_plan
 from retinue.simulator.simulation import Simulation
@@ -64,7 +68,11 @@ _OWNERS: dict[type, tuple[type, str]] = {
     Table: (Log, "table_class"),
     PopReceipts: (Executor, "pop_receipts_class"),
     Waiters: (Executor, "waiters_class"),
-    Batch: (Executor, "batch_class"),
+    WriteQueue: (Executor, "queue_class"),
+    KeyConflicts: (Executor, "conflicts_class"),
+    Admission: (Executor, "admission_class"),
+    StepRunner: (Executor, "runner_class"),
+    Batch: (WriteQueue, "batch_class"),
 }
 """The parts of a replica and of an executor: the class that uses each part, and under which name."""
 

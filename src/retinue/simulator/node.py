@@ -44,10 +44,12 @@ from retinue.core.leader import Leadership
 from retinue.core.messages import Append
 from retinue.core.replica import Replica
 from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
+from retinue.node.limits import StepLimits
 from retinue.node.requests import Requests
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.expiry import Expiry
 from retinue.node.writes.host import flag_request
+from retinue.settings import Settings
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.network import Query
 from retinue.simulator.oracle import BrokenPromise
@@ -65,6 +67,8 @@ JOB_STEP_MS = 2.0
 
 _SAVES = frozenset(get_args(Save))
 _TICK = Tick()
+
+_DEFAULT_SETTINGS = Settings()
 
 
 class SimulatedNode:
@@ -151,7 +155,8 @@ class SimulatedNode:
         )
         # The executor's call ids are negative, to distinguish them from those of client calls.
         self._requests = Requests(call_id_step=-1)
-        self.executor = cluster.part(Executor)(_Host(self), self.replica, self._requests, setup.write_timeout_ms)
+        host, limits = _Host(self), StepLimits(_DEFAULT_SETTINGS)
+        self.executor = cluster.part(Executor)(host, self.replica, self._requests, setup.write_timeout_ms, limits)
         self.expiry = Expiry(self.executor, self._run_job)
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
         self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.incarnation)

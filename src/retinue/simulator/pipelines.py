@@ -6,7 +6,7 @@ leader may return stale state, as the guarantees allow; it gets no committed rea
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from retinue.checking.checks import CheckResult
@@ -101,7 +101,7 @@ class _Flush(Flush):
     __slots__ = ("operation",)
     operation: _Operation
 
-    def list_keys(self, *sources: Collection[str]) -> None:
+    def list_keys(self, *sources: Iterable[str]) -> None:
         self.operation.has_run, self.operation.written = True, self.operation.wanted
         super().list_keys(KEYS)
 
@@ -239,7 +239,7 @@ class PipelineClient:
 
     def _arrived(self, executor: Executor, operations: list[_Operation]) -> list[_Operation]:
         for operation in operations:
-            operation.replica, operation.passes_left = executor.replica, executor.waiting() + 1
+            operation.replica, operation.passes_left = executor.replica, executor.queue.waiting() + 1
             operation.arrived_ms = operation.passed_ms = self.time.now_ms
         self.ledger.operations += operations
         self.ledger.waiting[self.name] = operations[0]
@@ -257,7 +257,9 @@ class PipelineClient:
             return None
         change, now_ms = Change(Kind.PUT, key, value.encode(), 0, operation.expires_ms), self.time.now_ms
         conditions = [(key, Condition(present=True))]
-        write = _ConditionalPut([change], operation.finish, now_ms, now_ms + executor.timeout_ms, conditions=conditions)
+        write = _ConditionalPut(
+            [change], operation.finish, now_ms, now_ms + executor.queue.timeout_ms, conditions=conditions
+        )
         write.operation = operation
         return write
 
@@ -274,7 +276,7 @@ class PipelineClient:
             for operation in operations:
                 operation.finish(result)
 
-        is_taken = executor.try_put_all(puts, finish)
+        is_taken = executor.fast_paths.try_put_all(puts, finish)
         lane = Lane()
         for operation in operations:
             if is_taken:
@@ -286,12 +288,12 @@ class PipelineClient:
         """The fast path of counters."""
         key = self.random.choice(KEYS)
         (operation,) = self._arrived(executor, [_Operation(self, (key,), {key: self._new_value()}, lambda _: True)])
-        if not executor.try_update(operation):
+        if not executor.fast_paths.try_update(operation):
             executor.submit(Lane(), operation)
 
     def _flush(self, executor: Executor) -> None:
         (operation,) = self._arrived(executor, [_Operation(self, (), dict.fromkeys(KEYS), lambda _: True)])
-        flush = _Flush(operation.finish, self.time.now_ms, self.time.now_ms + executor.timeout_ms)
+        flush = _Flush(operation.finish, self.time.now_ms, self.time.now_ms + executor.queue.timeout_ms)
         flush.operation = operation
         executor.submit(Lane(), flush)
 

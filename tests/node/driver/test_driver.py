@@ -19,7 +19,7 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.node.driver.driver import Driver
 from retinue.node.requests import CoreResult, new_future, resolve
 from retinue.node.writes.commands import Lane, SoloWrite
-from retinue.node.writes.executor import STEP_BYTES
+from retinue.node.writes.step import STEP_BYTES
 from tests.serving import Cluster, Host, lone_leader, wait_until
 
 
@@ -68,7 +68,7 @@ async def versions(driver: Driver, keys: str, *, exclusive: bool = False, apart:
     futures = []
     for key in keys:
         futures.append(new_future())
-        assert driver.executor.try_put(key, "value", 100, partial(resolve, futures[-1]), exclusive=exclusive)
+        assert driver.executor.fast_paths.try_put(key, "value", 100, partial(resolve, futures[-1]), exclusive=exclusive)
         if apart:
             await asyncio.sleep(0)
     results = await asyncio.gather(*futures)
@@ -151,7 +151,7 @@ def test_on_a_slow_disk_large_writes_share_one_fsync(host: Host, tmp_path: Path)
 
 def put(driver: Driver, key: str) -> asyncio.Future[CoreResult]:
     future = new_future()
-    assert driver.executor.try_put(key, "value", 100, partial(resolve, future))
+    assert driver.executor.fast_paths.try_put(key, "value", 100, partial(resolve, future))
     return future
 
 

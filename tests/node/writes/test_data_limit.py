@@ -188,7 +188,7 @@ def test_a_refused_command_leaves_the_rest_of_its_batch():
     commands = [harness.submit(put(f"k{number:02}", content)) for number, content in enumerate(contents)]
     assert harness.step() == [[("k00", VALUE), ("k03", VALUE)]]
     assert [command.result.reason for command in commands] == [Reason.OK, *[Reason.DATA_LIMIT] * 2, Reason.OK]
-    assert harness.executor.pending == 0
+    assert harness.executor.queue.pending == 0
 
 
 def test_a_retry_in_the_step_of_its_first_attempt_gets_that_result():
@@ -203,10 +203,12 @@ def test_a_retry_in_the_step_of_its_first_attempt_gets_that_result():
 def test_the_fast_path_closes_only_near_the_limit_and_opens_again():
     harness = limited(NEAR_BYTES + 96 * KEY_BYTES)
     keys = [f"k{number:02}" for number in range(100)]
-    taken = [key for key in keys if harness.executor.try_put(key, VALUE, len(key + VALUE), lambda _: None)]
+    taken = [key for key in keys if harness.executor.fast_paths.try_put(key, VALUE, len(key + VALUE), lambda _: None)]
     assert len(taken) == 96
     harness.executor.tick()
-    assert not harness.executor.try_put("new", VALUE, len(VALUE), lambda _: None), "the open batch still counts"
+    assert not harness.executor.fast_paths.try_put("new", VALUE, len(VALUE), lambda _: None), (
+        "the open batch still counts"
+    )
     harness.step()
     harness.submit(*[put(key, None) for key in taken])
     harness.step()

@@ -11,15 +11,18 @@ from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, R
 from retinue.core.messages import Confirm, Rejected, TransferRequest
 from retinue.core.names import Names
 from retinue.core.replica import Limits
+from retinue.node.limits import StepLimits
 from retinue.node.requests import Requests
 from retinue.node.ttl import alive, read_time
 from retinue.node.writes.batch import FULL_BYTES, PIPELINE_BYTES, patch_content
 from retinue.node.writes.commands import Flush, Lane, SoloWrite
-from retinue.node.writes.executor import STEP_KEYS, Executor
+from retinue.node.writes.executor import Executor
 from retinue.node.writes.host import flag_request
 from retinue.node.writes.linger import REFILL_MAX_S
+from retinue.node.writes.step import STEP_ITEMS
 from retinue.node.writes.waiters import Found
 from retinue.node.writes.watched_keys import WatchedKeys
+from retinue.settings import Settings
 from tests.core.cluster import Cluster, recovering, silent
 from tests.core.parts import F1, F2, F3, FOLLOWERS, L
 
@@ -71,7 +74,7 @@ class Harness:
         self.inbox = []
         self.post = self.inbox.append
         self.requests = Requests(call_id_step=-1)
-        self.executor = Executor(self, cluster[name], self.requests, TIMEOUT_MS)
+        self.executor = Executor(self, cluster[name], self.requests, TIMEOUT_MS, StepLimits(Settings()))
 
     @property
     def now_ms(self):
@@ -115,7 +118,7 @@ class Harness:
 
     def fast(self, key, size_bytes=1, exclusive=False):
         results = []
-        assert self.executor.try_put(key, "fast", size_bytes, results.append, exclusive)
+        assert self.executor.fast_paths.try_put(key, "fast", size_bytes, results.append, exclusive)
         return results
 
     def deliver(self):
@@ -158,8 +161,8 @@ def test_a_command_waits_for_a_pending_write_holds_its_keys_and_lets_others_pass
     harness.step()
     harness.submit(incr("n"))
     assert harness.step() == []
-    assert not harness.executor.try_put("n", "0", 1, print)
-    assert not harness.executor.try_put_all([("other", "0", 1), ("n", "0", 1)], print)
+    assert not harness.executor.fast_paths.try_put("n", "0", 1, print)
+    assert not harness.executor.fast_paths.try_put_all([("other", "0", 1), ("n", "0", 1)], print)
     harness.submit(put("n", "0"))
     harness.submit(put("other"))
     assert harness.step() == [[("other", "v")]]
@@ -222,7 +225,7 @@ def test_commands_that_change_nothing_share_a_confirmation_and_its_outcome(reaso
     harness.deliver()
     outcome = Outcome.COMMITTED if reason is Reason.OK else Outcome.NOT_WRITTEN
     assert {(command.result.outcome, command.result.reason) for command in commands} == {(outcome, reason)}
-    assert harness.executor.pending == 0
+    assert harness.executor.queue.pending == 0
 
 
 def test_a_busy_key_of_the_waiters_does_not_cost_a_pipeline_an_entry_for_each_push():
@@ -315,14 +318,14 @@ def test_an_update_takes_the_fast_path_only_where_no_rule_concerns_its_key(obsta
     if obstacle == "watched":
         harness.executor.watch(watched, "n", None)
     if obstacle in ("pending", "exclusive"):
-        harness.executor.try_put("n", "0", 1, print, exclusive=True)
+        harness.executor.fast_paths.try_put("n", "0", 1, print, exclusive=True)
     if obstacle == "pending":
         harness.step()
-    assert harness.executor.try_update(command)
+    assert harness.executor.fast_paths.try_update(command)
     harness.step()
     harness.cluster.release()
     harness.step()
-    assert (command.result.outcome, harness.executor.pending) == (Outcome.COMMITTED, 0)
+    assert (command.result.outcome, harness.executor.queue.pending) == (Outcome.COMMITTED, 0)
     assert harness.cluster.value(L, "n") == (b"fast" if obstacle == "none" else b"1")
     assert watched.is_dirty is (obstacle == "watched")
 
@@ -444,8 +447,8 @@ def test_a_watch_detects_a_key_that_was_set_and_deleted(steps_before_watch):
             harness.step()
         harness.executor.watch(watched, "k", None)
     assert watched.is_broken(harness.cluster[L].epoch, lambda key: None)
-    harness.executor.watchers.remove(watched)
-    assert not harness.executor.watchers
+    harness.executor.watched_keys.remove(watched)
+    assert not harness.executor.watched_keys
 
 
 # --- bounds ---
@@ -454,20 +457,20 @@ def test_a_watch_detects_a_key_that_was_set_and_deleted(steps_before_watch):
 def test_each_command_of_a_pipeline_counts_as_pending():
     harness = Harness(Cluster(limits=Limits(max_pending_writes=3)))
     for _ in range(2):
-        assert not harness.executor.try_put_all([(key, "v", 1) for key in "abcd"], print)
+        assert not harness.executor.fast_paths.try_put_all([(key, "v", 1) for key in "abcd"], print)
         commands = harness.submit(*map(incr, "abcde"))
-        assert not harness.executor.try_put("f", "v", 1, print)
+        assert not harness.executor.fast_paths.try_put("f", "v", 1, print)
         harness.step()
         assert [command.result.reason for command in commands] == [Reason.OK] * 3 + [Reason.OVERLOADED] * 2
 
 
 def test_a_step_runs_a_bounded_number_of_commands():
     harness = Harness(Cluster())
-    commands = [harness.submit(Command([str(number)])) for number in range(STEP_KEYS + 1)]
+    commands = [harness.submit(Command([str(number)])) for number in range(STEP_ITEMS + 1)]
     harness.step()
     assert [command.result is None for command in commands[-2:]] == [False, True]
     harness.step()
-    assert harness.executor.pending == 0
+    assert harness.executor.queue.pending == 0
 
 
 def test_a_command_with_a_large_result_gets_an_entry_of_its_own():
@@ -490,10 +493,10 @@ def test_a_command_that_raises_writes_nothing_and_harms_no_other(caplog):
 def test_writes_without_a_version_are_refused_with_a_definite_outcome():
     harness = Harness(Cluster())
     results, command, update = harness.fast("a"), harness.submit(incr("b")), incr("c")
-    assert harness.executor.try_update(update)
+    assert harness.executor.fast_paths.try_update(update)
     harness.executor.refuse(Reason.DISK_LOW, math.inf)
     assert {results[0].outcome, command.result.outcome, update.result.outcome} == {Outcome.NOT_WRITTEN}
-    assert (harness.step(), harness.executor.pending) == ([], 0)
+    assert (harness.step(), harness.executor.queue.pending) == ([], 0)
 
 
 # --- which puts share an entry, and how long they wait for each other ---

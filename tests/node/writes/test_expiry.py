@@ -48,7 +48,7 @@ def test_a_backlog_is_deleted_in_batches_without_another_tick():
     assert harness.expiry.deleted == MIN_WINDOW
     assert entries + harness.commit() + harness.commit() <= count / COMMAND_KEYS
     assert (harness.expiry.deleted, len(harness.expiry), len(harness.cluster[L].log.rows)) == (count, 0, 0)
-    assert not harness.executor.pending
+    assert not harness.executor.queue.pending
 
 
 def test_expiry_keeps_up_with_clients_that_fill_every_step():
@@ -93,7 +93,7 @@ def test_a_refused_delete_is_repeated_after_a_pause():
     harness.commit()
     harness.cluster.step(L, DiskLow(False))
     harness.expiry.tick()
-    assert not harness.executor.pending
+    assert not harness.executor.queue.pending
     harness.cluster.advance(RETRY_MS)
     harness.expiry.tick()
     harness.commit()

@@ -14,7 +14,7 @@ from tests.node.writes.test_executor import QUORUM, TIMEOUT_MS, Harness
 def once(harness, key, request_id):
     """A put as the HTTP server makes it: by the fast path, or else alone."""
     results, fingerprint = [], Change(Kind.PUT, key, b"v").fingerprint()
-    if harness.executor.try_put_once(key, "v", 1, results.append, request_id, fingerprint):
+    if harness.executor.fast_paths.try_put_once(key, "v", 1, results.append, request_id, fingerprint):
         return results
     return harness.solo(key, request_id=request_id)
 

@@ -1,32 +1,122 @@
-"""Admission control for the writes of one command, before they join a batch and get a version."""
+"""Admission control: the flags and limits that writes must pass before they join a batch and get a version."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import msgspec
 
-from retinue.core.events import Reason
-from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES
-from retinue.node.writes.batch import PatchContent, encoded_bytes
-from retinue.node.writes.commands import Command, Lane, Writes
+from retinue.core.collection import encode_patch
+from retinue.core.entries import ROW_BYTES, RichValue
+from retinue.core.events import Reason, Result
+from retinue.core.leader import Leadership
+from retinue.core.names import MARK_START
+from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES, StepLimits
+from retinue.node.refusals import missing_flag
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, content_bytes
+from retinue.node.writes.commands import Command, FailedCommand, Lane, SoloWrite, Writes
+from retinue.node.writes.data_limit import DataLimit
+from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.queue import WriteQueue
+from retinue.node.writes.reserve import Reserve
+from retinue.node.writes.saved_jobs import DELETE_FRACTION, SavedJobs
+from retinue.node.writes.taken_jobs import TakenJobs
 
-if TYPE_CHECKING:
-    from retinue.node.writes.executor import Executor
+
+class Admission:
+    """Admits writes one command at a time, so that a refusal concerns no other command of the batch."""
+
+    def __init__(self, queue: WriteQueue, limits: StepLimits, data_limit: DataLimit, pop_receipts: PopReceipts) -> None:
+        self._queue, self._host, self._replica = queue, queue.host, queue.replica
+        self.limits, self._data_limit = limits, data_limit
+        self.saved_jobs = SavedJobs(queue, data_limit)
+        self._taken_jobs = TakenJobs(queue.host, self.saved_jobs)
+        self.reserve = Reserve(queue.replica, limits, data_limit, self._taken_jobs, pop_receipts)
+        self._epoch = -1
+        self._has_collections_flag = False
+        self._ample_bytes = 0
+        """With more spare bytes than this, no decision of a step depends on their exact number."""
+
+    def refresh(self) -> None:
+        """Recount the data. A new leader also learns the jobs that earlier leaders have handed out."""
+        if self._replica.serving and self._epoch != self._replica.epoch:
+            self._epoch = self._replica.epoch
+            self._taken_jobs.inherit(self.limits)
+        self._data_limit.recount(self._queue.batches())
+        self._ample_bytes = max(int(self._data_limit.max_bytes * DELETE_FRACTION), self.limits.step_bytes)
+        self._has_collections_flag = False
+
+    def begin_step(self, leadership: Leadership) -> None:
+        """Prepare for the commands of a step. Far from the data limit, the recount of each tick is enough."""
+        if self._epoch != leadership.epoch or self._data_limit.spare_bytes <= self._ample_bytes:
+            self.refresh()
+        self._has_collections_flag = self._has_collections_flag or self.allows_collections()
+
+    def allows_collections(self) -> bool:
+        """Whether a patch may get a version (*flag first*)."""
+        return self._replica.trusted_configuration.allows_collections
+
+    def lacks_databases_flag(self, name: str) -> bool:
+        """Whether this is a marked name that may not get a version yet (*flag first*)."""
+        return not self._replica.log.names.is_committed and name.startswith(self._replica.log.names.mark)
+
+    def admit(self, lane: Lane, command: Command, writes: Writes, batch: Batch) -> Command | None:
+        """Charge the writes of a command. Returns it, or a `FailedCommand` if it is refused; `None` if it must wait."""
+        size_bytes, refusal = 0, None
+        for key, content in writes:
+            size_bytes += ROW_BYTES + len(key)
+            if type(content) is PatchContent:
+                size_bytes += content.patch.size_bytes
+                if not self._has_collections_flag:
+                    refusal = refusal or Reason.NO_COLLECTIONS
+            elif content is not None:
+                size_bytes += content_bytes(content)
+            if key[0] == MARK_START and self.lacks_databases_flag(key):
+                refusal = Reason.NO_DATABASES
+        # Alone in its entry, a value needs no base64.
+        lane.needs_own_batch = size_bytes > PIPELINE_BYTES and len(writes) == 1 and bool(batch.contents)
+        if lane.needs_own_batch:
+            return None
+        if refusal and self._host.request_flag(missing_flag(refusal, self._replica.log.names)):
+            return None
+        if refusal := refusal or self._check_limits(lane, command, writes, size_bytes):
+            self._host.on_refused(1)
+            return FailedCommand(command, refusal)
+        batch.free_bytes -= size_bytes
+        return command
+
+    def _check_limits(self, lane: Lane, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
+        """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
+        if size_bytes > LONG_BYTES:
+            self._host.announce_long_step()
+        if lane.is_internal:
+            return None
+        limit_bytes = self.limits.entry_bytes
+        is_too_large = JSON_BYTES_PER_BYTE * size_bytes > limit_bytes and encoded_bytes(writes) > limit_bytes
+        if not is_too_large and self._data_limit.admit(writes, size_bytes):
+            return None
+        if not is_too_large and command.reads and self.reserve.admit(lane, writes, size_bytes):
+            return None
+        for _, content in writes:
+            if isinstance(content, PatchContent):
+                content.patch.base.open()  # Undo a large patch now, while the step is announced.
+        return Reason.TOO_LARGE if is_too_large else Reason.DATA_LIMIT
+
+    def check_solo(self, write: SoloWrite, leadership: Leadership) -> Result | None:
+        """Charge a solo write, or return its refusal."""
+        if write.size_bytes > self.limits.entry_bytes and len(write.changes) > 1:
+            reason = Reason.TOO_LARGE
+        elif self._data_limit.admit_solo(write):
+            return None
+        else:  # A leader without its quorum may have a successor with room.
+            reason = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum) or Reason.DATA_LIMIT
+        self._host.on_refused(1)
+        return leadership.refusal(reason, leadership.quorum)
 
 
-def admit(executor: Executor, lane: Lane, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
-    """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
-    if command is executor.taken_jobs.saved:
-        return None
-    if size_bytes > LONG_BYTES:
-        executor.host.announce_long_step()
-    limit_bytes = executor.limits.entry_bytes
-    may_exceed = JSON_BYTES_PER_BYTE * size_bytes > limit_bytes and command is not executor.pop_receipts
-    is_too_large = may_exceed and encoded_bytes(writes) > limit_bytes
-    if not is_too_large and executor.data_limit.admit(writes, size_bytes):
-        return None
-    if not is_too_large and command.reads and executor.reserve.admit(lane, writes, size_bytes):
-        return None
-    for _, content in writes:
+def encoded_bytes(writes: Writes) -> int:
+    """The size of an entry with only these writes. They are encoded one at a time, because they may be too large."""
+    total_bytes = 0
+    for key, content in writes:
         if isinstance(content, PatchContent):
-            content.patch.base.open()  # Undo a large patch now, while the step is announced.
-    return Reason.TOO_LARGE if is_too_large else Reason.DATA_LIMIT
+            content = RichValue("", encode_patch((False, content.patch.changes)), content.encoding, content.expires_ms)
+        total_bytes += content_bytes(content) if len(writes) == 1 else len(msgspec.json.encode({key: content}))
+    return total_bytes

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
 
-import msgspec
-
-from retinue.core.collection import Patch, encode_patch
+from retinue.core.collection import Patch
 from retinue.core.entries import (
     ROW_BYTES,
     Change,
@@ -22,11 +19,8 @@ from retinue.core.entries import (
 )
 from retinue.core.events import Result, Write
 from retinue.core.replica import Replica
-from retinue.core.table import TTL_OVERHEAD_BYTES, Table
+from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.node.ttl import alive
-
-if TYPE_CHECKING:
-    from retinue.node.writes.commands import Update, Writes
 
 FULL_BYTES = 128 << 10
 """A batch of this size accepts no more clients."""
@@ -62,16 +56,6 @@ def content_bytes(content: Content) -> int:
     if type(content) is PatchContent:
         return content.patch.size_bytes
     return 0 if content is None else len(content.base64) or content_bytes(content.text)
-
-
-def encoded_bytes(writes: Writes) -> int:
-    """The size of an entry with only these writes. They are encoded one at a time, because they may be too large."""
-    total_bytes = 0
-    for key, content in writes:
-        if isinstance(content, PatchContent):
-            content = RichValue("", encode_patch((False, content.patch.changes)), content.encoding, content.expires_ms)
-        total_bytes += content_bytes(content) if len(writes) == 1 else len(msgspec.json.encode({key: content}))
-    return total_bytes
 
 
 def put_bytes(change: Change) -> int:
@@ -128,26 +112,9 @@ class Batch:
             next(part for part in (self._part, *reversed(self._parts)) if key in part).pop(key)
         self.write(key, content, 0)
 
-    def written_keys(self) -> Collection[str]:
-        """The keys that it puts or deletes."""
+    def written_keys(self) -> Iterable[str]:
+        """The keys that the batch puts or deletes."""
         return self.contents
-
-    def try_update(self, command: Update, rows: Table) -> bool:
-        """Append an update of the value in this batch, or else in `rows`.
-
-        Returns false if the batch is full, or if the value has a TTL or an encoding, or the command declines.
-        """
-        key = command.key
-        row = make_row(0, 0, self.contents[key]) if key in self.contents else rows.find(key)
-        if self.free_bytes <= 0 or (row is not None and (row.expires_ms or row.encoding or row.deleted)):
-            return False
-        content = command.update(None if row is None else row.value)
-        if content is None:
-            return False
-        self.write(key, content, ROW_BYTES + len(key))
-        self.clients.append(command.finish)
-        self.commands += 1
-        return True
 
     def to_write(self, call_id: int) -> Write:
         """Build the `Write` that is proposed to the core."""
@@ -184,7 +151,7 @@ class State:
         self.version = 0
         """The highest committed version that was read."""
         self.work = 0
-        """What a command has cost beyond its keys, in keys; a script sets it."""
+        """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
         self.has_read_batch = self.has_written = False
         """If either is set, the replies are valid only if the batch commits."""
 

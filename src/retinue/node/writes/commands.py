@@ -1,9 +1,10 @@
-"""The executor's units of work: commands that share a log entry, solo writes, and per-connection lanes."""
+"""What the executor runs: commands that share a log entry, solo writes, and per-connection lanes."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import accumulate, chain
 from typing import Protocol
 
@@ -14,6 +15,7 @@ from retinue.core.entries import Change, CollectionRow, Content, Kind, encode_ba
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.core.log import Log
 from retinue.core.names import Database
+from retinue.core.table import Table
 from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS
 from retinue.node.writes.batch import Batch, Finish, State
 
@@ -26,7 +28,6 @@ LISTED_KEYS, LISTED_BYTES = 10_000, 1 << 20
 LONG_SEARCH_KEYS = 200_000
 """Passing over so many keys to find those of one database is a long step."""
 
-
 FLUSH_PART_BYTES = 512 << 10
 
 Writes = Sequence[tuple[str, Content]]
@@ -38,11 +39,11 @@ class Command(Protocol):
 
     @property
     def keys(self) -> Sequence[str]:
-        """All keys that it may read or write. `run` may add some; it is run again if those have to wait."""
+        """All keys that the command may read or write. `run` may add some, and is repeated if those have to wait."""
 
     @property
     def reads(self) -> bool:
-        """Whether it depends on the current values of these keys."""
+        """Whether the command depends on the current values of these keys."""
 
     @property
     def needs_confirmation(self) -> bool:
@@ -56,7 +57,7 @@ class Command(Protocol):
 
 
 class Update(Command, Protocol):
-    """A command that computes a key's next value from its current one, for `Executor.try_update`."""
+    """A command that computes a key's next value from its current one, for `FastPaths.try_update`."""
 
     key: str
 
@@ -136,13 +137,9 @@ class SoloWrite(Batch):
                 return Result(Outcome.NOT_WRITTEN, Reason.WRONG_TYPE)
         return None
 
-    def written_keys(self) -> Collection[str]:
-        """The keys that it puts or deletes."""
+    def written_keys(self) -> set[str]:
+        """The keys that the write puts or deletes."""
         return {change.key for change in self.changes}
-
-    def puts(self) -> list[Change]:
-        """The changes that store a value."""
-        return [change for change in self.changes if change.kind == Kind.PUT]
 
     def to_write(self, call_id: int) -> Write:
         """Build the `Write` that is proposed to the core."""
@@ -176,7 +173,7 @@ class Flush(SoloWrite):
     exceed `limit_bytes`, they cannot be atomic anyway, so they are made in small parts that keep nobody waiting.
     """
 
-    __slots__ = ("_limit_bytes", "database", "receipts", "rest")
+    __slots__ = ("_limit_bytes", "database", "pop_receipts", "rest")
 
     def __init__(
         self, finish: Finish, since_ms: float, deadline: float, database: Database | None = None, limit_bytes: int = 0
@@ -186,11 +183,11 @@ class Flush(SoloWrite):
         self.database = database
         self.rest: Iterator[str] | None = None
         """The names that the previous part has left; after `prepare`, those for the next one."""
-        self.receipts: list[bytes] | None = None
+        self.pop_receipts: list[bytes] | None = None
         """The pop receipts that must go first, or a failover would bring their elements back."""
         self._limit_bytes = limit_bytes
 
-    def prepare(self, log: Log, unproposed: Sequence[Collection[str]], announce_long_step: Callable[[], None]) -> None:
+    def prepare(self, log: Log, unproposed: Sequence[Iterable[str]], announce_long_step: Callable[[], None]) -> None:
         """Make the entry, from all keys that may exist before it."""
         if self.rest is not None:
             self._delete_part(self.rest)
@@ -226,7 +223,7 @@ class Flush(SoloWrite):
                 break
         self._set_change(encode_batch(deletes))
 
-    def list_keys(self, *sources: Collection[str]) -> None:
+    def list_keys(self, *sources: Table | Sequence[str]) -> None:
         """Make a flush entry. It lists these keys, unless they are too many."""
         keys = dict.fromkeys(chain(*sources)) if sum(map(len, sources)) <= LISTED_KEYS else None
         is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
@@ -250,39 +247,28 @@ def _unmet(condition: Condition, current: int) -> Reason | None:
     return None
 
 
+@dataclass(slots=True, eq=False)
 class Lane:
     """The queue of one connection's commands that have not run yet."""
 
-    __slots__ = (
-        "commands",
-        "deadline",
-        "is_active",
-        "job_bytes",
-        "mark",
-        "needs_own_batch",
-        "reserve_bytes",
-        "waiter_keys",
-    )
-
-    def __init__(self) -> None:
-        self.commands: deque[Command | SoloWrite] = deque()
-        self.is_active = False
-        """The lane is in the executor's queue, or waits for the result of its entry."""
-        self.deadline = 0.0
-        """The first command is refused if it has not run by then."""
-        self.mark = ""
-        """The mark with which the names of the commands were made; empty if they cannot outlast it."""
-        self.needs_own_batch = False
-        """The first command writes too much to share an entry."""
-        self.reserve_bytes = self.job_bytes = 0
-        """What the connection has used of its share of the reserve (`reserve.py`), and what it may push back."""
-        self.waiter_keys: Sequence[str] = ()
-        """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""
+    commands: deque[Command | SoloWrite] = field(default_factory=deque)
+    is_active: bool = False
+    """The lane is in the executor's queue, or waits for the result of its entry."""
+    is_internal: bool = False
+    """The lane has an `InternalCommand`, and no client."""
+    deadline: float = 0.0
+    """The first command is refused if it has not run by then."""
+    mark: str = ""
+    """The mark with which the names of the commands were made; empty if they cannot outlast it."""
+    needs_own_batch: bool = False
+    """The first command writes too much to share an entry."""
+    reserve_bytes: int = 0
+    job_bytes: int = 0
+    """What the connection has used of its share of the reserve (`reserve.py`), and what it may push back."""
+    waiter_keys: Sequence[str] = ()
+    """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""
 
     @classmethod
     def active(cls, command: Command, deadline: float) -> Lane:
         """A lane for a command that the executor puts into its queue by itself."""
-        lane = cls()
-        lane.commands.append(command)
-        lane.is_active, lane.deadline = True, deadline
-        return lane
+        return cls(deque([command]), is_active=True, deadline=deadline)

@@ -17,6 +17,11 @@ from retinue.node.writes.host import Host
 _TIMEOUT = ReadResult(Reason.TIMEOUT)
 
 
+def not_leading(replica: Replica) -> Result:
+    """The refusal of a write on a node that does not lead."""
+    return Result(Outcome.NOT_WRITTEN, Reason.RECOVERING if replica.is_candidate else Reason.NOT_LEADER)
+
+
 class Confirmations:
     """The confirmations that the executor of one node waits for."""
 
@@ -47,7 +52,7 @@ class Confirmations:
     def _refusal(self, reason: Reason) -> Result:
         leadership = self._replica.leadership
         if leadership is None:
-            return Result(Outcome.NOT_WRITTEN, Reason.RECOVERING if self._replica.is_candidate else Reason.NOT_LEADER)
+            return not_leading(self._replica)
         if reason is not Reason.DISK_LOW:
             reason = Reason.NO_QUORUM if leadership.reachable < leadership.required else Reason.UNCONFIRMED
         return leadership.refusal(reason, leadership.required)

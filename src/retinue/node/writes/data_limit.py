@@ -55,7 +55,7 @@ class DataLimit:
         self._request_ids: set[str] = set()
         self.recount(())
 
-    def recount(self, unproposed: Iterable[Batch | None]) -> None:
+    def recount(self, unproposed: Iterable[Batch]) -> None:
         """Update the balance. All writes admitted so far must have reached the core, or be in `unproposed`."""
         log, pending = self._replica.log, self._pending
         if (charged := self._recounted_bytes - self.spare_bytes) > 0:
@@ -70,7 +70,7 @@ class DataLimit:
             room_bytes += taken_bytes
         self.spare_bytes = self._recounted_bytes = room_bytes - self._near_bytes
         for batch in unproposed:
-            if batch is not None and self.max_bytes:
+            if self.max_bytes:
                 sizes = [len(key) + content_bytes(content) for key, content in batch.contents.items()]
                 self.spare_bytes -= sum(sizes) + KEY_OVERHEAD_BYTES * len(sizes)
         self._sizes.clear()
@@ -79,7 +79,7 @@ class DataLimit:
     def admit(self, writes: Writes, size_bytes: int, reserve_bytes: int = 0) -> bool:
         """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room.
 
-        Moving elements to their receipts and back is free, or a full queue could not be emptied. The writes may
+        Moving elements to their pop receipts and back is free, or a full queue could not be emptied. The writes may
         exceed the limit by `reserve_bytes`.
         """
         if self._admit_as_new(len(writes), size_bytes):

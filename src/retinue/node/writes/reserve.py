@@ -8,19 +8,21 @@ history, so that a new leader continues where the last one stopped.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import chain, islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
 from retinue.core.entries import CollectionRow, RichValue
 from retinue.core.names import TAKEN_JOBS_NAME, Names
-from retinue.node.limits import WORKER_KEYS, with_envelope
+from retinue.core.replica import Replica
+from retinue.node.limits import WORKER_KEYS, StepLimits, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.job_libraries import ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
-
-if TYPE_CHECKING:
-    from retinue.node.writes.executor import Executor
+from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.taken_jobs import TakenJobs
 
 FRACTION, SMALL_STORE_BYTES = 1 / 8, 64 << 20
 """The reserve is this fraction of the limit. A small store gets more, at most its limit again: results take room."""
@@ -44,33 +46,36 @@ class _Effect(NamedTuple):
     has_ttl: bool
 
 
+@dataclass
 class Reserve:
     """The admission of the writes of workers."""
 
-    def __init__(self, executor: Executor) -> None:
-        self._executor = executor
-        self._taken = executor.taken_jobs
+    replica: Replica
+    limits: StepLimits
+    data_limit: DataLimit
+    taken_jobs: TakenJobs
+    pop_receipts: PopReceipts
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
         """A command of this connection removes these elements from a list or a sorted set. See `TakenJobs.add`."""
         size_bytes = sum(map(with_envelope, map(len, jobs)))
         lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
-        return self._taken.add(jobs)
+        return self.taken_jobs.add(jobs)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int) -> bool:
         """Charge the writes of a command that reads, which the limit has refused. False unless they are a worker's."""
         reserve_bytes = self._room_for(lane, writes, size_bytes)
-        return reserve_bytes > 0 and self._executor.data_limit.admit(writes, size_bytes, reserve_bytes)
+        return reserve_bytes > 0 and self.data_limit.admit(writes, size_bytes, reserve_bytes)
 
     def _room_for(self, lane: Lane, writes: Writes, size_bytes: int) -> int:
         """How far these writes may exceed the limit. They are charged to the share of their connection."""
-        executor, effect = self._executor, self._effect_of(writes)
-        limits, max_bytes, rows = executor.limits, executor.data_limit.max_bytes, executor.replica.log.rows
-        has_running_jobs = self._taken.may_be_running
+        effect = self._effect_of(writes)
+        limits, max_bytes, rows = self.limits, self.data_limit.max_bytes, self.replica.log.rows
+        has_running_jobs = self.taken_jobs.may_be_running
         has_queues = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
         if not (has_queues or LIST in effect.grown or has_running_jobs):
             return 0
-        if executor.pop_receipts.recorded_in(_values(writes, HASH)):
+        if self.pop_receipts.recorded_in(_values(writes, HASH)):
             return rows.data_bytes + 2 * size_bytes
         small_bytes = min(SMALL_STORE_BYTES, limits.step_bytes)
         whole_bytes = max(int(max_bytes * FRACTION), min(max_bytes, small_bytes))
@@ -83,15 +88,15 @@ class Reserve:
         if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
             return for_retries_bytes + START_BYTES // 2
         parts = [*_parts_of(writes)]
-        job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self._taken]
+        job_ids = [job_id for part in parts for job_id in ids_in(part) if job_id in self.taken_jobs]
         job, place_bytes = max(parts, key=len), 0
         if effect.grown & {LIST, ZSET}:
-            place_bytes = self._taken.claim_place(job_ids, job)
+            place_bytes = self.taken_jobs.claim_place(job_ids, job)
             if (place_bytes and len(job) <= place_bytes + START_BYTES) or is_retry(job):
                 return for_moves_bytes if len(job) <= place_bytes else for_retries_bytes
         if any(map(is_huey_error, parts)):
             return for_retries_bytes
-        if job_ids or place_bytes or (has_running_jobs and _is_dramatiq_result(writes, executor.replica.log.names)):
+        if job_ids or place_bytes or (has_running_jobs and _is_dramatiq_result(writes, self.replica.log.names)):
             return whole_bytes + limits.returnable_bytes
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, _values(writes, LIST))) + 1) > lane.job_bytes:
@@ -110,7 +115,7 @@ class Reserve:
         grown, has_removed, has_ttl = set(), False, False
         for key, content in writes:
             if content is None:
-                has_removed |= isinstance(self._executor.replica.read_local(key), CollectionRow)
+                has_removed |= isinstance(self.replica.read_local(key), CollectionRow)
                 continue
             patch = content.patch if isinstance(content, PatchContent) else None
             added = 1 if patch is None else patch.collection.count - patch.base.count

@@ -1,7 +1,7 @@
 """The internal list in which a leader passes the ids of taken jobs (`taken_jobs.py`) on to the next leader.
 
-It costs each entry that takes jobs about 2 KiB, so it exists only in a store that may soon be full. A command that
-takes jobs then has the list among its keys, and the executor appends their records to its writes.
+The list costs each entry that takes jobs about 2 KiB, so it exists only in a store that may soon be full. A command
+that takes jobs then has the list among its keys, and the executor appends their records to its writes.
 
 Several records share an element, to save memory. Its position is the number of its last record, so the list itself
 shows what it lacks, also after a failed write or a flush.
@@ -12,7 +12,6 @@ from __future__ import annotations
 import struct
 from collections import deque
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from retinue.core.collection import LIST, Collection, Patch
 from retinue.core.entries import CollectionRow, Row
@@ -20,10 +19,9 @@ from retinue.core.events import Result
 from retinue.core.names import INTERNAL_EXPIRES_MS, TAKEN_JOBS_NAME
 from retinue.links.handshake import TAKEN_JOBS_PROTOCOL
 from retinue.node.writes.batch import State, patch_content
-from retinue.node.writes.commands import Lane, Writes
-
-if TYPE_CHECKING:
-    from retinue.node.writes.executor import Executor
+from retinue.node.writes.commands import Writes
+from retinue.node.writes.data_limit import DataLimit
+from retinue.node.writes.queue import InternalCommand, WriteQueue
 
 SAVE_FRACTION, DELETE_FRACTION = 1 / 2, 5 / 8
 """The list is written once `DataLimit.spare_bytes` is below the first fraction of the limit, until it is above both."""
@@ -39,28 +37,25 @@ RECORD = struct.Struct(">I?II")
 _ELEMENT_RECORDS = 32
 
 
-class SavedJobs:
+class SavedJobs(InternalCommand):
     """The latest records, and the command that brings the list up to date or deletes it."""
 
-    reads = True
-    needs_confirmation = False
-
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, queue: WriteQueue, data_limit: DataLimit) -> None:
+        super().__init__(queue)
         self.keys = [TAKEN_JOBS_NAME]
-        self._executor = executor
+        self._data_limit = data_limit
         self._records: deque[bytes] = deque(maxlen=SAVED_IDS)
         self._recent: set[bytes] = set()
         self._last_number = 0
-        self._is_submitted = False
 
     @property
     def is_needed(self) -> bool:
         """Whether the list should exist. A member that is down, and whose release is unknown, does not prevent it."""
-        executor, limit = self._executor, self._executor.data_limit
-        fraction = DELETE_FRACTION if TAKEN_JOBS_NAME in executor.replica.log.rows else SAVE_FRACTION
-        if limit.spare_bytes > limit.max_bytes * fraction:
+        fraction = DELETE_FRACTION if TAKEN_JOBS_NAME in self._replica.log.rows else SAVE_FRACTION
+        if self._data_limit.spare_bytes > self._data_limit.max_bytes * fraction:
             return False
-        return executor.allows_collections() and executor.host.members_speak(TAKEN_JOBS_PROTOCOL) is not False
+        has_old_member = self._host.members_speak(TAKEN_JOBS_PROTOCOL) is False
+        return self._replica.trusted_configuration.allows_collections and not has_old_member
 
     def add(self, record: bytes) -> None:
         """Add a record for the next `run`, unless it was just added: a command that has to wait runs again."""
@@ -74,7 +69,7 @@ class SavedJobs:
 
     def load(self) -> deque[bytes]:
         """Continue with the records of the stored list, if there is one. Returns all records."""
-        row = self._executor.replica.read_committed(TAKEN_JOBS_NAME)
+        row = self._replica.read_committed(TAKEN_JOBS_NAME)
         if isinstance(row, CollectionRow):
             self._last_number = _last_number_in(row)
             self._records.clear()
@@ -85,13 +80,10 @@ class SavedJobs:
 
     def tick(self) -> None:
         """Submit this command if it has something to write."""
-        replica = self._executor.replica
-        if not self._records or self._is_submitted or not replica.serving:
-            return
-        wanted_number = self._last_number if self.is_needed else 0
-        if _last_number_in(replica.read_committed(TAKEN_JOBS_NAME)) != wanted_number:
-            self._is_submitted = True
-            self._executor.submit(Lane(), self, is_limited=False)
+        if self._records and self._replica.serving:
+            wanted_number = self._last_number if self.is_needed else 0
+            if _last_number_in(self._replica.read_committed(TAKEN_JOBS_NAME)) != wanted_number:
+                self.submit()
 
     def run(self, state: State) -> Writes:
         """Append the records that the list lacks and remove the oldest, or delete the list."""
@@ -113,7 +105,7 @@ class SavedJobs:
             part = records[start : start + _ELEMENT_RECORDS]
             position += len(part)
             patch.put(position, b"".join(part))
-        limit_bytes = min(max(self._executor.data_limit.max_bytes * LIST_FRACTION, MIN_LIST_BYTES), MAX_LIST_BYTES)
+        limit_bytes = min(max(self._data_limit.max_bytes * LIST_FRACTION, MIN_LIST_BYTES), MAX_LIST_BYTES)
         while patch.collection.size_bytes > limit_bytes:
             oldest_position, _ = patch.collection.open().order[0]
             patch.put(oldest_position, None)

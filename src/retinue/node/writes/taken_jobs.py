@@ -7,16 +7,13 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from zlib_ng.zlib_ng import crc32
 
-from retinue.node.limits import JOB_S, with_envelope
+from retinue.node.limits import JOB_S, StepLimits, with_envelope
+from retinue.node.writes.host import Host
 from retinue.node.writes.job_libraries import chain_ids
 from retinue.node.writes.saved_jobs import RECORD, SavedJobs
-
-if TYPE_CHECKING:
-    from retinue.node.writes.executor import Executor
 
 REMEMBERED_JOBS, TAKEN_AT_ONCE = 20_000, 200_000
 """A leader remembers so many jobs, and so many more that one step has taken, as a scheduler does."""
@@ -25,15 +22,13 @@ REMEMBERED_JOBS, TAKEN_AT_ONCE = 20_000, 200_000
 class TakenJobs:
     """The recent jobs. Each has left a *place* of its size, which one retry or successor may claim."""
 
-    def __init__(self, executor: Executor) -> None:
-        self.saved = SavedJobs(executor)
-        self._executor = executor
+    def __init__(self, host: Host, saved: SavedJobs) -> None:
+        self._host, self._saved = host, saved
         self._jobs: OrderedDict[int, int] = OrderedDict()
         """The size of each place, by the checksum of its job's id; 0 once it is claimed."""
         self._successors: OrderedDict[int, int] = OrderedDict()
-        """The same by the ids that are nested in these jobs."""
+        """The sizes of the same places, by the ids that are nested in these jobs."""
         self._running_until_s = 0.0
-        self._epoch = -1
 
     def __contains__(self, job_id: bytes) -> bool:
         return crc32(job_id) in self._jobs
@@ -41,19 +36,19 @@ class TakenJobs:
     @property
     def may_be_running(self) -> bool:
         """Whether a job was taken recently."""
-        return self._executor.host.wall_ms() < 1000 * self._running_until_s
+        return self._host.wall_ms() < 1000 * self._running_until_s
 
     def add(self, jobs: Sequence[bytes]) -> bool:
         """These jobs are being taken. Returns whether their ids must be saved in the same entry."""
-        now_s, jobs = self._executor.host.wall_ms() // 1000, jobs[:TAKEN_AT_ONCE]
+        now_s, jobs = self._host.wall_ms() // 1000, jobs[:TAKEN_AT_ONCE]
         self._running_until_s, capacity = now_s + JOB_S, REMEMBERED_JOBS + len(jobs)
         has_ids = False
         for job in jobs:
             for position, checksum in enumerate(map(crc32, chain_ids(job))):
                 self._remember(checksum, position > 0, len(job), capacity)
-                self.saved.add(RECORD.pack(checksum, position > 0, len(job), now_s))
+                self._saved.add(RECORD.pack(checksum, position > 0, len(job), now_s))
                 has_ids = True
-        return has_ids and self.saved.is_needed
+        return has_ids and self._saved.is_needed
 
     def _remember(self, checksum: int, is_successor: bool, size_bytes: int, capacity: int) -> None:
         places = self._successors if is_successor else self._jobs
@@ -70,14 +65,11 @@ class TakenJobs:
         ids = chain_ids(job)
         return self._successors.pop(crc32(ids[0]), 0) if ids else 0
 
-    def follow_leadership(self) -> None:
-        """Learn the jobs that earlier leaders have handed out, if this node has become the leader."""
-        executor, replica = self._executor, self._executor.replica
-        if replica.epoch == self._epoch or not replica.serving:
-            return
-        self._epoch, now_s = replica.epoch, executor.host.wall_ms() // 1000
-        for checksum, is_successor, size_bytes, taken_s in map(RECORD.unpack, self.saved.load()):
+    def inherit(self, limits: StepLimits) -> None:
+        """Learn the jobs that earlier leaders have handed out, and let the limits allow their return."""
+        now_s = self._host.wall_ms() // 1000
+        for checksum, is_successor, size_bytes, taken_s in map(RECORD.unpack, self._saved.load()):
             self._remember(checksum, is_successor, size_bytes, REMEMBERED_JOBS)
             if now_s < taken_s + JOB_S:
                 self._running_until_s = max(self._running_until_s, taken_s + JOB_S)
-                executor.limits.allow_return(size_bytes)
+                limits.allow_return(size_bytes)

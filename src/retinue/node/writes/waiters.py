@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from retinue.core.collection import STREAM
 from retinue.core.entries import CollectionRow, Row
@@ -19,10 +19,8 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.core.streams import last_id
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
-from retinue.node.writes.pop_receipts import Popped
-
-if TYPE_CHECKING:
-    from retinue.node.writes.executor import Executor
+from retinue.node.writes.pop_receipts import Popped, PopReceipts
+from retinue.node.writes.queue import WriteQueue
 
 DEPOSED = Result(Outcome.NOT_WRITTEN, Reason.LEADERSHIP_LOST)
 """The result of a command that was waiting when its node stopped leading."""
@@ -32,10 +30,10 @@ class Found(NamedTuple):
     """The effect of a blocking command that need not wait."""
 
     keys: Sequence[str]
-    """All keys that it has read or written."""
+    """All keys that the command has read or written."""
     writes: Writes
     popped: Popped | None = None
-    """What it has removed from the store, and needs a receipt."""
+    """What the command has removed from the store, and needs a pop receipt."""
 
 
 class Blocking(Protocol):
@@ -64,9 +62,9 @@ class Waiter:
         self.after_id = 0
         """If set, a stream has nothing for this waiter until it has a higher id."""
         self.attempt: _Attempt | None = None
-        """Set while it is about to run, or has found something; else it waits."""
+        """Set while the command is about to run, or has found something; else it waits."""
         self.is_pop = False
-        """It would take elements out of the store, so no patch wakes it while the receipts are being drained."""
+        """The command takes elements out of the store, so no patch wakes it while pop receipts are being drained."""
         self.has_given_up = self._has_ended = False
 
     def may_find(self, row: Row) -> bool:
@@ -103,35 +101,36 @@ class _Attempt:
     def __init__(self, waiter: Waiter) -> None:
         self.keys = waiter.keys
         self._waiter = waiter
-        self._receipt = b""
+        self._pop_receipt = b""
 
     def run(self, state: State) -> Writes:
-        waiter, receipts = self._waiter, self._waiter.waiters.receipts
-        found, self._receipt = None if waiter.command.is_abandoned else waiter.command.attempt(state), b""
-        if found is None or (found.popped is not None and receipts.is_draining):
+        waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
+        self._pop_receipt = b""
+        found = None if waiter.command.is_abandoned else waiter.command.attempt(state)
+        if found is None or (found.popped is not None and pop_receipts.is_draining):
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
         keys, writes = found.keys, found.writes
-        if found.popped is not None and receipts.hold_ms:
-            self._receipt, write = receipts.issue(state, found.popped)
+        if found.popped is not None and pop_receipts.hold_ms:
+            self._pop_receipt, write = pop_receipts.issue(state, found.popped)
             keys, writes = [*keys, write[0]], [*writes, write]
         self.keys = list(dict.fromkeys([*self.keys, *keys]))
         return writes
 
     def finish(self, result: Result) -> None:
-        waiter, receipts = self._waiter, self._waiter.waiters.receipts
+        waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         is_committed = result.outcome is Outcome.COMMITTED
         if waiter.attempt is self:
-            if self._receipt and waiter.waiters.is_delivered(waiter, result):
-                receipts.hold(waiter.client, self._receipt)
-            elif self._receipt:
-                receipts.give_back(self._receipt)
+            if self._pop_receipt and waiter.waiters.is_delivered(waiter, result):
+                pop_receipts.hold(waiter.client, self._pop_receipt)
+            elif self._pop_receipt:
+                pop_receipts.give_back(self._pop_receipt)
                 if is_committed:  # A client that has only ended its input would still read a reply.
                     waiter.end(None)
             waiter.end(result)
         elif waiter.attempt is None and (waiter.has_given_up or not is_committed):
-            # It has found nothing. Without a commit that may have been wrong, and no patch would wake it.
+            # The attempt found nothing. Without a commit that may have been wrong, and no patch would wake the waiter.
             waiter.end(None if is_committed else result)
 
 
@@ -139,7 +138,7 @@ class _Deferred(NamedTuple):
     """A waiter that was woken, and runs in a later step."""
 
     lane: Lane
-    """Empty if it was refused."""
+    """Empty if the waiter was refused."""
     passes_wake_on: bool
     """Whether the waiters behind it have yet to be woken."""
 
@@ -147,26 +146,26 @@ class _Deferred(NamedTuple):
 class Waiters(dict[str, dict[Waiter, None]]):
     """The waiters of each key, oldest first."""
 
-    def __init__(self, executor: Executor) -> None:
-        self.receipts = executor.pop_receipts
+    def __init__(self, queue: WriteQueue, pop_receipts: PopReceipts) -> None:
+        self.pop_receipts = pop_receipts
         self.ready: dict[str, None] = {}
         """The keys with waiters that the last command has patched."""
         self.deferred: dict[str, _Deferred] = {}
         """By key, the last waiter that was deferred."""
-        self._executor = executor
+        self._queue = queue
         self._was_draining = False
         self._epoch = 0
 
     def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
-        self.receipts.drop(client)
+        self.pop_receipts.drop(client)
         waiter = Waiter(self, command, client, keys, type_)
-        self._executor.submit(lane, waiter.wake())
+        self._queue.submit(lane, waiter.wake())
         return waiter
 
     def join(self, waiter: Waiter) -> None:
         """Add a waiter. One that has waited before keeps its place."""
-        self._was_draining = self._was_draining or self.receipts.is_draining
+        self._was_draining = self._was_draining or self.pop_receipts.is_draining
         for key in waiter.keys:
             self.setdefault(key, {})[waiter] = None
 
@@ -187,7 +186,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def turns(self, state: State, deadline: float) -> Iterator[Lane]:
         """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
-        is_draining = self.receipts.is_draining
+        is_draining = self.pop_receipts.is_draining
         self._was_draining |= is_draining  # Then `tick` wakes those that are skipped here.
         while self.ready:
             key = next(iter(self.ready))
@@ -218,31 +217,27 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def _wakes_all(self, type_: int) -> bool:
         """A pop that is held back by draining must not keep a move from its turn."""
-        return type_ == STREAM or self.receipts.is_draining
-
-    def woken(self, key: str, type_: int) -> list[_Attempt]:
-        """The attempts to make because a key has elements of this type."""
-        waiting = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == type_)
-        return [waiter.wake() for waiter in (waiting if self._wakes_all(type_) else islice(waiting, 1))]
+        return type_ == STREAM or self.pop_receipts.is_draining
 
     def look_again(self, key: str) -> None:
         """Wake a waiter if the key has elements."""
-        replica = self._executor.replica
+        replica = self._queue.replica
         if replica.serving and (row := replica.read_local(key)) is not None:
-            for attempt in self.woken(key, row.encoding):
-                self._executor.submit(Lane(), attempt, is_limited=False)
+            idle = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == row.encoding)
+            for waiter in idle if self._wakes_all(row.encoding) else islice(idle, 1):
+                self._queue.submit(Lane(), waiter.wake(), is_limited=False)
 
     def tick(self) -> None:
         """End all waits if this node no longer leads, and go on after a transfer that has not happened.
 
-        It may also have lost and regained the leadership since the last tick. Another leader's patches woke nobody.
+        The node may also have lost and regained the leadership since the last tick, and missed patches meanwhile.
         """
-        replica = self._executor.replica
+        replica = self._queue.replica
         if not replica.serving:
             for waiter in {waiter: None for waiters in self.values() for waiter in waiters}:
                 if waiter.attempt is None:
                     waiter.end(DEPOSED)
-        elif (self._was_draining or self._epoch != replica.epoch) and not self.receipts.is_draining:
+        elif (self._was_draining or self._epoch != replica.epoch) and not self.pop_receipts.is_draining:
             self._was_draining, self._epoch = False, replica.epoch
             for key in list(self):
                 self.look_again(key)

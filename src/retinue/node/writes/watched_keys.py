@@ -35,8 +35,8 @@ def _version_of(row: Row | None) -> int:
     return 0 if row is None else row.version
 
 
-class Watchers(dict[str, set[WatchedKeys]]):
-    """The watchers of each key."""
+class WatchedIndex(dict[str, set[WatchedKeys]]):
+    """For each key, the `WatchedKeys` of the connections that watch it."""
 
     def add(self, watched: WatchedKeys, key: str, row: Row | None, epoch: int) -> None:
         """Watch a key whose current row is `row`."""
@@ -54,6 +54,6 @@ class Watchers(dict[str, set[WatchedKeys]]):
         watched.versions = {}
 
     def mark(self, key: str) -> None:
-        """Mark the watchers of `key` as dirty: it gets a value."""
+        """Break the transactions that watch `key`, which gets a value."""
         for watched in self[key]:
             watched.is_dirty = True

@@ -1,0 +1,222 @@
+"""The queue of a node's writes: the lanes and batches that have no version yet, and the delivery of their results."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from retinue.core.events import Outcome, Reason, Reply, Result, Write
+from retinue.core.replica import Replica
+from retinue.node.requests import CoreResult, Requests
+from retinue.node.writes.batch import Batch
+from retinue.node.writes.commands import Command, Lane, SoloWrite, Update
+from retinue.node.writes.confirmations import Confirmations
+from retinue.node.writes.host import Host
+from retinue.node.writes.linger import Linger
+
+log = logging.getLogger("retinue.node.executor")
+
+_UNDELIVERED = "a result could not be delivered"
+
+
+class WriteQueue:
+    """Holds each write from its arrival until the core takes it, and gives it exactly one result."""
+
+    batch_class = Batch
+
+    def __init__(self, host: Host, replica: Replica, requests: Requests, timeout_ms: float) -> None:
+        self.host, self.replica, self._requests, self.timeout_ms = host, replica, requests, timeout_ms
+        self.pending, self.max_pending = 0, replica.limits.max_pending_writes
+        """The number of commands without a result, and its limit."""
+        self.lanes: list[Lane] = []
+        self.held: set[str] = set()
+        """The keys of the commands that a step has left waiting."""
+        self.updates: list[Update] = []
+        self.updates_deadline = 0.0
+        self.open: Batch | None = None
+        """The batch that new writes join."""
+        self.closed: list[Batch] = []
+        """The batches that are ready for the core."""
+        self.linger = Linger(host.call_later, self._wake)
+        self.confirmations = Confirmations(host, replica, requests)
+        self._replies: list[Reply] = []
+
+    # --- lanes ---
+
+    def submit(self, lane: Lane, command: Command | SoloWrite, *, is_limited: bool = True) -> None:
+        """Run a command after the earlier ones of its lane. `is_limited`: by `max_pending_writes`, as clients are."""
+        if self.pending >= self.max_pending and is_limited:
+            self.host.on_refused(1)
+            command.finish(Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED))
+            return
+        self.pending += 1
+        if not lane.commands:
+            lane.mark = self.replica.log.names.mark
+        lane.commands.append(command)
+        if not lane.is_active:
+            self._enqueue(lane)
+
+    def _enqueue(self, lane: Lane) -> None:
+        first = lane.commands[0]
+        lane.is_active = True
+        self.lanes.append(lane)
+        if isinstance(first, SoloWrite):
+            lane.deadline = first.deadline
+            self.linger.end()
+            return
+        lane.deadline = self.host.now_ms + self.timeout_ms
+        if 0 < self.linger.enough <= self.pending and self.waiting() == self.linger.enough:
+            self.linger.end()
+        else:
+            self.linger.begin()
+
+    def waiting(self) -> int:
+        """How many clients wait for the next entry."""
+        return len(self.lanes) + len(self.updates) + (0 if self.open is None else len(self.open.clients))
+
+    def _wake(self) -> None:
+        if self.open is not None or self.lanes or self.updates:
+            self.host.schedule()
+
+    def hold(self, lane: Lane) -> None:
+        """Defer a lane to the next step, and keep later writes of its keys behind it (*held keys*)."""
+        self.lanes.append(lane)
+        self.held.update(lane.commands[0].keys, lane.waiter_keys)
+
+    # --- batches ---
+
+    def separates_writes(self) -> bool:
+        """Whether independent writes need an entry each (*separate delays*)."""
+        return self.host.separates_writes
+
+    def batches(self) -> Sequence[Batch]:
+        """All batches that have no version yet, in order."""
+        return self.closed if self.open is None else [*self.closed, self.open]
+
+    def join(self, batch: Batch, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
+        """Let the commands that have run wait for the result of their batch. A new batch becomes the open one."""
+        if not batch.clients:
+            self.close_batch()
+            self.open = batch
+        batch.clients.append(partial(self._finish_lane, lane, ran))
+        batch.commands += len(ran)
+        if lane.deadline > batch.deadline:
+            batch.deadline = lane.deadline
+
+    def close_batch(self) -> None:
+        """Let no more writes join the open batch."""
+        if self.open is not None:
+            self.closed.append(self.open)
+            self.open = None
+
+    def end_step(self) -> None:
+        """Close the open batch, and let further writes linger behind the last shared one."""
+        self.close_batch()
+        for batch in reversed(self.closed):
+            if not isinstance(batch, SoloWrite) and not self.separates_writes():
+                self.linger.follow(batch)
+                break
+        if self.lanes and (self.closed or self._replies):
+            self.linger.begin()
+
+    def take(self) -> tuple[list[Write], list[Reply]]:
+        """Hand over the closed batches, and the replies that need no entry."""
+        batches, self.closed = self.closed, []
+        replies, self._replies = self._replies, []
+        writes = []
+        for batch in batches:
+            call_id = self._requests.enter(partial(self._finish_batch, batch), batch.deadline, count=batch.commands)
+            writes.append(batch.to_write(call_id))
+            self.host.on_write(writes[-1], batch.since_ms, isinstance(batch, SoloWrite) and batch.traced)
+        return writes, replies
+
+    # --- results and refusals ---
+
+    def reply(self, lane: Lane, ran: Sequence[Command | SoloWrite], result: Result, *, confirm: bool = False) -> None:
+        """Finish commands that have no entry, when this step is durable. `confirm`: and after a confirmation."""
+        finish = partial(self._finish_without_entry, lane, ran)
+        if confirm:
+            self.confirmations.request(finish, result, lane.deadline)
+        else:
+            self._replies.append(Reply(self._requests.enter(finish, self.host.now_ms + self.timeout_ms), result))
+
+    def _finish_without_entry(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: CoreResult) -> None:
+        assert isinstance(result, Result)
+        self.pending -= len(commands)
+        self._finish_lane(lane, commands, result)
+
+    def _finish_batch(self, batch: Batch, result: CoreResult) -> None:
+        assert isinstance(result, Result)
+        self.pending -= batch.commands
+        waiting = self.waiting()
+        clients, batch.clients = batch.clients, []  # A solo write is among its own clients: break that cycle.
+        for finish in clients:
+            try:
+                finish(result)
+            except Exception:  # The other clients of the entry must still get their results.
+                log.exception(_UNDELIVERED)
+        if batch is self.linger.behind:  # Only now: sending hundreds of replies would use up the wait.
+            self.linger.finished(len(clients), waiting)
+            if 0 < self.linger.enough <= self.waiting():
+                self.linger.end()
+
+    def _finish_lane(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
+        """Deliver a result. Only now may the next commands of the lane run (*one entry per lane*)."""
+        for command in commands:
+            try:
+                command.finish(result)
+            except Exception:
+                log.exception(_UNDELIVERED)
+        lane.is_active = False
+        if lane.commands:
+            self._enqueue(lane)
+
+    def refuse(self, reason: Reason, until_ms: float) -> None:
+        """Refuse all writes without a version whose deadline is at most `until_ms`. None of them is written."""
+        result = Result(Outcome.NOT_WRITTEN, reason)
+        if self.updates and self.updates_deadline <= until_ms:
+            updates, self.updates = self.updates, []
+            self.refuse_lane(Lane(deque(updates)), result)
+        if self.open is not None and self.open.deadline <= until_ms:
+            self.close_batch()
+        late = [batch for batch in self.closed if batch.deadline <= until_ms]
+        self.closed = [batch for batch in self.closed if batch.deadline > until_ms]
+        for batch in late:
+            self.host.on_refused(batch.commands)
+            self._finish_batch(batch, result)
+        self.refuse_lanes(lambda lane: lane.deadline <= until_ms, result)
+
+    def refuse_lanes(self, is_refused: Callable[[Lane], bool], result: Result) -> None:
+        """Refuse some of the queued lanes, and release their keys."""
+        if refused := [lane for lane in self.lanes if is_refused(lane)]:
+            self.lanes = [lane for lane in self.lanes if not is_refused(lane)]
+            self.held &= {key for lane in self.lanes for key in lane.commands[0].keys}
+            for lane in refused:
+                self.refuse_lane(lane, result)
+
+    def refuse_lane(self, lane: Lane, result: Result) -> None:
+        """Refuse all commands of a lane that has left the queue."""
+        commands = list(lane.commands)
+        lane.commands.clear()
+        self.host.on_refused(len(commands))
+        self._finish_without_entry(lane, commands, result)
+
+
+class InternalCommand(Command):
+    """A command by which the leader maintains a hidden key. No limit refuses it, and it is queued at most once."""
+
+    reads = True
+    needs_confirmation = False
+    keys: Sequence[str] = ()
+
+    def __init__(self, queue: WriteQueue) -> None:
+        self._queue, self._host, self._replica = queue, queue.host, queue.replica
+        self._is_submitted = False
+
+    def submit(self) -> None:
+        """Queue this command on a leader, unless it is queued or in flight."""
+        if not self._is_submitted and self._replica.serving:
+            self._is_submitted = True
+            self._queue.submit(Lane(is_internal=True), self, is_limited=False)

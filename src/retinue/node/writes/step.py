@@ -1,0 +1,249 @@
+"""One step of the executor: each queued lane runs its commands into a batch, or is held for a later step."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from retinue.core.entries import Kind
+from retinue.core.events import Outcome, Reason, Result
+from retinue.core.leader import Leadership
+from retinue.core.names import MARK_START, TAKEN_JOBS_NAME
+from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
+from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
+from retinue.node.limits import LONG_ITEMS
+from retinue.node.writes.admission import Admission
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State
+from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Writes
+from retinue.node.writes.confirmations import not_leading
+from retinue.node.writes.conflicts import KeyConflicts
+from retinue.node.writes.queue import WriteQueue, log
+from retinue.node.writes.waiters import Waiters
+from retinue.node.writes.watched_keys import WatchedIndex
+
+STEP_BYTES = 1 << 20
+"""A step runs commands for about this many bytes of writes, so that followers can start while the rest waits."""
+
+STEP_ITEMS = 8192
+"""A step does about this much work, so that it does not block the event loop. A key or changed element is one item."""
+
+LARGE_PENDING_BYTES = 32 << 20
+"""No command runs while large entries of this total size are pending."""
+
+
+class StepRunner:
+    """Runs the lanes of the queue, within the budgets of a step."""
+
+    def __init__(
+        self, queue: WriteQueue, conflicts: KeyConflicts, admission: Admission, waiters: Waiters, watched: WatchedIndex
+    ) -> None:
+        self._queue, self._host, self._replica = queue, queue.host, queue.replica
+        self._conflicts, self._admission, self._watched = conflicts, admission, watched
+        self._waiters, self._pop_receipts = waiters, waiters.pop_receipts
+        self._bytes_left = self._items_left = 0
+        self._flush_version = 0
+        """The version of the last flush, unless the core has refused a write of its step."""
+
+    def run(self) -> None:
+        """Run one step."""
+        queue, leadership = self._queue, self._replica.leadership
+        if leadership is None:
+            queue.refuse_lanes(lambda _: True, not_leading(self._replica))
+            return
+        if self._conflicts.transfers_leadership(leadership):
+            queue.held = {key for lane in queue.lanes for key in lane.commands[0].keys}
+            return
+        lanes, queue.lanes, queue.held = queue.lanes, [], set()
+        self._admission.begin_step(leadership)
+        for batch in queue.batches():
+            self._conflicts.owners.update(dict.fromkeys(batch.contents, batch))
+        self._bytes_left, self._items_left = self._byte_budget(lanes, leadership), STEP_ITEMS
+        self._run_lanes(lanes, leadership)
+        self._conflicts.owners.clear()
+
+    def _byte_budget(self, lanes: list[Lane], leadership: Leadership) -> int:
+        """Bytes to run in this step. Above `max_pending_bytes` the core gets all small entries, and refuses some."""
+        if leadership.pending.large_bytes >= LARGE_PENDING_BYTES and leadership.able:
+            return 0
+        solo_bytes = 0
+        for lane in lanes:
+            if isinstance(first := lane.commands[0], SoloWrite) and first.size_bytes < LARGE_ENTRY_BYTES:
+                solo_bytes += first.size_bytes
+        takes_all = solo_bytes and (self._host.commits_are_slow or solo_bytes > self._replica.limits.max_pending_bytes)
+        return STEP_BYTES + solo_bytes if takes_all else STEP_BYTES
+
+    def _run_lanes(self, lanes: list[Lane], leadership: Leadership) -> None:
+        queue, now_ms, is_separate = self._queue, self._host.wall_ms(), self._queue.separates_writes()
+        refusal = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum)
+        for lane in lanes:
+            if self._bytes_left <= 0 or self._items_left <= 0:
+                queue.hold(lane)
+            elif lane.mark and lane.mark != leadership.log.names.mark:  # The take-over has found another leader's flag.
+                queue.refuse_lane(lane, Result(Outcome.NOT_WRITTEN, Reason.RECOVERING))
+            elif isinstance(first := lane.commands[0], SoloWrite):
+                self._run_solo(lane, first, State(self._replica, first, now_ms), leadership)
+            elif refusal is not None:
+                queue.refuse_lane(lane, leadership.refusal(refusal, leadership.quorum))
+            else:
+                batch = self._batch_read_by(lane, first) if is_separate else queue.open
+                if batch is None or batch.free_bytes <= 0 or lane.needs_own_batch:
+                    batch = queue.batch_class(lane.deadline - queue.timeout_ms, lane.deadline)
+                free_bytes = batch.free_bytes
+                self._run_lane(lane, State(self._replica, batch, now_ms), leadership, free_bytes - PIPELINE_BYTES)
+                self._bytes_left -= free_bytes - batch.free_bytes
+
+    # --- commands that share an entry ---
+
+    def _batch_read_by(self, lane: Lane, first: Command) -> Batch | None:
+        """The batch of this step on which the first command of a lane depends, if any (*separate delays*)."""
+        keys = (*first.keys, *lane.waiter_keys) if first.reads else lane.waiter_keys
+        return next((self._conflicts.owners[key] for key in keys if key in self._conflicts.owners), None)
+
+    def _run_lane(
+        self, lane: Lane, state: State, leadership: Leadership, min_free_bytes: int, is_woken: bool = False
+    ) -> None:
+        """Run the commands of a lane into one batch, as far as they may run now, and the waiters that they wake."""
+        commands, waiters = lane.commands, self._waiters
+        ran: list[Command] = []
+        while commands and state.batch.free_bytes > min_free_bytes and self._items_left > 0:
+            if (command := self._run_command(lane, state, leadership, not ran)) is None:
+                break
+            commands.popleft()
+            ran.append(command)
+            lane.waiter_keys = ()
+            if waiters.deferred:
+                waiters.resume(lane, command.keys)
+            if waiters.ready and not is_woken and (keys := self._serve_waiters(state, leadership, min_free_bytes)):
+                lane.waiter_keys = keys if commands else ()  # Else each further push might defer another waiter.
+                break
+        if not ran:
+            self._queue.hold(lane)
+        elif self.needs_entry(state):
+            self._queue.join(state.batch, lane, ran)
+            if state.reads:
+                self._conflicts.add_reads(state)
+        else:
+            confirm = any(each.needs_confirmation for each in ran) and self.may_be_replaced(leadership)
+            self._queue.reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version), confirm=confirm)
+
+    def _run_command(self, lane: Lane, state: State, leadership: Leadership, is_first: bool) -> Command | None:
+        """Run the next command of a lane. Returns it, or the `FailedCommand` in its place; `None` if it must wait."""
+        command, conflicts, batch = lane.commands[0], self._conflicts, state.batch
+        if isinstance(command, SoloWrite) or conflicts.must_wait(command.keys, command.reads, state, leadership):
+            return None
+        if lane.waiter_keys and conflicts.must_wait(lane.waiter_keys, True, state, leadership):
+            return None
+        if (known_keys := len(command.keys)) > LONG_ITEMS:
+            self._host.announce_long_step()
+        try:
+            writes = command.run(state)
+        except Exception:  # This is a step of the driver: an exception would stop the node.
+            log.exception("a command failed and wrote nothing")
+            command, writes = FailedCommand(command), ()
+        keys, free_bytes = command.keys, batch.free_bytes
+        self._items_left -= (len(keys) or 1) + state.work
+        state.work = 0
+        if len(keys) > known_keys and conflicts.must_wait(keys, True, state, leadership):
+            return None
+        # The first command of a lane has either held its keys since before the wake, or is behind the waiter.
+        if not is_first and self._waiters.deferred and self._waiters.is_deferred(keys):
+            return None
+        if (admitted := self._admission.admit(lane, command, writes, batch)) is command:
+            self._append(writes, state)
+            # The ids of taken jobs share the entry of their pop. A large entry leaves them to the next tick.
+            if TAKEN_JOBS_NAME in keys and free_bytes - batch.free_bytes <= self._admission.limits.entry_bytes // 2:
+                self._append(self._admission.saved_jobs.run(state), state)
+        return admitted
+
+    def _append(self, writes: Writes, state: State) -> None:
+        """Add writes to the batch, and notify the waiters and the transactions that watch their keys."""
+        batch, owners, watched = state.batch, self._conflicts.owners, self._watched
+        for key, content in writes:
+            state.has_written = True
+            owners[key] = batch
+            if type(content) is PatchContent:
+                self._items_left -= len(content.patch.changes)
+                batch.patch(key, content)
+                if self._waiters and key in self._waiters:
+                    self._waiters.ready[key] = None
+            else:
+                batch.write(key, content, 0)
+            if watched and content is not None and key in watched:
+                watched.mark(key)
+
+    def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> Sequence[str]:
+        """Run the waiters that a command has woken into its batch. Returns the keys of the last that is deferred."""
+        keys: Sequence[str] = ()
+        for lane in self._waiters.turns(state, self._host.now_ms + self._queue.timeout_ms):
+            self._queue.pending += 1
+            own_state = State(self._replica, state.batch, state.now_ms)
+            self._run_lane(lane, own_state, leadership, min_free_bytes, is_woken=True)
+            if lane.commands:
+                keys = lane.commands[0].keys
+        return keys
+
+    def needs_entry(self, state: State) -> bool:
+        """Whether the replies of a lane's commands must wait for their batch (*log, then reply*)."""
+        return state.has_written or state.has_read_batch
+
+    def may_be_replaced(self, leadership: Leadership) -> bool:
+        """Whether a take-over can do without this node (*confirmed no-ops*). It cannot if writes need no follower."""
+        return leadership.required > 0
+
+    # --- writes with an entry of their own ---
+
+    def _run_solo(self, lane: Lane, write: SoloWrite, state: State, leadership: Leadership) -> None:
+        """Give a solo write its entry. A retry is not checked: the core returns the first attempt's result."""
+        if write.fingerprints and self._host.members_speak(SHARED_IDS_PROTOCOL) is False:
+            write.fingerprints.clear()
+        if isinstance(write, Flush):
+            self._run_flush(lane, write, leadership)
+        elif write.request_id and leadership.log.request(write.request_id):
+            self._append_solo(lane, write)
+        else:
+            self._run_first_attempt(lane, write, state, leadership)
+
+    def _run_first_attempt(self, lane: Lane, write: SoloWrite, state: State, leadership: Leadership) -> None:
+        queue, quorum = self._queue, leadership.quorum
+        if write.conditions and (reason := leadership.reason_to_refuse(write.acks, leadership.reachable, quorum)):
+            queue.refuse_lane(lane, leadership.refusal(reason, max(quorum, write.acks or 0)))
+        elif self._conflicts.must_wait(write.keys, bool(write.conditions), state, leadership):
+            queue.hold(lane)
+        elif (failure := write.failure(state)) is not None:
+            # To a client, "not found" means that its delete is done. A failed condition counts as a read.
+            is_no_op = failure.reason is Reason.NOT_FOUND and (write.acks is None or write.acks >= quorum)
+            queue.reply(lane, [lane.commands.popleft()], failure, confirm=is_no_op and self.may_be_replaced(leadership))
+        elif any(self._admission.lacks_databases_flag(key) for key in write.keys if key[0] == MARK_START):
+            if self._host.request_flag(leadership.log.names.flag):
+                queue.hold(lane)
+            else:
+                queue.reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.NO_DATABASES))
+        elif (refusal := self._admission.check_solo(write, leadership)) is not None:
+            queue.reply(lane, [lane.commands.popleft()], refusal)
+        else:
+            for change in write.changes:
+                if change.key in self._watched and change.kind == Kind.PUT:
+                    self._watched.mark(change.key)
+            self._conflicts.owners.update(dict.fromkeys(write.keys, write))
+            self._conflicts.add_reads(state)
+            self._append_solo(lane, write)
+
+    def _run_flush(self, lane: Lane, flush: Flush, leadership: Leadership) -> None:
+        queue, log = self._queue, leadership.log
+        # A stream of flushes would starve the commands that wait for them, and a take-over may yet find the mark.
+        is_deleting = log.trusted < self._flush_version <= log.last
+        is_too_early = log.flushes or (flush.database is not None and (is_deleting or not leadership.recovered))
+        if not self._host.members_speak(FLUSH_PROTOCOL):
+            queue.reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
+        elif is_too_early or not self._pop_receipts.drop_before(flush):
+            queue.hold(lane)
+        else:
+            flush.prepare(log, [batch.written_keys() for batch in queue.batches()], self._host.announce_long_step)
+            self._append_solo(lane, flush)
+            self._items_left = 0  # The next step finds the flush in the log.
+            self._flush_version = log.last + len(queue.closed)
+
+    def _append_solo(self, lane: Lane, write: SoloWrite) -> None:
+        self._bytes_left -= write.size_bytes
+        self._items_left -= len(write.keys)
+        self._queue.join(write, lane, [lane.commands.popleft()])
+        self._queue.close_batch()
