@@ -18,7 +18,6 @@ from retinue.core.replica import Limits
 from retinue.links.handshake import LONG_STEPS_PROTOCOL, Member
 from retinue.node.allocator import Trimmer
 from retinue.node.driver.driver import Driver
-from retinue.node.limits import StepLimits
 from retinue.settings import MIB, Settings, is_loopback
 
 log = logging.getLogger(__name__)
@@ -105,7 +104,7 @@ class MemoryMonitor:
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._limit = driver.executor.data_limit
-        self._step_limits = driver.executor.limits = StepLimits(driver.settings)
+        self._step_limits = driver.executor.limits
         self._trimmer = Trimmer()
         self._has_warned = False
         self._set_limit()

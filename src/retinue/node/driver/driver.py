@@ -78,6 +78,7 @@ from retinue.node.driver.leaders import Leaders
 from retinue.node.driver.loading import load_snapshot
 from retinue.node.driver.observer import WriteObserver
 from retinue.node.driver.ticker import Ticker
+from retinue.node.limits import StepLimits
 from retinue.node.requests import CoreRead, CoreRequest, Requests, new_future, resolve
 from retinue.node.tasks import SlicedTasks
 from retinue.node.ttl import now_ms as wall_ms
@@ -125,7 +126,7 @@ class Driver:
         self.conflicts = ClusterConflicts(self)
         self.exclusion = Exclusion(self)
         self.waiting = Requests()
-        self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms)
+        self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms, StepLimits(settings))
         self.executor.pop_receipts.hold_ms = settings.pop_receipt_ms
         self.tasks = SlicedTasks()
         self.expiry = Expiry(self.executor, self.tasks.run)
@@ -327,7 +328,7 @@ class Driver:
         others: list[Effect] = []
         try:
             events, self._inbox = iter(self._inbox), []
-            for event in chain(events, self._writes(others)) if self.executor.pending else events:
+            for event in chain(events, self._writes(others)) if self.executor.queue.pending else events:
                 if self.announcer.large_version:
                     self.announcer.before_event(event)
                 # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
@@ -408,7 +409,7 @@ class Driver:
             callbacks, self.on_synced = self.on_synced, []
             for callback in callbacks:
                 callback()
-        if self._inbox or (self.executor.pending and self.executor.has_work):
+        if self._inbox or (self.executor.queue.pending and self.executor.has_work):
             self.schedule()
 
     # --- for the executor; see its `Host` ---
@@ -531,10 +532,8 @@ class Driver:
     # --- timers ---
 
     def _is_busy(self) -> bool:
-        executor = self.executor
-        return bool(
-            executor.pending or self._commits.busy or self.is_loading or self.drawn or executor.pop_receipts.is_busy
-        )
+        has_writes = self.executor.queue.pending or self.executor.pop_receipts.is_busy
+        return bool(has_writes or self._commits.busy or self.is_loading or self.drawn)
 
     def _on_tick(self) -> None:
         self.directory.sync()
