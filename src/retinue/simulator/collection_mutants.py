@@ -126,8 +126,8 @@ class _TransfersUndrained(LeadershipTransfer):
 class _WakeNotPassedOn(Waiters):
     """Both methods pass the wake on, and on a healthy cluster either makes up for the other."""
 
-    def turns(self, state: State, deadline: float) -> Iterator[Lane]:
-        for lane in super().turns(state, deadline):
+    def turns(self, state: State) -> Iterator[Lane]:
+        for lane in super().turns(state):
             free_bytes = state.batch.free_bytes
             yield lane
             if not lane.commands and state.batch.free_bytes == free_bytes:

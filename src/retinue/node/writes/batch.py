@@ -68,7 +68,7 @@ class Batch:
 
     __slots__ = (
         "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "fingerprints", "free_bytes",
-        "has_patches", "reads", "since_ms",
+        "has_patches", "internal_clients", "reads", "since_ms",
     )  # fmt: skip
 
     def __init__(self, since_ms: float, deadline: float) -> None:
@@ -76,6 +76,8 @@ class Batch:
         """Arrival time of the first write."""
         self.deadline = deadline
         self.clients: list[Finish] = []
+        self.internal_clients = 0
+        """So many of the clients are internal commands. They do not write again, so nobody lingers for them."""
         self.commands = 0
         """Number of commands in the batch; a pipelining client has several."""
         self.free_bytes = FULL_BYTES

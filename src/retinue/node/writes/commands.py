@@ -267,8 +267,3 @@ class Lane:
     """What the connection has used of its share of the reserve (`reserve.py`), and what it may push back."""
     waiter_keys: Sequence[str] = ()
     """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""
-
-    @classmethod
-    def active(cls, command: Command, deadline: float) -> Lane:
-        """A lane for a command that the executor puts into its queue by itself."""
-        return cls(deque([command]), is_active=True, deadline=deadline)

@@ -83,7 +83,7 @@ class Executor:
         if queue.linger.behind is None:
             if queue.updates:
                 self.fast_paths.run_updates()
-            if queue.lanes:
+            if queue.lanes or (self.pop_receipts.due and queue.open is not None):
                 self._runner.run()
             queue.end_step()
         return queue.take()

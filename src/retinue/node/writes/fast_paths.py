@@ -6,6 +6,7 @@ rules concerns its key. Both repeat a few checks of the general path in line, be
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from operator import itemgetter
 
@@ -127,7 +128,7 @@ class FastPaths:
             key = command.key
             is_free = may_run and key not in blocked and key not in pending and not (watched and key in watched)
             if not (is_free and _add_update(batch, command, rows)):
-                queue.lanes.append(Lane.active(command, deadline))
+                queue.lanes.append(Lane(deque([command]), is_active=True, deadline=deadline))
         if batch.clients:
             queue.open = batch
 

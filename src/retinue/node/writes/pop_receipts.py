@@ -4,7 +4,7 @@ A leader can die after it has replicated a pop and before it has replied. So the
 an internal hash. The leader gives it back if the client has gone or the outcome is unknown, and a new leader gives back
 all that it finds. Otherwise the pop receipt is dropped at the client's next blocking pop, or after `hold_ms`. Having
 sent the reply is not enough: Celery records a job in a second write, which a failover can break. If that write is
-refused, the job is given back too.
+refused, the job is given back too. A drop is not worth an entry of its own: it joins the next one, or waits for a tick.
 
 Before a planned transfer or stop the pop receipts are *drained*: no pop takes anything, and each pop receipt is dropped
 `DRAIN_HOLD_MS` after its reply. So the next leader finds none.
@@ -72,7 +72,7 @@ class PopReceipts(InternalCommand):
         self._epoch = 0
         self._held: dict[object, _Held] = {}
         """The pop receipt of each client's last pop with the time of its reply, oldest first."""
-        self._due: dict[bytes, bool] = {}
+        self.due: dict[bytes, bool] = {}
         """Pop receipts to remove, and whether to give their elements back."""
         self._removed: list[bytes] = []
 
@@ -85,7 +85,7 @@ class PopReceipts(InternalCommand):
     @property
     def is_busy(self) -> bool:
         """Whether `tick` has something to do."""
-        return bool(self._held or self._due)
+        return bool(self._held or self.due)
 
     # --- the life of a pop receipt ---
 
@@ -100,15 +100,16 @@ class PopReceipts(InternalCommand):
         """The reply is on its way to the client."""
         self._held[client] = _Held(pop_receipt, self._host.now_ms)
 
-    def drop(self, client: object) -> None:
-        """The client has had time to take care of its last elements."""
+    def drop(self, client: object, next_keys: Sequence[str] = ()) -> None:
+        """The client has had time to take care of its last elements, and may be about to pop from `next_keys`."""
         if (held := self._held.pop(client, None)) is not None:
-            self._due[held.pop_receipt] = False
-            self.submit()
+            self.due[held.pop_receipt] = False
+            if any(map(self._replica.read_local, next_keys)):  # Go ahead of the next pop, which may fill its entry.
+                self.submit()
 
     def give_back(self, pop_receipt: bytes) -> None:
         """The client does not get these elements. If the pop has not happened, there is no such pop receipt."""
-        self._due[pop_receipt] = True
+        self.due[pop_receipt] = True
         self.submit()
 
     def recorded_in(self, values: Sequence[bytes]) -> list[object]:
@@ -145,9 +146,9 @@ class PopReceipts(InternalCommand):
             stored = self._stored()
             flush.pop_receipts = [each for each in stored if flush.database.among([_decode(stored[each]).key])]
             if flush.pop_receipts:
-                self._due |= dict.fromkeys(flush.pop_receipts, False)
+                self.due |= dict.fromkeys(flush.pop_receipts, False)
                 self.submit()
-        return self._due.keys().isdisjoint(flush.pop_receipts or ())
+        return self.due.keys().isdisjoint(flush.pop_receipts or ())
 
     def tick(self) -> None:
         """Drop the pop receipts whose time is over, and retry."""
@@ -157,7 +158,7 @@ class PopReceipts(InternalCommand):
             before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - hold_ms
             for client in list(itertools.takewhile(lambda each: self._held[each].replied_ms <= before_ms, self._held)):
                 self.drop(client)
-        if self._due:
+        if self.due:
             self.submit()
 
     def _follow_leadership(self) -> None:
@@ -166,7 +167,7 @@ class PopReceipts(InternalCommand):
         epoch = replica.epoch if replica.serving else 0
         if epoch != self._epoch or not epoch:
             self._epoch, self._held = epoch, {}
-            self._due = dict.fromkeys(self.inherited(), True) if epoch else {}
+            self.due = dict.fromkeys(self.inherited(), True) if epoch else {}
 
     # --- the command ---
 
@@ -176,9 +177,9 @@ class PopReceipts(InternalCommand):
         pop_receipts, size_bytes = _pop_receipts_in(state), 0
         patches = {POP_RECEIPTS_NAME: (pop_receipts, INTERNAL_EXPIRES_MS)}
         self._removed = []
-        for pop_receipt in sorted(self._due, reverse=True)[:COMMAND_POP_RECEIPTS]:
+        for pop_receipt in sorted(self.due, reverse=True)[:COMMAND_POP_RECEIPTS]:
             self._removed.append(pop_receipt)
-            if (stored := pop_receipts.put(pop_receipt, None)) is not None and self._due[pop_receipt]:
+            if (stored := pop_receipts.put(pop_receipt, None)) is not None and self.due[pop_receipt]:
                 popped = _decode(stored)
                 if popped.key not in self.keys:  # The step notices new keys by their number, so no key may leave.
                     self.keys = [*self.keys, popped.key]
@@ -188,13 +189,13 @@ class PopReceipts(InternalCommand):
         return [(key, patch_content(patch, ends_ms)) for key, (patch, ends_ms) in patches.items() if patch.changes]
 
     def finish(self, result: Result) -> None:
-        """Go on with the rest; after a failure, at the next tick."""
+        """Go on with elements to give back, or with a backlog. After a failure, the next entry or tick tries again."""
         self._is_submitted, self.keys = False, [POP_RECEIPTS_NAME]
         removed, self._removed = self._removed, []
         if result.outcome is Outcome.COMMITTED:
             for pop_receipt in removed:
-                self._due.pop(pop_receipt, None)
-            if self._due:
+                self.due.pop(pop_receipt, None)
+            if any(self.due.values()) or len(self.due) >= COMMAND_POP_RECEIPTS:
                 self.submit()
 
 

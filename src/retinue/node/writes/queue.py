@@ -72,6 +72,12 @@ class WriteQueue:
         else:
             self.linger.begin()
 
+    def lane_for(self, command: Command, *, is_internal: bool = False) -> Lane:
+        """A lane for a command that arises during a step. That step must run it or hold it."""
+        self.pending += 1
+        deadline = self.host.now_ms + self.timeout_ms
+        return Lane(deque([command]), is_active=True, is_internal=is_internal, deadline=deadline)
+
     def waiting(self) -> int:
         """How many clients wait for the next entry."""
         return len(self.lanes) + len(self.updates) + (0 if self.open is None else len(self.open.clients))
@@ -102,6 +108,8 @@ class WriteQueue:
             self.open = batch
         batch.clients.append(partial(self._finish_lane, lane, ran))
         batch.commands += len(ran)
+        if lane.is_internal:
+            batch.internal_clients += 1
         if lane.deadline > batch.deadline:
             batch.deadline = lane.deadline
 
@@ -158,7 +166,7 @@ class WriteQueue:
             except Exception:  # The other clients of the entry must still get their results.
                 log.exception(_UNDELIVERED)
         if batch is self.linger.behind:  # Only now: sending hundreds of replies would use up the wait.
-            self.linger.finished(len(clients), waiting)
+            self.linger.finished(len(clients) - batch.internal_clients, waiting)
             if 0 < self.linger.enough <= self.waiting():
                 self.linger.end()
 
@@ -220,3 +228,10 @@ class InternalCommand(Command):
         if not self._is_submitted and self._replica.serving:
             self._is_submitted = True
             self._queue.submit(Lane(is_internal=True), self, is_limited=False)
+
+    def join_step(self) -> list[Lane]:
+        """Like `submit`, during a step: returns the lane for that step to run, if any."""
+        if self._is_submitted or not self._replica.serving:
+            return []
+        self._is_submitted = True
+        return [self._queue.lane_for(self, is_internal=True)]

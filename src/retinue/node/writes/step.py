@@ -44,7 +44,7 @@ class StepRunner:
         """The version of the last flush, unless the core has refused a write of its step."""
 
     def run(self) -> None:
-        """Run one step."""
+        """Run one step. If it makes an entry, the pop receipts that are due are removed in that entry."""
         queue, leadership = self._queue, self._replica.leadership
         if leadership is None:
             queue.refuse_lanes(lambda _: True, not_leading(self._replica))
@@ -58,6 +58,8 @@ class StepRunner:
             self._conflicts.owners.update(dict.fromkeys(batch.contents, batch))
         self._bytes_left, self._items_left = self._byte_budget(lanes, leadership), STEP_ITEMS
         self._run_lanes(lanes, leadership)
+        if self._pop_receipts.due and queue.open is not None and (lanes := self._pop_receipts.join_step()):
+            self._run_lanes(lanes, leadership)
         self._conflicts.owners.clear()
 
     def _byte_budget(self, lanes: list[Lane], leadership: Leadership) -> int:
@@ -173,8 +175,7 @@ class StepRunner:
     def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> Sequence[str]:
         """Run the waiters that a command has woken into its batch. Returns the keys of the last that is deferred."""
         keys: Sequence[str] = ()
-        for lane in self._waiters.turns(state, self._host.now_ms + self._queue.timeout_ms):
-            self._queue.pending += 1
+        for lane in self._waiters.turns(state):
             own_state = State(self._replica, state.batch, state.now_ms)
             self._run_lane(lane, own_state, leadership, min_free_bytes, is_woken=True)
             if lane.commands:

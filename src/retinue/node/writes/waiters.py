@@ -158,7 +158,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
-        self.pop_receipts.drop(client)
+        self.pop_receipts.drop(client, keys)
         waiter = Waiter(self, command, client, keys, type_)
         self._queue.submit(lane, waiter.wake())
         return waiter
@@ -184,7 +184,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
         """Whether the client gets what its pop has taken."""
         return result.outcome is Outcome.COMMITTED and not waiter.command.is_abandoned
 
-    def turns(self, state: State, deadline: float) -> Iterator[Lane]:
+    def turns(self, state: State) -> Iterator[Lane]:
         """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
         is_draining = self.pop_receipts.is_draining
         self._was_draining |= is_draining  # Then `tick` wakes those that are skipped here.
@@ -196,7 +196,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 if (row := state.get(key)) is None:
                     break
                 if waiter.may_find(row):
-                    yield (lane := Lane.active(waiter.wake(), deadline))
+                    yield (lane := self._queue.lane_for(waiter.wake()))
                     if lane.commands:
                         self.deferred[key] = deferred = _Deferred(lane, not self._wakes_all(waiter.type))
                         if deferred.passes_wake_on:

@@ -1,0 +1,75 @@
+"""When the executor removes a pop receipt, and what that costs other writes."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from retinue.core.collection import LIST
+from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.node.writes.batch import FULL_BYTES
+from retinue.node.writes.commands import Lane
+from retinue.node.writes.host import flag_request
+from retinue.node.writes.pop_receipts import Popped
+from retinue.node.writes.waiters import Found
+from tests.core.cluster import Cluster
+from tests.core.parts import L
+from tests.node.writes.test_executor import TIMEOUT_MS, Harness, incr, one_element, put
+
+
+def begin_pop(harness, element=b"a"):
+    def attempt(state):
+        return state.get("q") and Found(["q"], [("q", None)], Popped("q", LIST, [element]))
+
+    pop = SimpleNamespace(is_abandoned=False, attempt=attempt, end=lambda result: None)
+    harness.executor.waiters.begin(Lane(), pop, "worker", ["q"], LIST)
+
+
+def keys_of_entries(harness):
+    return [{key for key, _ in entry} for entry in harness.step()]
+
+
+@pytest.fixture
+def harness():
+    """A worker has emptied the queue, and holds a pop receipt."""
+    harness = Harness(cluster := Cluster())
+    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
+    cluster.run()
+    harness.submit(put("q", one_element()))
+    begin_pop(harness)
+    harness.step()
+    assert cluster[L].log.has_pop_receipts
+    return harness
+
+
+@pytest.mark.parametrize("is_fast", [False, True])
+def test_a_drop_joins_the_next_entry_and_nobody_lingers_for_it(harness, is_fast):
+    begin_pop(harness)
+    assert harness.step() == []
+    harness.fast("n") if is_fast else harness.submit(incr("n"))
+    assert keys_of_entries(harness) == [{"n", POP_RECEIPTS_NAME}]
+    assert not harness.cluster[L].log.has_pop_receipts
+    assert (harness.timers, harness.executor.queue.pending) == ([], 0)
+
+
+def test_without_another_write_a_drop_waits_for_a_tick(harness):
+    begin_pop(harness)
+    assert harness.step() == []
+    assert harness.executor.pop_receipts.is_busy, "else the node would stop ticking"
+    harness.executor.tick()
+    assert keys_of_entries(harness) == [{POP_RECEIPTS_NAME}]
+    assert not harness.executor.pop_receipts.is_busy
+
+
+def test_a_pop_that_fills_its_entry_still_replaces_the_last_pop_receipt(harness):
+    (first,) = harness.executor.pop_receipts.inherited()
+    harness.submit(put("q", one_element()))
+    harness.step()
+    begin_pop(harness, bytes(FULL_BYTES))
+    assert len(harness.step()) == 1
+    (second,) = harness.executor.pop_receipts.inherited()
+    assert second != first
+
+
+def test_elements_are_given_back_without_a_tick(harness):
+    harness.executor.pop_receipts.give_back(*harness.executor.pop_receipts.inherited())
+    assert keys_of_entries(harness) == [{"q", POP_RECEIPTS_NAME}]
