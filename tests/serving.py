@@ -212,7 +212,7 @@ class Host:
                 await node.write(tuple(Change(Kind.DELETE, key) for key in keys), batch=True)
 
         for served in self._served:
-            if served.node.replica.serving and len(served.node.expiry):
+            if served.node.replica.serving and served.node.replica.log.rows.ttl_count:
                 self.run(delete(served.node))
 
     def close(self) -> None:

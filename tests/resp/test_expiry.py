@@ -101,7 +101,7 @@ def test_deleted_keys_are_not_tracked(start_leader: StartLeader, connect: Connec
         names = [f"session:{n}" for n in range(start, start + 1000)]
         conn.send(b"".join([encoded("SET", name, "x", "EX", "100000") for name in names] + [encoded("DEL", *names)]))
         assert [conn.reply() for _ in range(1001)][-1] == b":1000\r\n"
-    assert len(served.node.expiry) == 0
+    assert served.node.replica.log.rows.ttl_count == 0
     assert served.node.replica.log.rows.ttl_index.take(1 << 62, 1) == []
 
 
@@ -110,5 +110,5 @@ def test_a_key_is_tracked_once(start_leader: StartLeader, connect: Connect) -> N
     conn = connect(served)
     conn.send(b"".join([encoded("SET", "one", n, "EX", 100_000 - n) for n in range(2000)]))
     assert all(conn.reply() == b"+OK\r\n" for _ in range(2000))
-    assert len(served.node.expiry) == 1
+    assert served.node.replica.log.rows.ttl_count == 1
     assert abs(int(conn("TTL", "one")[1:]) - 98_001) <= 2

@@ -14,12 +14,12 @@ BRIEF = RichValue("v", expires_ms=1)
 
 
 class Expiring(Harness):
-    """A harness with expiry, whose jobs wait in `jobs`."""
+    """A harness with expiry, whose tasks wait in `tasks`."""
 
     def __init__(self, cluster=None, name=L):
         super().__init__(cluster or Cluster(1, 1), name)
-        self.jobs = []
-        self.expiry = Expiry(self.executor, self.jobs.append)
+        self.tasks = []
+        self.expiry = Expiry(self.executor, self.tasks.append)
         self.cluster.advance(10)
         self.expiry.tick()
 
@@ -42,12 +42,16 @@ class Expiring(Harness):
 def test_a_backlog_is_deleted_in_batches_without_another_tick():
     harness, count = Expiring(), 3 * MIN_WINDOW
     harness.fill(count)
-    assert len(harness.expiry) == count
+    assert harness.cluster[L].log.rows.ttl_count == count
     harness.expiry.tick()
     entries = harness.commit()
     assert harness.expiry.deleted == MIN_WINDOW
     assert entries + harness.commit() + harness.commit() <= count / COMMAND_KEYS
-    assert (harness.expiry.deleted, len(harness.expiry), len(harness.cluster[L].log.rows)) == (count, 0, 0)
+    assert (harness.expiry.deleted, harness.cluster[L].log.rows.ttl_count, len(harness.cluster[L].log.rows)) == (
+        count,
+        0,
+        0,
+    )
     assert not harness.executor.queue.pending
 
 
@@ -59,7 +63,7 @@ def test_expiry_keeps_up_with_clients_that_fill_every_step():
             clients.append(harness.submit(Command([], list(itertools.islice(names, COMMAND_KEYS)), lambda: BRIEF)))
         harness.expiry.tick()
         harness.commit()
-        backlogs.append(len(harness.expiry))
+        backlogs.append(harness.cluster[L].log.rows.ttl_count)
     assert max(backlogs[6:]) <= max(backlogs[:6]), backlogs
 
 
@@ -102,12 +106,12 @@ def test_a_refused_delete_is_repeated_after_a_pause():
 
 def test_a_new_leader_indexes_in_steps_and_only_if_there_are_ttls():
     old = Expiring()
-    assert not old.jobs
+    assert not old.tasks
     old.fill(3 * COMMAND_KEYS)
     old.cluster.promote(F1)
     old.cluster.run()
     new = Expiring(old.cluster, F1)
-    assert [len(list(job)) for job in new.jobs] == [3]
+    assert [len(list(task)) for task in new.tasks] == [3]
     new.expiry.tick()
     new.commit()
     assert new.expiry.deleted == MIN_WINDOW

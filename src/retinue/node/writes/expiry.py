@@ -48,10 +48,6 @@ class Expiry:
         self._retry_ms = 0.0
         self._stopped = False
 
-    def __len__(self) -> int:
-        """The number of keys with a TTL."""
-        return self._replica.log.rows.ttl_count
-
     def stop(self) -> None:
         """Start no more deletes."""
         self._stopped = True
@@ -61,9 +57,7 @@ class Expiry:
         epoch = self._serving_epoch
         if epoch != self._epoch or (epoch and self._table is not self._replica.log.rows):
             self._epoch = epoch
-            self._drop_index()
-            if epoch:
-                self._build_index()
+            self._replace_index()
         if self._table is not None and self._table.ttl_count:
             self._delete_due()
 
@@ -78,17 +72,16 @@ class Expiry:
         """The index, unless the leadership has ended since the last tick."""
         return self._table.ttl_index if self._table is not None and self._epoch == self._serving_epoch else None
 
-    def _build_index(self) -> None:
-        table = self._table = self._replica.log.rows
-        table.ttl_index = TtlIndex()
-        if table.may_expire:
-            self._run_task(_fill(table, table.ttl_index))
-
-    def _drop_index(self) -> None:
-        table, self._table = self._table, None
-        if table is not None and table.ttl_index is not None:
-            self._run_task(table.ttl_index.release())
-            table.ttl_index = None
+    def _replace_index(self) -> None:
+        """Drop the index of the last epoch or table. A node that serves builds a new one."""
+        if self._table is not None and self._table.ttl_index is not None:
+            self._run_task(self._table.ttl_index.release())
+            self._table.ttl_index = None
+        table = self._table = self._replica.log.rows if self._epoch else None
+        if table is not None:
+            table.ttl_index = TtlIndex()
+            if table.may_expire:
+                self._run_task(_fill(table, table.ttl_index))
 
     # --- deleting ---
 
