@@ -10,6 +10,7 @@ from retinue.core.collection import STREAM, Collection
 from retinue.core.commit_order import CommitOrder
 from retinue.core.entries import CollectionRow, Content, Row
 from retinue.core.events import Outcome, Result
+from retinue.core.leader import Leadership
 from retinue.core.log import Log
 from retinue.core.table import Table, TableSnapshot
 from retinue.core.transfer import LeadershipTransfer
@@ -80,8 +81,9 @@ class _ChangesStayInContainer(Batch):
 
 @mutant("no patch gets a version before the collections flag", draw_collections)
 class _NoCollectionsFlag(Admission):
-    def allows_collections(self) -> bool:
-        return True
+    def begin_step(self, leadership: Leadership) -> None:
+        super().begin_step(leadership)
+        self._has_collections_flag = True
 
 
 # --- pop receipts ---

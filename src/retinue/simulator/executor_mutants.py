@@ -17,6 +17,7 @@ from retinue.node.writes.step import StepRunner
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_stale_leaders, draw_transferring
 from retinue.simulator.mutant_registry import mutant
+from retinue.simulator.node import SimulatedHost
 from retinue.simulator.pipelines import PipelineClient
 
 # --- same step ---
@@ -107,7 +108,8 @@ class _RepliesUnconfirmed(StepRunner):
 
 
 @mutant("with simulated delays independent commands do not share an entry", draw_pipelined)
-class _DelaysAreShared(WriteQueue):
+class _DelaysAreShared(SimulatedHost):
+    @property
     def separates_writes(self) -> bool:
         return False
 

@@ -155,9 +155,9 @@ class SimulatedNode:
         )
         # The executor's call ids are negative, to distinguish them from those of client calls.
         self._requests = Requests(call_id_step=-1)
-        host, limits = _Host(self), StepLimits(_DEFAULT_SETTINGS)
+        host, limits = cluster.part(SimulatedHost)(self), StepLimits(_DEFAULT_SETTINGS)
         self.executor = cluster.part(Executor)(host, self.replica, self._requests, setup.write_timeout_ms, limits)
-        self.expiry = Expiry(self.executor, self._run_job)
+        self.expiry = Expiry(self.executor, self._run_task)
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
         self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.incarnation)
 
@@ -278,12 +278,12 @@ class SimulatedNode:
                 self.inbox.append(_TICK)
                 self._run(incarnation)
 
-    def _run_job(self, job: Generator[None, None, None]) -> None:
+    def _run_task(self, job: Generator[None, None, None]) -> None:
         """Run sliced work, a step every `JOB_STEP_MS`."""
 
         def step() -> None:
             if self.paused or next(job, job) is None:
-                self._run_job(job)
+                self._run_task(job)
 
         _Timer(self, JOB_STEP_MS, step)
 
@@ -427,7 +427,7 @@ class _Timer:
             self._callback()
 
 
-class _Host:
+class SimulatedHost:
     """The executor's host on a simulated node. The wall clock is the virtual one."""
 
     commits_are_slow = False
@@ -437,19 +437,24 @@ class _Host:
 
     @property
     def now_ms(self) -> float:
+        """The clock of all deadlines."""
         return self._node.time.now_ms
 
     @property
     def separates_writes(self) -> bool:
+        """Whether independent writes must not share an entry."""
         return not self._node.cluster.network.delays.quiet
 
     def members_speak(self, protocol: int) -> bool:
+        """Whether all members speak this peer protocol."""
         return True
 
     def announce_long_step(self) -> None:
+        """Make the cluster wait for this node."""
         self._node.announce_long_step()
 
     def request_flag(self, flag: Mapping[str, str]) -> bool:
+        """Begin to commit a flag."""
         node = self._node
         assert node.replica is not None
         request = flag_request(node.replica, node.cluster.calls.new_call_id(), math.inf, flag)
@@ -458,15 +463,19 @@ class _Host:
         return True
 
     def wall_ms(self) -> int:
+        """The clock of TTLs."""
         return int(self.now_ms)
 
     def schedule(self) -> None:
+        """Run the executor soon."""
         self._node.schedule()
 
     def post(self, event: Event) -> None:
+        """Give the core an event."""
         self._node.deliver(event)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> _Timer:
+        """Set a timer in virtual time."""
         return _Timer(self._node, delay_s * 1000, callback)
 
     def on_write(self, write: Write, since_ms: float, traced: bool) -> None:

@@ -48,11 +48,8 @@ class Admission:
         """Prepare for the commands of a step. Far from the data limit, the recount of each tick is enough."""
         if self._epoch != leadership.epoch or self._data_limit.spare_bytes <= self._ample_bytes:
             self.refresh()
-        self._has_collections_flag = self._has_collections_flag or self.allows_collections()
-
-    def allows_collections(self) -> bool:
-        """Whether a patch may get a version (*flag first*)."""
-        return self._replica.trusted_configuration.allows_collections
+        if not self._has_collections_flag:
+            self._has_collections_flag = self._replica.trusted_configuration.allows_collections
 
     def lacks_databases_flag(self, name: str) -> bool:
         """Whether this is a marked name that may not get a version yet (*flag first*)."""

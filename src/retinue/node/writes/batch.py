@@ -43,12 +43,6 @@ def patch_content(patch: Patch, expires_ms: int) -> PatchContent | None:
     return PatchContent("", b"", patch.base.type, expires_ms, patch=patch) if patch.collection.count else None
 
 
-def _encoded(content: Content) -> Content:
-    if not isinstance(content, PatchContent):
-        return content
-    return RichValue("", content.patch.encode(), content.encoding, content.expires_ms)
-
-
 def content_bytes(content: Content) -> int:
     """The length of a value or a patch in bytes; 0 for a delete."""
     if isinstance(content, str):
@@ -106,7 +100,7 @@ class Batch:
         """Append a patch. Only the last content of a key is applied, so it takes the place of the one it builds on."""
         self.has_patches = True
         earlier = self.contents.get(key)
-        if isinstance(earlier, PatchContent) and not content.patch.is_fresh:
+        if type(earlier) is PatchContent and not content.patch.is_fresh:
             earlier.patch.absorb(content.patch)
             if content.expires_ms == earlier.expires_ms:
                 return
@@ -127,11 +121,14 @@ class Batch:
 
     def _encode(self) -> Change:
         if self.has_patches:
-            parts = [{key: _encoded(content) for key, content in part.items()} for part in (*self._parts, self._part)]
-            *self._parts, self._part = filter(None, parts)
-            self.contents = {key: content for part in parts for key, content in part.items()}
-        if self._parts:
-            return encode_parts([*self._parts, self._part], self.contents)
+            self.contents = {}
+            for part in (*self._parts, self._part):
+                for key, content in part.items():
+                    if type(content) is PatchContent:
+                        part[key] = RichValue("", content.patch.encode(), content.encoding, content.expires_ms)
+                self.contents |= part
+        if self._parts:  # `patch` may have emptied one of them.
+            return encode_parts([*filter(None, self._parts), self._part], self.contents)
         if len(self.contents) > 1:
             return encode_batch(self.contents)
         ((key, content),) = self.contents.items()
@@ -144,8 +141,7 @@ class State:
     __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version", "work")
 
     def __init__(self, replica: Replica, batch: Batch, now_ms: int) -> None:
-        self._replica = replica
-        self.batch = batch
+        self._replica, self.batch = replica, batch
         self.now_ms = now_ms
         """Wall-clock time against which TTLs are checked."""
         self.reads: dict[str, int] = {}
@@ -169,9 +165,8 @@ class State:
             self.has_read_batch = True
             content = contents[key]
             if type(content) is PatchContent:
-                return CollectionRow(
-                    0, 0, b"", content.encoding, content.expires_ms, collection=content.patch.collection
-                )
+                collection = content.patch.collection
+                return CollectionRow(0, 0, b"", content.encoding, content.expires_ms, collection=collection)
             return None if content is None else make_row(0, 0, content)
         row = self._replica.read_committed(key)
         if row is None:

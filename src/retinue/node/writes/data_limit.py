@@ -50,7 +50,7 @@ class DataLimit:
         self._pending: deque[tuple[int, int]] = deque()
         """Charges, each with the version from which the table includes it."""
         self._pending_bytes = 0
-        # The writes of this step, which the log does not have yet.
+        # The writes since the last `recount`, which the log may not have yet.
         self._sizes: dict[str, _Size] = {}
         self._request_ids: set[str] = set()
         self.recount(())
@@ -62,17 +62,17 @@ class DataLimit:
             pending.append((log.last, charged))
             self._pending_bytes += charged
         while pending and (pending[0][0] <= log.trusted or not log.above):
-            self._pending_bytes -= pending.popleft()[1]
+            _, charged = pending.popleft()
+            self._pending_bytes -= charged
         self._near_bytes = max(int(self.max_bytes * NEAR_FRACTION), NEAR_BYTES)
         room_bytes = (self.max_bytes or _UNLIMITED_BYTES) - log.rows.data_bytes - self._pending_bytes
         if room_bytes < 2 * self._near_bytes:  # The list of taken jobs takes no room from clients.
             taken_bytes, _ = _size_of_row(TAKEN_JOBS_NAME, log.rows.find(TAKEN_JOBS_NAME))
             room_bytes += taken_bytes
         self.spare_bytes = self._recounted_bytes = room_bytes - self._near_bytes
-        for batch in unproposed:
-            if self.max_bytes:
-                sizes = [len(key) + content_bytes(content) for key, content in batch.contents.items()]
-                self.spare_bytes -= sum(sizes) + KEY_OVERHEAD_BYTES * len(sizes)
+        for batch in unproposed if self.max_bytes else ():
+            for key, content in batch.contents.items():
+                self.spare_bytes -= KEY_OVERHEAD_BYTES + len(key) + content_bytes(content)
         self._sizes.clear()
         self._request_ids.clear()
 
@@ -82,33 +82,30 @@ class DataLimit:
         Moving elements to their pop receipts and back is free, or a full queue could not be emptied. The writes may
         exceed the limit by `reserve_bytes`.
         """
-        if self._admit_as_new(len(writes), size_bytes):
+        if (spare_bytes := self.spare_bytes - size_bytes - _NEW_KEY_BYTES * len(writes)) >= 0:
+            self.spare_bytes = spare_bytes
             return True
         sizes = {key: _size_of_content(key, content) for key, content in writes}
         return POP_RECEIPTS_NAME in sizes or self._admit_exactly(sizes, reserve_bytes)
 
     def admit_solo(self, write: SoloWrite) -> bool:
         """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""
-        is_admitted = (
-            write.request_id in self._request_ids
-            or self._admit_as_new(len(write.changes), write.size_bytes + len(write.keys[0]))
-            or self._admit_exactly({change.key: self._size_of_change(change) for change in write.changes})
-        )
-        if is_admitted and write.request_id:
+        if write.request_id in self._request_ids:
+            return True
+        as_new_bytes = write.size_bytes + len(write.keys[0]) + _NEW_KEY_BYTES * len(write.changes)
+        if as_new_bytes <= self.spare_bytes:
+            self.spare_bytes -= as_new_bytes
+        elif not self._admit_exactly({change.key: self._size_of_change(change) for change in write.changes}):
+            return False
+        if write.request_id:
             self._request_ids.add(write.request_id)
-        return is_admitted
+        return True
 
     def _size_of_change(self, change: Change) -> _Size:
         """A patch is that of a renewal, which keeps all elements."""
         kept = self._replica.read_committed(change.key) if change.encoding >= HASH else None
         value_bytes = len(change.value) if kept is None else kept.size_bytes
         return _size(change.key, value_bytes, change.expires_ms) if change.kind == Kind.PUT else _ABSENT
-
-    def _admit_as_new(self, keys: int, size_bytes: int) -> bool:
-        spare_bytes = self.spare_bytes - size_bytes - _NEW_KEY_BYTES * keys
-        if spare_bytes >= 0:
-            self.spare_bytes = spare_bytes
-        return spare_bytes >= 0
 
     def _admit_exactly(self, sizes: dict[str, _Size], reserve_bytes: int = 0) -> bool:
         added_bytes = added_ttls = 0

@@ -91,7 +91,7 @@ class FastPaths:
         for batch in queue.batches():
             if request_id in batch.fingerprints:
                 return False
-        if queue.separates_writes() or not self.try_put(key, content, size_bytes + len(request_id), finish, True):
+        if queue.host.separates_writes or not self.try_put(key, content, size_bytes + len(request_id), finish, True):
             return False
         assert queue.open is not None
         queue.open.fingerprints[request_id] = fingerprint
@@ -134,7 +134,7 @@ class FastPaths:
 
     def _can_batch_updates(self, leadership: Leadership) -> bool:
         """Whether this step may have one shared entry, and the core will give it a version."""
-        if self._queue.closed or self._queue.separates_writes() or self._conflicts.transfers_leadership(leadership):
+        if self._queue.closed or self._queue.host.separates_writes or self._conflicts.transfers_leadership(leadership):
             return False
         refusal = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum)
         return refusal is None and leadership.recovered and not leadership.log.flushes
@@ -148,7 +148,7 @@ class FastPaths:
             queue.host.schedule()
         now_ms = queue.host.now_ms
         batch = queue.open = queue.batch_class(now_ms, now_ms + queue.timeout_ms)
-        if queue.separates_writes():
+        if queue.host.separates_writes:
             batch.free_bytes = 0
             queue.linger.end()
         elif (queue.lanes or queue.updates) and queue.closed:

@@ -20,7 +20,7 @@ class Host(Protocol):
 
     @property
     def separates_writes(self) -> bool:
-        """Whether independent writes must not share an entry now."""
+        """Whether independent writes must not share an entry now (*separate delays*)."""
 
     @property
     def commits_are_slow(self) -> bool:

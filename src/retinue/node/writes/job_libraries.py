@@ -12,7 +12,8 @@ _UUID = re.compile(rb"-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")  # Fro
 _FIRST_HYPHEN = 8
 
 # The fields of Celery and dramatiq. Their messages have several UUIDs, and applications may choose other ids.
-_OWN_ID = re.compile(rb'"(?:correlation|message)_id": ?"([^"]{1,255})"')
+# Each pop searches for `_OWN_ID`, which begins with a literal because the search would otherwise stop at every quote.
+_OWN_ID = re.compile(rb'_id"(?:(?<="correlation_id")|(?<="message_id")): ?"([^"]{1,255})"')
 _ANY_ID = re.compile(rb'"(?:correlation|message|task|parent)_id": ?"([^"]{1,255})"')
 _RETRY = re.compile(rb'"retries": ?[1-9]\d*, ?"(?:timelimit|traceback)"')
 

@@ -42,9 +42,10 @@ class Linger:
         """This number of waiting clients ends the wait; 0 while the entry is in flight."""
 
     def follow(self, entry: object) -> None:
-        """Let new writes wait behind this entry."""
-        self._stop_timer()
-        self.behind, self.enough = entry, 0
+        """Let new writes wait behind this entry, and stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self.behind, self.enough, self._timer = entry, 0, None
 
     def begin(self) -> None:
         """Ensure that the wait of a newly queued write ends."""
@@ -56,7 +57,7 @@ class Linger:
     def finished(self, clients: int, waiting: int) -> None:
         """The entry `behind` has returned its result to `clients`; `waiting` others had written before."""
         if clients > 1:
-            self._stop_timer()
+            self.follow(self.behind)
             self.enough = waiting + clients - 1
             self._timer = self._call_later(min(REFILL_S + clients * REFILL_PER_CLIENT_S, REFILL_MAX_S), self.end)
         else:
@@ -66,8 +67,3 @@ class Linger:
         """End the wait."""
         self.follow(None)
         self._on_end()
-
-    def _stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
@@ -93,10 +94,6 @@ class WriteQueue:
 
     # --- batches ---
 
-    def separates_writes(self) -> bool:
-        """Whether independent writes need an entry each (*separate delays*)."""
-        return self.host.separates_writes
-
     def batches(self) -> Sequence[Batch]:
         """All batches that have no version yet, in order."""
         return self.closed if self.open is None else [*self.closed, self.open]
@@ -123,7 +120,7 @@ class WriteQueue:
         """Close the open batch, and let further writes linger behind the last shared one."""
         self.close_batch()
         for batch in reversed(self.closed):
-            if not isinstance(batch, SoloWrite) and not self.separates_writes():
+            if not isinstance(batch, SoloWrite) and not self.host.separates_writes:
                 self.linger.follow(batch)
                 break
         if self.lanes and (self.closed or self._replies):
@@ -194,12 +191,12 @@ class WriteQueue:
         for batch in late:
             self.host.on_refused(batch.commands)
             self._finish_batch(batch, result)
-        self.refuse_lanes(lambda lane: lane.deadline <= until_ms, result)
+        self.refuse_lanes(result, until_ms)
 
-    def refuse_lanes(self, is_refused: Callable[[Lane], bool], result: Result) -> None:
-        """Refuse some of the queued lanes, and release their keys."""
-        if refused := [lane for lane in self.lanes if is_refused(lane)]:
-            self.lanes = [lane for lane in self.lanes if not is_refused(lane)]
+    def refuse_lanes(self, result: Result, until_ms: float = math.inf) -> None:
+        """Refuse the queued lanes whose deadline is at most `until_ms`, and release their keys."""
+        if refused := [lane for lane in self.lanes if lane.deadline <= until_ms]:
+            self.lanes = [lane for lane in self.lanes if lane.deadline > until_ms]
             self.held &= {key for lane in self.lanes for key in lane.commands[0].keys}
             for lane in refused:
                 self.refuse_lane(lane, result)
@@ -223,15 +220,13 @@ class InternalCommand(Command):
         self._queue, self._host, self._replica = queue, queue.host, queue.replica
         self._is_submitted = False
 
-    def submit(self) -> None:
-        """Queue this command on a leader, unless it is queued or in flight."""
-        if not self._is_submitted and self._replica.serving:
-            self._is_submitted = True
-            self._queue.submit(Lane(is_internal=True), self, is_limited=False)
+    def claim(self) -> bool:
+        """Whether this node leads, and the command is neither queued nor in flight. If so, the caller must run it."""
+        is_free = not self._is_submitted and self._replica.serving
+        self._is_submitted |= is_free
+        return is_free
 
-    def join_step(self) -> list[Lane]:
-        """Like `submit`, during a step: returns the lane for that step to run, if any."""
-        if self._is_submitted or not self._replica.serving:
-            return []
-        self._is_submitted = True
-        return [self._queue.lane_for(self, is_internal=True)]
+    def submit(self) -> None:
+        """Queue this command if it can be claimed."""
+        if self.claim():
+            self._queue.submit(Lane(is_internal=True), self, is_limited=False)

@@ -47,7 +47,7 @@ class StepRunner:
         """Run one step. If it makes an entry, the pop receipts that are due are removed in that entry."""
         queue, leadership = self._queue, self._replica.leadership
         if leadership is None:
-            queue.refuse_lanes(lambda _: True, not_leading(self._replica))
+            queue.refuse_lanes(not_leading(self._replica))
             return
         if self._conflicts.transfers_leadership(leadership):
             queue.held = {key for lane in queue.lanes for key in lane.commands[0].keys}
@@ -58,8 +58,8 @@ class StepRunner:
             self._conflicts.owners.update(dict.fromkeys(batch.contents, batch))
         self._bytes_left, self._items_left = self._byte_budget(lanes, leadership), STEP_ITEMS
         self._run_lanes(lanes, leadership)
-        if self._pop_receipts.due and queue.open is not None and (lanes := self._pop_receipts.join_step()):
-            self._run_lanes(lanes, leadership)
+        if self._pop_receipts.due and queue.open is not None and self._pop_receipts.claim():
+            self._run_lanes([queue.lane_for(self._pop_receipts, is_internal=True)], leadership)
         self._conflicts.owners.clear()
 
     def _byte_budget(self, lanes: list[Lane], leadership: Leadership) -> int:
@@ -74,7 +74,7 @@ class StepRunner:
         return STEP_BYTES + solo_bytes if takes_all else STEP_BYTES
 
     def _run_lanes(self, lanes: list[Lane], leadership: Leadership) -> None:
-        queue, now_ms, is_separate = self._queue, self._host.wall_ms(), self._queue.separates_writes()
+        queue, now_ms, is_separate = self._queue, self._host.wall_ms(), self._host.separates_writes
         refusal = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum)
         for lane in lanes:
             if self._bytes_left <= 0 or self._items_left <= 0:
@@ -194,18 +194,14 @@ class StepRunner:
 
     def _run_solo(self, lane: Lane, write: SoloWrite, state: State, leadership: Leadership) -> None:
         """Give a solo write its entry. A retry is not checked: the core returns the first attempt's result."""
+        queue, quorum = self._queue, leadership.quorum
         if write.fingerprints and self._host.members_speak(SHARED_IDS_PROTOCOL) is False:
             write.fingerprints.clear()
         if isinstance(write, Flush):
             self._run_flush(lane, write, leadership)
         elif write.request_id and leadership.log.request(write.request_id):
             self._append_solo(lane, write)
-        else:
-            self._run_first_attempt(lane, write, state, leadership)
-
-    def _run_first_attempt(self, lane: Lane, write: SoloWrite, state: State, leadership: Leadership) -> None:
-        queue, quorum = self._queue, leadership.quorum
-        if write.conditions and (reason := leadership.reason_to_refuse(write.acks, leadership.reachable, quorum)):
+        elif write.conditions and (reason := leadership.reason_to_refuse(write.acks, leadership.reachable, quorum)):
             queue.refuse_lane(lane, leadership.refusal(reason, max(quorum, write.acks or 0)))
         elif self._conflicts.must_wait(write.keys, bool(write.conditions), state, leadership):
             queue.hold(lane)

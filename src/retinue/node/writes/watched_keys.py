@@ -28,11 +28,7 @@ class WatchedKeys:
         """Whether a key may have been written since it was watched. `find` returns its current row, in `epoch`."""
         if self.versions and (self.is_dirty or epoch != self.epoch):
             return True
-        return any(version != _version_of(find(key)) for key, version in self.versions.items())
-
-
-def _version_of(row: Row | None) -> int:
-    return 0 if row is None else row.version
+        return any(version != (row.version if (row := find(key)) else 0) for key, version in self.versions.items())
 
 
 class WatchedIndex(dict[str, set[WatchedKeys]]):
@@ -42,7 +38,7 @@ class WatchedIndex(dict[str, set[WatchedKeys]]):
         """Watch a key whose current row is `row`."""
         if not watched.versions:
             watched.epoch = epoch
-        watched.versions[key] = _version_of(row)
+        watched.versions[key] = 0 if row is None else row.version
         self.setdefault(key, set()).add(watched)
 
     def remove(self, watched: WatchedKeys) -> None:
