@@ -83,7 +83,7 @@ KILLED_BY = {
     "transfers-undrained": 12,
     "trusts-any-prefix": 29,
     "unconfirmed-reads": 0,
-    "unknown-pops-kept": 26,
+    "unknown-pops-kept": 3,
     "versions-come-later": 3,
     "waiting-holds-nothing": 4,
     "wake-not-passed-on": 0,
