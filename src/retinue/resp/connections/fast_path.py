@@ -105,7 +105,7 @@ def _receive_short(connection: RespConnection, data: bytes) -> None:
         connection.queue_input(data)
         return
     arguments, scheduler = requests[0], connection.scheduler
-    if len(requests) == 1 and arguments[0] in _INCREMENT_ARITIES:
+    if arguments[0] in _INCREMENT_ARITIES and len(requests) == 1:
         increment = increment_of(connection, arguments)
         if increment is not None and connection.node.try_update(increment):
             connection.slots.append(increment)
@@ -193,6 +193,13 @@ class Increment(StepsCommand):
         number = f"{int(value or 0) + self._amount}"
         self.commit_reply = f":{number}\r\n".encode()
         return number
+
+    def finish(self, result: Result) -> None:
+        """Reply: at once, if the command is committed and still alone."""
+        if result.outcome is _COMMITTED and self.connection.state is LONE_WRITE:
+            self.connection.reply_now(self.commit_reply, result.version)
+        else:
+            self.resolve(result, self.commit_reply)
 
     def run(self, state: State) -> Writes:
         """Run as the ordinary command."""
