@@ -429,7 +429,7 @@ NAMES: dict[str, str] = {
     "resp.commands.moment_of": "resp.commands.expiry.timestamp_of",
     "resp.commands.replication.subscribe": "resp.commands.pubsub.subscribe",
     "resp.commands.replication.unsubscribe": "resp.commands.pubsub.unsubscribe",
-    "resp.connection.QUEUE_LIMIT": "resp.connections.turns.QUEUE_LIMIT",
+    "resp.connection.QUEUE_LIMIT": "resp.connections.pipelines.QUEUE_LIMIT",
     "resp.draft.AtomicCommand": "resp.execution.atomic.AtomicCommand",
     "resp.draft.RepeatedCommand": "resp.execution.atomic.RepeatedCommand",
     "resp.keys.Job": "resp.keys.ReplyTask",

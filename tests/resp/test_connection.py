@@ -18,7 +18,7 @@ from retinue import tokens
 from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.resp.connections.connection import RespConnection
-from retinue.resp.connections.turns import QUEUE_LIMIT
+from retinue.resp.connections.pipelines import QUEUE_LIMIT
 from retinue.resp.server import BUFFER_LIMIT_BYTES
 from tests.fast_forward import is_silent
 from tests.resp.serving import Connect, Raw, encoded
@@ -122,7 +122,7 @@ def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
     """Advances the clock of Redis connections, so that a timeout can be too long for any stall of the machine."""
     skipped_s: list[float] = []
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + sum(skipped_s))
-    parts = [f"connections.{part}" for part in ("connection", "dispatch", "fast_path", "scheduler", "turns")]
+    parts = [f"connections.{part}" for part in ("connection", "dispatch", "fast_path", "pipelines", "scheduler")]
     for module in "client_state", "server", *parts:
         monkeypatch.setattr(f"retinue.resp.{module}.time", clock)
     monkeypatch.setattr("retinue.resp.server.SWEEP_INTERVAL_S", 0.05)

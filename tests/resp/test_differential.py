@@ -342,7 +342,7 @@ def test_the_fast_paths_are_taken_and_give_the_same_replies(
             )
     finally:
         host.run(profile(None))
-    assert taken >= {"_try_get", "try_put", "try_sets", "FastPaths.try_put", "_add_update"}
+    assert taken >= {"_try_get", "try_lone_put", "try_sets", "FastPaths.try_put", "_add_update"}
 
 
 def test_the_type_is_checked_before_the_size(cluster: Cluster, valkey_port: int) -> None:

@@ -1,9 +1,12 @@
 """Reads and transactions between the writes of a pipeline share their log entries, and reply as if they had waited."""
 
+import time
+
 import pytest
 
 from tests.resp.serving import encoded
 from tests.serving import Cluster
+from tests.waiting import wait_until
 
 
 def replies(conn, commands):
@@ -16,7 +19,8 @@ def replies(conn, commands):
     [
         ["HSET large f {}", "HGET large f"],
         ["HSET small f {}", "HVALS small"],
-        ["SET k {}", "GET k"],
+        ["SET k {} EX 100", "GET k"],
+        ["GET absent", "SET k {}", "GET k"],
         ["DEL k", "SET k {}", "MGET absent k"],
         ["MULTI", "INCR n", "HSET large f {}", "HGET large f", "EXEC"],
     ],
@@ -72,3 +76,37 @@ def test_a_transaction_that_changes_the_client_ends_before_the_next_begins(start
 def test_a_write_in_the_same_entry_breaks_a_watch(start_leader, connect, write):
     commands = ["SET k 1", "WATCH k absent", write, "MULTI", "INCR n", "EXEC"]
     assert replies(connect(start_leader()), commands)[-1] == b"*-1"
+
+
+def test_an_element_that_a_write_moves_to_an_index_is_not_held_many_times(start_leader, connect):
+    served = start_leader()
+    conn = connect(served)
+    conn("RPUSH", "l", "small", bytes(900_000))
+    since = served.last_version
+    assert len(replies(conn, ["LTRIM l 1 -1", *["INCR n", "LINDEX l 0"] * 12])[-1]) > 900_000
+    assert served.last_version - since >= 4
+
+
+def test_a_transaction_behind_a_refused_write_does_not_commit_without_its_message(start_leader, connect):
+    conn = connect(start_leader(max_data_bytes=4000))
+    assert conn("SET", "d", 1) == b"+OK"
+    found = replies(conn, [f"APPEND n {'x' * 5000}", "MULTI", "DEL d", "PUBLISH channel message", "EXEC"])
+    assert found[0].startswith(b"-OOM")
+    assert found[-1].startswith(b"-ERR an earlier write")
+    assert conn("EXISTS", "d") == b":1"
+
+
+def test_a_read_neither_waits_for_the_write_of_another_client_nor_pins_a_ttl(host, connect):
+    cluster = Cluster(host, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=60_000)
+    try:
+        leader, expires_ms = cluster.leader, int(time.time() * 1000) + 1000
+        conn, other = connect(leader), connect(leader)
+        conn("SET", "lock", "x", "PXAT", expires_ms)
+        with cluster.holding_back():
+            other.send(encoded("INCR", "k") + encoded("GET", "lock") + encoded("INCR", "n"))
+            wait_until(lambda: leader.node.replica.read_local("k"))
+            assert replies(conn, ["PUBLISH c m", "GET k", "PUBLISH c m"]) == [b":0", b"$-1", b":0"]
+            wait_until(lambda: time.time() * 1000 > expires_ms + 1)
+            assert conn("GET", "lock") == b"$-1"
+    finally:
+        cluster.stop()

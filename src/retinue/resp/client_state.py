@@ -89,7 +89,7 @@ class ClientState(ABC):
     transaction: TransactionState
     """The watched keys, and the commands queued since `MULTI`."""
     subscriptions: Subscriptions
-    """Its channels and patterns; only `pubsub.py` changes them."""
+    """The client's channels and patterns; only `pubsub.py` changes them."""
     has_failed_write: bool
     """A write has failed since the client last had all its replies, so the rest of its pipeline must not publish."""
     written_version: int

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 SUBSCRIPTIONS_LIMIT = 100_000
-"""Of one client."""
+"""The subscriptions of one client."""
 MEMORY_LIMIT_BYTES, SUBSCRIPTION_OVERHEAD_BYTES = 128 << 20, 400
 """For the subscriptions of all clients; each counts as its name and the overhead."""
 

@@ -138,7 +138,17 @@ class Batch:
 class State:
     """The view of one lane's commands: the batch so far over committed state, without expired values."""
 
-    __slots__ = ("_replica", "batch", "has_read_batch", "has_written", "now_ms", "reads", "version", "work")
+    __slots__ = (
+        "_replica",
+        "batch",
+        "has_read_batch",
+        "has_refusal",
+        "has_written",
+        "now_ms",
+        "reads",
+        "version",
+        "work",
+    )
 
     def __init__(self, replica: Replica, batch: Batch, now_ms: int) -> None:
         self._replica, self.batch = replica, batch
@@ -150,6 +160,8 @@ class State:
         """The highest committed version that was read."""
         self.work = 0
         """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
+        self.has_refusal = False
+        """One of the lane's commands was refused in this step."""
         self.has_read_batch = self.has_written = False
         """If either is set, the replies are valid only if the batch commits."""
 

@@ -259,11 +259,11 @@ class Lane:
     deadline: float = 0.0
     """The first command is refused if it has not run by then."""
     mark: str = ""
-    """The mark with which the names of the commands were made; empty if they cannot outlast it."""
+    """The mark with which the names of the commands were made; empty if the lane was made during a step."""
     needs_own_batch: bool = False
     """The first command writes too much to share an entry."""
     reserve_bytes: int = 0
     job_bytes: int = 0
-    """What the connection has used of its share of the reserve (`reserve.py`), and what it may push back."""
+    """What the connection has used of its share of the reserve (`reserve.py`), and the job bytes it may return."""
     waiter_keys: Sequence[str] = ()
     """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""

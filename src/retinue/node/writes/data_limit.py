@@ -102,7 +102,7 @@ class DataLimit:
         return True
 
     def _size_of_change(self, change: Change) -> _Size:
-        """A patch is that of a renewal, which keeps all elements."""
+        """The size of a key after a solo write. Only a renewal has a patch here, and it keeps all elements."""
         kept = self._replica.read_committed(change.key) if change.encoding >= HASH else None
         value_bytes = len(change.value) if kept is None else kept.size_bytes
         return _size(change.key, value_bytes, change.expires_ms) if change.kind == Kind.PUT else _ABSENT

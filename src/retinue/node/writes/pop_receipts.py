@@ -65,7 +65,7 @@ class PopReceipts(InternalCommand):
     def __init__(self, queue: WriteQueue) -> None:
         super().__init__(queue)
         self.hold_ms = HOLD_MS
-        """0: pops get no pop receipts."""
+        """How long a pop receipt outlasts its reply. With 0, pops get none."""
         self.is_stopping = False
         self.keys = [POP_RECEIPTS_NAME]
         self._numbers = itertools.count()

@@ -47,7 +47,7 @@ class WriteQueue:
     # --- lanes ---
 
     def submit(self, lane: Lane, command: Command | SoloWrite, *, is_limited: bool = True) -> None:
-        """Run a command after the earlier ones of its lane. `is_limited`: by `max_pending_writes`, as clients are."""
+        """Run a command after the earlier ones of its lane. `is_limited`: `max_pending_writes` may refuse it."""
         if self.pending >= self.max_pending and is_limited:
             self.host.on_refused(1)
             command.finish(Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED))
@@ -140,7 +140,7 @@ class WriteQueue:
     # --- results and refusals ---
 
     def reply(self, lane: Lane, ran: Sequence[Command | SoloWrite], result: Result, *, confirm: bool = False) -> None:
-        """Finish commands that have no entry, when this step is durable. `confirm`: and after a confirmation."""
+        """Finish commands that have no entry, once this step is durable. `confirm`: confirm the leadership first."""
         finish = partial(self._finish_without_entry, lane, ran)
         if confirm:
             self.confirmations.request(finish, result, lane.deadline)

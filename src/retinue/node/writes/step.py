@@ -154,6 +154,7 @@ class StepRunner:
             # The ids of taken jobs share the entry of their pop. A large entry leaves them to the next tick.
             if TAKEN_JOBS_NAME in keys and free_bytes - batch.free_bytes <= self._admission.limits.entry_bytes // 2:
                 self._append(self._admission.saved_jobs.run(state), state)
+        state.has_refusal |= type(admitted) is FailedCommand
         return admitted
 
     def _append(self, writes: Writes, state: State) -> None:
@@ -187,7 +188,7 @@ class StepRunner:
         return state.has_written or state.has_read_batch
 
     def may_be_replaced(self, leadership: Leadership) -> bool:
-        """Whether a take-over can do without this node (*confirmed no-ops*). It cannot if writes need no follower."""
+        """Whether a take-over can do without this node (*confirmed no-ops*): only if writes need a follower."""
         return leadership.required > 0
 
     # --- writes with an entry of their own ---

@@ -130,7 +130,7 @@ class _Attempt:
                     waiter.end(None)
             waiter.end(result)
         elif waiter.attempt is None and (waiter.has_given_up or not is_committed):
-            # The attempt found nothing. Without a commit that may have been wrong, and no patch would wake the waiter.
+            # The attempt found nothing. A failed batch may have hidden elements, for which no patch wakes it.
             waiter.end(None if is_committed else result)
 
 

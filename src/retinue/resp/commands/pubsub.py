@@ -31,7 +31,7 @@ def publish(client: ClientState, arguments: list[bytes]) -> Atomic:
 
 def _publish(channel: bytes, payload: bytes, draft: Draft) -> bytes:
     client = draft.client
-    if client.has_failed_write:
+    if draft.follows_failure:
         raise Aborted(EARLIER_WRITE_FAILED)
     draft.message_bytes += len(channel) + len(payload) + MESSAGE_OVERHEAD_BYTES
     if draft.messages and draft.message_bytes > (limit_bytes := client.limits.batch_bytes):

@@ -1,7 +1,7 @@
 """One client connection: its socket, its state, and the order of its replies.
 
-Input takes a fast path (`fast_path.py`), or waits in a `RequestBuffer` for a turn (`turns.py`). `dispatch.py` starts
-each request. A reply that is not ready gets a `Slot`, and `flush` sends the replies in request order.
+Input takes a fast path (`fast_path.py`), or waits in a `RequestBuffer` for a turn (`pipelines.py`). `dispatch.py`
+starts each request. A reply that is not ready gets a `Slot`, and `flush` sends the replies in request order.
 
 All buffers are bounded: a client whose input has to wait is not read from, but for what `Spools` takes.
 """
@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from types import MethodType
 from typing import TYPE_CHECKING, cast
 
 from retinue.node.writes.commands import Lane
@@ -73,8 +74,7 @@ class RespConnection(ClientState, asyncio.Protocol):
 
     # These functions are the methods themselves, which saves each request a call.
     data_received = fast_path.receive
-    try_put = fast_path.try_put
-    _finish_set = fast_path.finish_set
+    try_lone_put = fast_path.try_lone_put
 
     def __init__(self, server: RespServer, client_id: int) -> None:
         super().__init__(server, client_id)
@@ -84,7 +84,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         """The connection's queue of commands in the executor."""
         self.unchecked_bytes = 0
         """A write up to this size cannot be refused for its size or for the client's role."""
-        self.on_set = self._finish_set  # It is bound once instead of for each write.
+        self.on_set = MethodType(fast_path.finish_set, self)  # One callback serves all lone SETs.
         self.follower_wait: FollowerWait | None = None
         """Set while the client is blocked in `WAIT` or `WAITAOF`."""
         self.blocked: BlockedCommand | BlockedRead | None = None
@@ -295,7 +295,7 @@ class RespConnection(ClientState, asyncio.Protocol):
             self.write(reply)
 
     def write(self, reply: bytes) -> None:
-        """Send this next, even if earlier replies are still pending."""
+        """Send a reply next, even if earlier replies are still pending."""
         self.out.append(reply)
         self.out_bytes += len(reply)
         if self.out_bytes > OUTPUT_LIMIT_BYTES:

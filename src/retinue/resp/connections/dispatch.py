@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("retinue.resp.connection")
 
-LOOKAHEAD = 16
+LOOKAHEAD = 8
 """A read joins the lane only if a write may follow within so many requests. Otherwise waiting is cheaper."""
 
 _OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
@@ -63,7 +63,10 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
             _submit(connection, command.run(connection, arguments))
         elif command.name == "multi" or (not connection.slots and _may_read(connection)):
             connection.last_command = command.name
-            _reply_to_read(connection, command.run(connection, arguments))
+            if isinstance(work := command.run(connection, arguments), bytes):
+                connection.send_reply(work)
+            elif work is not None:
+                _run_read(connection, work)
         elif not (connection.slots and _submit_read(connection, command, arguments)):
             return False
     except CommandError as refused:
@@ -110,22 +113,20 @@ def _may_read(connection: RespConnection) -> bool:
     return True
 
 
-def _reply_to_read(connection: RespConnection, work: Work) -> None:
-    if isinstance(work, bytes):
-        connection.send_reply(work)
-    elif isinstance(work, TransactionState):
+def _run_read(connection: RespConnection, work: Work) -> None:
+    if isinstance(work, TransactionState):
         work.run_reads(connection)
     elif type(work) is Atomic:
         reply, _ = Draft(connection).run(work.work)
         connection.send_reply(reply)
-    elif work is not None:
+    else:
         _submit(connection, work)  # `XREAD BLOCK` waits as a blocking pop does.
 
 
 def _submit_read(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
     """Put a short read between two writes into the lane. False if it must wait for the earlier replies instead."""
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
-    if not command.reads_keyspace or scheduler.allowance <= 0 or not connection.node.cluster.serving:
+    if not (command.reads_keyspace and connection.lane.commands) or scheduler.allowance <= 0:
         return False
     is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
     if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):
@@ -133,11 +134,23 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     if not budget.has_room_for(reply_bytes := budget.bound(connection, command, arguments)):
         return False
     read = PipelinedRead(connection, command, arguments)
+    if not all(_is_free_to_read(connection, key) for key in read.keys):
+        return False
     budget.reserve(0, reply_bytes)
     scheduler.allowance -= len(read.keys) + reply_bytes // BYTES_PER_ITEM
     connection.add_slot(read, is_barrier=False)
     connection.node.submit(connection.lane, read, is_limited=False)
     return True
+
+
+def _is_free_to_read(connection: RespConnection, key: str) -> bool:
+    """Whether reading a key in the lane adds no wait for another client's write, and pins no further TTL."""
+    if (leadership := connection.node.replica.leadership) is None:
+        return False
+    if any(key in earlier.keys for earlier in islice(reversed(connection.lane.commands), LOOKAHEAD)):
+        return True
+    row = connection.view.find(key)
+    return not leadership.undecided(key) and (row is None or not row.expires_ms)
 
 
 # --- writes ---
@@ -186,7 +199,7 @@ def _submit(connection: RespConnection, work: Work) -> None:
     elif type(work) is KeySteps:
         command = StepsCommand(connection, work)
     elif type(work) is tuple:
-        if len(work) == 1 and connection.try_put(work[0]):
+        if len(work) == 1 and connection.try_lone_put(work[0]):
             return
         command = PutCommand(connection, work)
     elif type(work) is TransactionState:

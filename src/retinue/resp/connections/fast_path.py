@@ -1,4 +1,4 @@
-"""The fast paths: ways around the general route, which is a turn (`turns.py`), `dispatch.start` and the lane.
+"""The fast paths: ways around the general route, which is a turn (`pipelines.py`), `dispatch.start` and the lane.
 
 A fast path that declines has changed nothing, and the input takes the next one that fits, or the general route.
 
@@ -10,8 +10,8 @@ A fast path that declines has changed nothing, and the input takes the next one 
 | any other request | idle; at most `LONE_ARGUMENTS` | `_receive_short`, `dispatch.start` | parser, turn |
 | several requests | idle; see `whole_requests` | `_receive_short`, a turn | parser |
 | a pipeline of `SET`s | no reply is pending | a turn, `try_sets`, `Node.try_put_all` | parser, dispatch, lane |
-| a put such as `SET EX` | no other request | `dispatch.start`, `try_put`, `Node.try_put` | lane |
-| the same, but large | no other request | `dispatch.start`, `try_put`, `Node.submit_alone` | encoding as a batch |
+| a put such as `SET EX` | no other request | `dispatch.start`, `try_lone_put`, `Node.try_put` | lane |
+| the same, but large | no other request | `dispatch.start`, `try_lone_put`, `Node.submit_alone` | encoding as a batch |
 
 A write that is still alone when it commits also gets its reply without a flush (`states.py`).
 """
@@ -105,7 +105,7 @@ def _receive_short(connection: RespConnection, data: bytes) -> None:
         connection.queue_input(data)
         return
     arguments, scheduler = requests[0], connection.scheduler
-    if arguments[0] in _INCREMENT_ARITIES and len(requests) == 1:
+    if _INCREMENT_ARITIES.get(arguments[0]) == len(arguments) and len(requests) == 1:
         increment = increment_of(connection, arguments)
         if increment is not None and connection.node.try_update(increment):
             connection.slots.append(increment)
@@ -145,7 +145,7 @@ def try_sets(connection: RespConnection) -> bool:
     return True
 
 
-def try_put(connection: RespConnection, change: Change) -> bool:
+def try_lone_put(connection: RespConnection, change: Change) -> bool:
     """Start a put that is the only request of its connection."""
     if connection.slots or len(connection.requests.backlog) > 1 or connection.requests.unparsed:
         return False
@@ -211,8 +211,6 @@ class Increment(StepsCommand):
 
 def increment_of(connection: RespConnection, arguments: list[bytes]) -> Increment | None:
     """The command of an `INCR` or `INCRBY`, if it has a short ASCII key and adds a small natural number."""
-    if _INCREMENT_ARITIES[arguments[0]] != len(arguments):
-        return None
     if not 0 < len(key := arguments[1]) < _SHORT_BYTES or not key.isascii() or key[0] == MARK_BYTE:
         return None
     if len(arguments) == 2:

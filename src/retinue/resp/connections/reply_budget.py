@@ -2,7 +2,7 @@
 
 Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
 is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the values have grown
-meanwhile, the replies count towards the server's buffer limit, and beyond that of a reply commands are refused.
+meanwhile, the replies count towards the server's buffer limit, and beyond `reply_bytes` commands are refused.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ BUDGET_BYTES = 1 << 20
 
 _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 
-_LOOKUPS = {"hget", "hexists", "hlen", "lindex", "llen", "scard", "sismember", "ttl", "type", "xlen", "zcard", "zscore"}
+_LOOKUPS = {"hget", "hexists", "hlen", "llen", "scard", "sismember", "ttl", "type", "xlen", "zcard", "zscore"}
 """Reads that are cheap on a collection of any size, so that they can be run once more to measure their reply."""
 
 _UNBOUNDED = {"eval", "evalsha", "hrandfield", "srandmember", "zrandmember"}
@@ -40,7 +40,7 @@ TOO_MANY_REPLIES = error(
 
 
 class ReplyBudget:
-    """The replies of one connection's writes, since it last had none in flight."""
+    """The replies of the commands in one connection's lane, since it last had none in flight."""
 
     __slots__ = ("_expected_bytes", "_largest_write_bytes", "_written_bytes", "held_bytes", "values_may_grow")
 

@@ -20,8 +20,8 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from retinue.node.work import WINDOW_ITEMS
+from retinue.resp.connections.pipelines import take_turn
 from retinue.resp.connections.slots import DeferredSlot
-from retinue.resp.connections.turns import take_turn
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
@@ -195,7 +195,7 @@ class Scheduler:
         while started and (started[0][0].reply is not None or connection.closed):
             slot, items = started.popleft()
             self.in_flight -= items
-            if slot.reply and not slot.reply.startswith(b"-"):
+            if slot.reply and not slot.reply.startswith(b"-") and not connection.has_failed_write:
                 self._stalled_until_s = 0.0
         if self._for_window.count:
             self._schedule()

@@ -15,7 +15,7 @@ from retinue.node.writes.commands import Writes
 from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.draft import Atomic, Draft, Repeated
-from retinue.resp.execution.writes import stored_value_of, sum_of
+from retinue.resp.execution.writes import sum_of
 from retinue.resp.protocol.replies import error, refusal
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message
 
@@ -64,7 +64,7 @@ class AtomicCommand(Slot):
         """Deliver the messages, and reply."""
         if not self._messages or result.outcome is not Outcome.COMMITTED:
             self.resolve(result, self._commit_reply)
-        elif self.connection.has_failed_write:  # An earlier write in the same batch was refused alone.
+        elif self.connection.has_failed_write:  # A write of the pipeline was refused while this one was in flight.
             self.resolve(result, self._commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
         else:
             self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))
@@ -94,6 +94,15 @@ class RepeatedCommand(AtomicCommand):
             self.resolve(result, sum_of([*self._replies, reply]))
 
 
+class _EarlierView(Draft):
+    def __init__(self, connection: RespConnection, rows: dict[str, Row | None]) -> None:
+        super().__init__(connection)
+        self._earlier_rows = rows
+
+    def find(self, key: str) -> Row | None:
+        return self._earlier_rows[key]
+
+
 class PipelinedRead(AtomicCommand):
     """A read between two writes of a pipeline. It sees the batch, but does not fail with it."""
 
@@ -116,9 +125,9 @@ class PipelinedRead(AtomicCommand):
         if result.outcome is Outcome.COMMITTED:
             self.fill(self._commit_reply)
             return
-        node, draft = self.connection.node, Draft(self.connection)
-        if result.outcome is Outcome.UNKNOWN:  # The node may show the entry by now, with the writes after this read.
-            draft.show({key: stored_value_of(row) for key, row in self._committed_rows.items()})
+        # The node may show an entry of unknown outcome by now, and with it the writes that follow this read.
+        node, is_unknown = self.connection.node, result.outcome is Outcome.UNKNOWN
+        draft = _EarlierView(self.connection, self._committed_rows) if is_unknown else Draft(self.connection)
         reply, _ = draft.run(self._work)
         if node.is_syncing():
             node.when_synced(partial(self.fill, reply))

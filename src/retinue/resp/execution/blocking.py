@@ -36,12 +36,12 @@ class Blocking(Atomic, frozen=True):
     attempt: Attempt
     type: int
     timeout_s: float
-    """0: forever."""
+    """A timeout of 0 never ends."""
     read: Callable[[], ReplyTask] | None = None
-    """Of a command that only reads: an attempt outside the executor, whose reply is empty if there is nothing yet."""
+    """Makes an attempt of `XREAD` outside the executor. Its reply is empty if there is nothing yet."""
     after_id: int = 0
     is_pop: bool = False
-    """See `Waiter` for these two."""
+    """See `Waiter` for `after_id` and `is_pop`."""
 
 
 class BlockedCommand(DeferredSlot):

@@ -148,9 +148,10 @@ class Draft(View):
         """The stored value of a key."""
         return stored_value_of(self.find(key))
 
-    def show(self, values: dict[str, StoredValue | None]) -> None:
-        """Let reads see these values instead of the current ones."""
-        self._changed = values
+    @property
+    def follows_failure(self) -> bool:
+        """Whether an earlier write of the client's pipeline has failed, even if it has no reply yet."""
+        return self.client.has_failed_write or (self._state is not None and self._state.has_refusal)
 
     def candidates(self, prefix: bytes) -> Iterable[str]:
         """Every key with `prefix` that may exist, perhaps twice. Until the index is built, this passes over all."""

@@ -124,7 +124,7 @@ class TransactionState:
             self.unwatch()
 
     def keep_database(self, connection: RespConnection) -> None:
-        """The last run counts, and so does its `SELECT`."""
+        """Let the connection keep the database that the last run of the transaction has selected."""
         if self._selected is not None:
             connection.view = connection.server.views[self._selected.number]
 
@@ -139,7 +139,7 @@ class ExecCommand(AtomicCommand):
         self.transaction = transaction
 
     def finish(self, result: Result) -> None:
-        """Reply."""
+        """Unwatch the keys, and reply. A refusal may give a job back."""
         self.transaction.unwatch()
         if result.outcome is Outcome.COMMITTED:
             self.transaction.keep_database(self.connection)

@@ -29,7 +29,7 @@ class StoredValue(msgspec.Struct, frozen=True, gc=False):
     encoding: int = int(Encoding.RAW)
     expires_ms: int = 0
     patch: Patch | None = None
-    """Of a collection, whose `value` is empty: what is to be written, and the outcome."""
+    """The changes to a collection, with the collection that they give. Its `value` is empty."""
 
 
 Changes = tuple[Change, ...]
@@ -156,5 +156,5 @@ class StepsCommand(Slot):
         return writes
 
     def finish(self, result: Result) -> None:
-        """Reply."""
+        """Send the reply of the last run, or the error of the entry."""
         self.resolve(result, self.commit_reply)
