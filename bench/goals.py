@@ -18,8 +18,10 @@ from bench.systems.postgres import Postgres
 from bench.systems.pysyncobj_cluster import PySyncObj
 from bench.systems.redis import Redis, Valkey
 from bench.systems.retinue import Retinue
+from bench.systems.three_nodes import ThreeRetinues, ThreeValkeys
 
 OURS_MEMORY, OURS_SYNCED, OURS_HTTP = "retinue memory resp", "retinue synced resp", "retinue synced http"
+OURS_THREE, VALKEY_THREE = "retinue, three nodes", "Valkey, three nodes"
 
 SYSTEMS: dict[str, Callable[[Tools], System]] = {
     OURS_MEMORY: lambda tools: Retinue(tools, synced=False),
@@ -28,6 +30,8 @@ SYSTEMS: dict[str, Callable[[Tools], System]] = {
     "Redis memory": lambda tools: Redis(tools, synced=False),
     "Redis always": lambda tools: Redis(tools, synced=True),
     "Valkey WAITAOF": Valkey,
+    OURS_THREE: ThreeRetinues,
+    VALKEY_THREE: ThreeValkeys,
     "retinue TLS": EncryptedRetinue,
     "Redis TLS": EncryptedRedis,
     "etcd": Etcd,
@@ -91,8 +95,29 @@ def _against(
     ]
 
 
+def _queue_goals() -> list[Goal]:
+    """The commands of job queues (17) and whole jobs (18), on three synced nodes."""
+    rows = (
+        (17, "LPUSH and RPOP in one packet / Valkey WAITAOF 1 1, 64 connections", "push-pop", 64, 0.8),
+        (17, "HSET / Valkey WAITAOF 1 1, 64 connections", "hash", 64, 1.0),
+        (17, "ZINCRBY / Valkey WAITAOF 1 1, 64 connections", "zincrby", 64, 0.8),
+        (18, "Celery jobs with results / Valkey, one worker", "celery", 1, 0.65),
+        (18, "RQ jobs / Valkey, one worker", "rq", 1, 0.6),
+    )
+    return [
+        Goal(
+            number=number,
+            what=f"three nodes, {title}",
+            ours=Side(OURS_THREE, connections, what),
+            peer=Side(VALKEY_THREE, connections, what),
+            bound=bound,
+        )
+        for number, title, what, connections, bound in rows
+    ]
+
+
 def all_goals() -> Sequence[Goal]:
-    """Goals 1 to 9 and 14 to 16, in the order of their numbers."""
+    """Goals 1 to 9 and 14 to 18, in the order of their numbers."""
     goals = _against(1, "write in memory / Redis SET, WAIT 3", OURS_MEMORY, "Redis memory", {64: 1.3, 256: 1.5})
     goals += _against(2, "synced write / Redis always, WAIT 3", OURS_SYNCED, "Redis always", {64: 1.3, 256: 1.5})
     for number, ours, peer in ((1, OURS_MEMORY, "Redis memory"), (2, OURS_SYNCED, "Redis always")):
@@ -134,4 +159,4 @@ def all_goals() -> Sequence[Goal]:
         for connections in (64, 256)
     ]
     goals += _against(15, "synced write with TLS / Redis with TLS", "retinue TLS", "Redis TLS", {64: 1.0, 256: 1.0})
-    return sorted(goals, key=lambda goal: goal.number)
+    return sorted(goals + _queue_goals(), key=lambda goal: goal.number)

@@ -3,6 +3,8 @@
  * A part of load.c, which includes it once and has the options (`want`) and the counters that are used here.
  */
 
+static const struct mode *mode;
+
 /* --- requests; each value differs from the previous one in its first bytes --- */
 
 static void next_value(void) {
@@ -28,13 +30,24 @@ static size_t build_incr(char *to, uint64_t key) {
     return sprintf(to, "*2\r\n$4\r\nINCR\r\n$%d\r\nnum:%012llu\r\n", KEY_BYTES, (unsigned long long)key);
 }
 
+static size_t build_push(char *to) {
+    next_value();
+    return sprintf(to, "*3\r\n$5\r\nLPUSH\r\n$4\r\nlist\r\n$%d\r\n%.*s\r\n", want.value_bytes, want.value_bytes, value);
+}
+
+static size_t add_pop(char *to, size_t length) {
+    return length + sprintf(to + length, "*2\r\n$4\r\nRPOP\r\n$4\r\nlist\r\n");
+}
+
 /* In turn an LPUSH and an RPOP on one list. */
 static size_t build_list(char *to, uint64_t key) {
     static unsigned requests;
-    if (requests++ % 2)
-        return sprintf(to, "*2\r\n$4\r\nRPOP\r\n$4\r\nlist\r\n");
-    next_value();
-    return sprintf(to, "*3\r\n$5\r\nLPUSH\r\n$4\r\nlist\r\n$%d\r\n%.*s\r\n", want.value_bytes, want.value_bytes, value);
+    return requests++ % 2 ? add_pop(to, 0) : build_push(to);
+}
+
+/* Both in one packet, which counts as one request. */
+static size_t build_push_pop(char *to, uint64_t key) {
+    return add_pop(to, build_push(to));
 }
 
 /* The keys are the fields of one hash, or the members of one sorted set. */
@@ -46,6 +59,11 @@ static size_t build_hash(char *to, uint64_t key) {
 
 static size_t build_zset(char *to, uint64_t key) {
     return sprintf(to, "*4\r\n$4\r\nZADD\r\n$4\r\nzset\r\n$10\r\n%010d\r\n$%d\r\nkey:%012llu\r\n", rand(), KEY_BYTES,
+                   (unsigned long long)key);
+}
+
+static size_t build_zincrby(char *to, uint64_t key) {
+    return sprintf(to, "*4\r\n$7\r\nZINCRBY\r\n$4\r\nzset\r\n$1\r\n1\r\n$%d\r\nkey:%012llu\r\n", KEY_BYTES,
                    (unsigned long long)key);
 }
 
@@ -74,10 +92,26 @@ static size_t build_zset_wait(char *to, uint64_t key) {
     return add_wait(to, build_zset(to, key));
 }
 
-static size_t build_set_waitaof(char *to, uint64_t key) {
-    size_t length = build_set_wait(to, key);
+static size_t add_waitaof(char *to, size_t length) {
+    length = add_wait(to, length);
     return length + sprintf(to + length, "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$%d\r\n%d\r\n$1\r\n0\r\n",
                             want.replicas > 9 ? 2 : 1, want.replicas);
+}
+
+static size_t build_set_waitaof(char *to, uint64_t key) {
+    return add_waitaof(to, build_set(to, key));
+}
+
+static size_t build_push_pop_waitaof(char *to, uint64_t key) {
+    return add_waitaof(to, build_push_pop(to, key));
+}
+
+static size_t build_hash_waitaof(char *to, uint64_t key) {
+    return add_waitaof(to, build_hash(to, key));
+}
+
+static size_t build_zincrby_waitaof(char *to, uint64_t key) {
+    return add_waitaof(to, build_zincrby(to, key));
 }
 
 static size_t http(char *to, const char *method, const char *path, const char *type, const char *before,
@@ -188,6 +222,11 @@ static const char *incr_wait_reply(struct connection *c, const char *from, const
     return (c->unanswered % 2 ? resp_reply : incr_reply)(c, from, end);
 }
 
+/* The same, where the last two replies of each request are to a WAIT and a WAITAOF. */
+static const char *incr_waitaof_reply(struct connection *c, const char *from, const char *end) {
+    return ((c->unanswered - 1) % mode->replies < 2 ? resp_reply : incr_reply)(c, from, end);
+}
+
 static const char *chunks_end(const char *from, const char *end) {
     for (;;) {
         const char *next = line_end(from, end);
@@ -233,10 +272,14 @@ static const struct mode modes[] = {
     {"resp-hash-wait", build_hash_wait, incr_wait_reply, 2},
     {"resp-zset", build_zset, incr_reply, 1},
     {"resp-zset-wait", build_zset_wait, incr_wait_reply, 2},
+    {"resp-hash-waitaof", build_hash_waitaof, incr_waitaof_reply, 3},
+    {"resp-push-pop", build_push_pop, incr_reply, 2},
+    {"resp-push-pop-waitaof", build_push_pop_waitaof, incr_waitaof_reply, 4},
+    {"resp-zincrby", build_zincrby, incr_reply, 1},
+    {"resp-zincrby-waitaof", build_zincrby_waitaof, incr_waitaof_reply, 3},
     {"resp-get", build_get, resp_reply, 1},
     {"http-put", build_http_put, http_reply, 1},
     {"http-put-once", build_http_put_once, http_reply, 1},
     {"http-put-bytes", build_http_put_bytes, http_reply, 1},
     {"http-post-etcd", build_http_post_etcd, http_reply, 1},
 };
-static const struct mode *mode;

@@ -27,7 +27,7 @@ class Work(msgspec.Struct, frozen=True, kw_only=True):
     """The workload of one round, independent of the protocol."""
 
     what: str
-    """`write`, `read`, `incr`, or writes of a `list`, `hash` or `zset`."""
+    """`write`, `read`, `incr`, `zincrby`, `push-pop`, writes of a `list`, `hash` or `zset`; `celery` or `rq` jobs."""
     connections: int
     seconds: float
     pipeline: int = 1
@@ -74,6 +74,8 @@ class System(ABC):
     name: str
     configuration: str
     """A description of every setting that affects the results."""
+    write_quorum = 3
+    """The replicas that the load generator's `WAIT` asks for."""
 
     def __init__(self, tools: Tools, name: str) -> None:
         self.name = name
@@ -145,6 +147,7 @@ class System(ABC):
                 pipeline=work.pipeline,
                 value_bytes=work.value_bytes,
                 keys=min(KEYS, max(1, STATE_BYTES // work.value_bytes)),
+                replicas=self.write_quorum,
                 warm_up=work.warm_up,
             ),
         )

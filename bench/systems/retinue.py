@@ -20,18 +20,24 @@ def resp_port(cluster: Cluster) -> int:
 class Retinue(System):
     """A cluster from this checkout, loaded over HTTP or the Redis protocol."""
 
+    followers = FOLLOWERS
+
     def __init__(self, tools: Tools, *, synced: bool, protocol: str = "resp") -> None:
         super().__init__(tools, f"retinue {'synced' if synced else 'memory'} {protocol}")
         self.synced, self.protocol = synced, protocol
-        self.configuration = f"1 leader, {FOLLOWERS} followers, write_quorum 3, " + (
+        self.configuration = f"1 leader, {self.followers} followers, write_quorum {self.write_quorum}, " + (
             "SQLite on this disk, WAL, synchronous FULL" if synced else "memory true"
         )
-        self.settings = {"write_quorum": "3", "memory": str(not synced).lower(), "min_free_bytes": "0"}
+        self.settings = {
+            "write_quorum": str(self.write_quorum),
+            "memory": str(not synced).lower(),
+            "min_free_bytes": "0",
+        }
         self._cluster = ExitStack()
 
     def start(self) -> None:
         """Start the cluster, and select the port to load."""
-        self.cluster = Cluster(self.folder, free_ports(FOLLOWERS + 1), self.settings)
+        self.cluster = Cluster(self.folder, free_ports(self.followers + 1), self.settings)
         self._cluster.enter_context(self.cluster)
         self.port = resp_port(self.cluster) if self.protocol == "resp" else self.cluster.ports[0]
 
