@@ -14,6 +14,7 @@ import asyncio
 import contextvars
 import ctypes
 import gc
+import importlib
 import itertools
 import json
 import os
@@ -144,7 +145,7 @@ class Player:
 
 
 class Lockstep:
-    """A cluster with a majority as its write quorum, and its clients."""
+    """A cluster whose writes wait for three followers, or for all if it has fewer, and its clients."""
 
     def __init__(self, loop: StoppableLoop, *, marks_clients: bool) -> None:
         self._loop = loop
@@ -154,6 +155,8 @@ class Lockstep:
     async def start(self, nodes: int, keys: int, data: Path | None) -> None:
         """Start the nodes, write so many keys, and stop the time. Without a folder for `data` they run in memory."""
         vars(entries)["CACHED_BATCHES"] *= nodes  # In processes of their own, each would have this cache.
+        if data:  # The thread that syncs the watermark is a timer too. Old commits lack it.
+            vars(importlib.import_module("retinue.storage.watermark"))["SYNC_DELAY_S"] = 86_400
         first, *others = free_ports(nodes)
         shared = {"failover_ms": 0, "peer_timeout_ms": 600_000, "write_timeout_ms": 60_000}
         followers = ",".join(f"http://127.0.0.1:{port}" for port in others)

@@ -106,7 +106,8 @@ def test_a_refused_connection_is_reported(generator: Path) -> None:
         (f"resp-{what}{wait}", replicas)
         for what in ("incr", "list", "hash", "zset")
         for wait, replicas in (("", 10**6), ("-wait", 1))
-    ],
+    ]
+    + [("resp-push-pop", 10**6), ("resp-zincrby", 10**6)],
 )
 def test_a_numeric_reply_is_not_mistaken_for_a_replica_count(generator, resp_port, mode, replicas):
     counting = run(generator, replace(load(mode, resp_port), replicas=replicas))
