@@ -128,6 +128,8 @@ class Follower:
 
     def _dispatch(self, sender: str, message: Request) -> None:
         match message:
+            case Confirm():
+                self.replica.out.append(Send(sender, Confirmed(message.epoch, message.round)))
             case Append():
                 self._on_append(sender, message)
             case Heartbeat():
@@ -136,8 +138,6 @@ class Follower:
                 self._on_snapshot(sender, message)
             case Seal():
                 self._on_seal(sender, message)
-            case Confirm():
-                self.replica.out.append(Send(sender, Confirmed(message.epoch, message.round)))
             case _:
                 self._on_fetch(sender, message)
 

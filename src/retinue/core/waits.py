@@ -35,6 +35,9 @@ from retinue.core.sizes import LARGE_BYTES
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership
 
+# An enum member costs a lookup on every use.
+_COMMITTED, _OK = Outcome.COMMITTED, Reason.OK
+
 
 # --- writes that have a version ---
 
@@ -117,7 +120,7 @@ class PendingVersions:
         for waiter in waiting:
             has_enough = pending.committed if waiter.acks is None else self._has_acks(pending, waiter.acks)
             if has_enough and self.leadership.recovered:
-                self._reply(pending, waiter, Outcome.COMMITTED if pending.committed else Outcome.ACCEPTED, Reason.OK)
+                self._reply(pending, waiter, _COMMITTED if pending.committed else Outcome.ACCEPTED, _OK)
             else:
                 pending.waiters.append(waiter)
         if pending.committed and self.versions.get(pending.version) is pending:
@@ -187,7 +190,7 @@ class StrongReads:
             leadership.reply(read.call_id, ReadResult(Reason.NO_QUORUM))
         else:
             session = leadership.replica.session(read.key)
-            self.waiting.append((read, ReadResult(Reason.OK, leadership.committed_row(read.key), session)))
+            self.waiting.append((read, ReadResult(_OK, leadership.committed_row(read.key), session)))
             if not self.confirming:
                 self._begin_round()
 
@@ -213,10 +216,12 @@ class StrongReads:
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
+        if not self.confirming or len(self.confirmed_by) < self.leadership.acks_needed:
+            return
         leadership, reconfiguration = self.leadership, self.leadership.reconfiguration
         members = [each.name for each in reconfiguration.followers if each.name in self.confirmed_by]
         has_quorum = len(members) >= leadership.acks_needed
-        if self.confirming and has_quorum and (not reconfiguration.is_joint or leadership.is_quorum(members)):
+        if has_quorum and (not reconfiguration.is_joint or leadership.is_quorum(members)):
             for read, result in self.confirming:
                 self.leadership.reply(read.call_id, result)
             self.confirming = []

@@ -37,7 +37,10 @@ LENGTH_BYTES = 4
 _REQUEST_LIST = re.compile(r"(?: \S++ [0-9]{1,10}+)++")
 _BATCH, _CONFIG, _FLUSH = int(Kind.BATCH), int(Kind.CONFIG), int(Kind.FLUSH)
 
-_unpack_length = struct.Struct(">I").unpack_from
+_LENGTH = struct.Struct(">I")
+_pack_length, _unpack_length = _LENGTH.pack, _LENGTH.unpack_from
+
+_COPIED_BYTES = 4096  # Copying a payload up to this size is cheaper than making a view of it.
 
 
 class FrameError(Exception):
@@ -143,7 +146,7 @@ _decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
 def encode_frame(content: msgspec.Struct) -> bytes:
     """Encode one frame, including its length prefix."""
     payload = _encoder.encode(content)
-    return len(payload).to_bytes(LENGTH_BYTES, "big") + payload
+    return _pack_length(len(payload)) + payload
 
 
 def decode_frame(payload: bytes | memoryview) -> Frame:
@@ -222,7 +225,7 @@ class FrameReader:
         """The payloads that `data` completes. Iterating raises `FrameError` for an oversized frame, unbuffered."""
         length = len(data) - LENGTH_BYTES
         if not self._partial and 0 <= length <= self.limit_bytes and _unpack_length(data)[0] == length:
-            return (memoryview(data)[LENGTH_BYTES:],)
+            return (data[LENGTH_BYTES:] if length <= _COPIED_BYTES else memoryview(data)[LENGTH_BYTES:],)
         return self._split(data)
 
     def _split(self, data: bytes) -> Iterator[bytes | memoryview]:

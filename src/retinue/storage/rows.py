@@ -167,7 +167,7 @@ def row_of(entry: Entry) -> StoredEntry:
     checksum = crc32(value, crc32(head + raw_key + raw_id))
     # Store text if that is lossless. The shell truncates text at a NUL, so such a value stays a BLOB.
     try:
-        readable = value if b"\0" in value else value.decode()
+        readable = value if 0 in value else value.decode()
     except UnicodeDecodeError:
         readable = value
     return version, epoch, kind, key, readable, encoding, expires_ms, request_id, checksum

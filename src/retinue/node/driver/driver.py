@@ -25,7 +25,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import chain, takewhile
+from itertools import takewhile
 from typing import cast, get_args
 
 import msgspec
@@ -327,30 +327,41 @@ class Driver:
         saves: list[Save] = []
         others: list[Effect] = []
         try:
-            events, self._inbox = iter(self._inbox), []
-            for event in chain(events, self._writes(others)) if self.executor.queue.pending else events:
-                if self.announcer.large_version:
-                    self.announcer.before_event(event)
-                # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
-                now_ms = time.monotonic() * 1000
-                effects = self.replica.step(event, now_ms)
-                for effect in effects:
-                    if type(effect) is Replicate:
-                        self._replicate(effect, now_ms)
-                        if self.observer is not None:
-                            self.observer.on_replicate(effect, effects, now_ms)
-                    elif type(effect) in _SAVES:
-                        saves.append(effect)  # type: ignore[arg-type]  # mypy cannot narrow by a set
-                    elif type(effect) is LoadSnapshot:
-                        self._load(effect, events)
-                    else:
-                        others.append(effect)
+            if self._inbox:
+                events, self._inbox = self._inbox, []
+                self._step_through(events, saves, others)
+            if self.executor.queue.pending and self.executor.has_work and not self.is_loading:
+                writes, replies = self.executor.take()
+                others += replies
+                if writes:
+                    self._step_through([Proposed(writes)], saves, others)
         except Exception as error:
             # The saves of steps already taken are lost here, so the core cannot continue, whatever the error.
             log.exception("an invariant of the replication protocol is broken")
             self.fail(RetinueError(f"The node stops, an invariant is broken: {error!r}. Keep its data and report it."))
             return
         self._finish_step(saves, others)
+
+    def _step_through(self, events: list[Event], saves: list[Save], others: list[Effect]) -> None:
+        """Step the core. New entries are sent at once, and the remaining effects are added to the two lists."""
+        unstepped = iter(events)
+        for event in unstepped:
+            if self.announcer.large_version:
+                self.announcer.before_event(event)
+            # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
+            now_ms = time.monotonic() * 1000.0
+            effects = self.replica.step(event, now_ms)
+            for effect in effects:
+                if type(effect) is Replicate:
+                    self._replicate(effect, now_ms)
+                    if self.observer is not None:
+                        self.observer.on_replicate(effect, effects, now_ms)
+                elif type(effect) in _SAVES:
+                    saves.append(effect)  # type: ignore[arg-type]  # mypy cannot narrow by a set
+                elif type(effect) is LoadSnapshot:
+                    self._load(effect, unstepped)
+                else:
+                    others.append(effect)
 
     def _finish_step(self, saves: list[Save], others: list[Effect]) -> None:
         stepped, directory = self.replica.log, self.directory
@@ -375,14 +386,6 @@ class Driver:
                 # A bug in a listener must not close the link that triggered this step.
                 log.exception("a step listener failed")
 
-    def _writes(self, others: list[Effect]) -> Iterator[Event]:
-        """Yield the executor's writes, once the other events are stepped. Its replies are added to `others`."""
-        if self.executor.has_work and not self.is_loading:
-            writes, replies = self.executor.take()
-            others += replies
-            if writes:
-                yield Proposed(writes)
-
     def _load(self, effect: LoadSnapshot, unstepped: Iterator[Event]) -> None:
         """Stop stepping until a snapshot is loaded. The rest of this step's events goes back to the inbox."""
         self.is_loading = True
@@ -404,7 +407,8 @@ class Driver:
             self._has_blocked_reads, self._scheduled = False, True
             # A read in `synced` wakes two loop iterations from now, and on a busy loop the timer is due before that.
             self._loop.call_later(READ_GAP_S, self._loop.call_soon, self._loop.call_soon, self._run)
-        self._perform(others)
+        if others:
+            self._perform(others)
         if self.on_synced:
             callbacks, self.on_synced = self.on_synced, []
             for callback in callbacks:
@@ -455,7 +459,7 @@ class Driver:
     # --- effects ---
 
     def _perform(self, effects: list[Effect]) -> None:
-        peers, several = self.peers, len(effects) > 1
+        peers, several = self.peers, len(effects) > 1 and _share_a_peer(effects)
         for effect in effects:
             if type(effect) is Reply:
                 self.waiting.complete(effect.call_id, effect.result)
@@ -664,6 +668,17 @@ class Driver:
     def url_of(self, name: str | None) -> str | None:
         """The HTTP URL of a member."""
         return next((member.http_url for member in self.members if member.name == name), None)
+
+
+def _share_a_peer(effects: list[Effect]) -> bool:
+    """Whether several of these effects may write to one link, so that queueing their frames saves system calls."""
+    names = set()
+    for effect in effects:
+        if type(effect) is Send and effect.to not in names:
+            names.add(effect.to)
+        elif type(effect) is not Reply:
+            return True
+    return False
 
 
 def _network(settings: Settings) -> Network:
