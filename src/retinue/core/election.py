@@ -151,6 +151,8 @@ class Election:
     @property
     def doubts_leader(self) -> bool:
         """Whether clients should rediscover the leader: the current one, maybe this node, seems to have failed."""
+        if self.heard_ms == self.ran_ms and not self.link_lost:  # A leader asks after every step, and this is usual.
+            return False
         return self.enabled and (self.link_lost or self.silence_ms >= self.doubt_ms)
 
     # --- turns ---

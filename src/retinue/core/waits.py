@@ -137,7 +137,7 @@ class PendingVersions:
 
     def _reply(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
         leadership, acked = self.leadership, tuple(pending.acked)
-        required = leadership.quorum if waiter.acks is None else waiter.acks
+        required = leadership.reconfiguration.quorum if waiter.acks is None else waiter.acks
         result = Result(
             outcome, reason, pending.version, leadership.epoch, len(acked), required, acked, replayed=waiter.replayed
         )

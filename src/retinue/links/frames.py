@@ -165,7 +165,7 @@ def _check_content(entry: Entry) -> None:
     """Validate the encoded value of an entry, before it is accepted, stored and replicated."""
     if entry.kind == _BATCH:
         contents = check_batch(entry.value)
-        if b'"encoding"' in entry.value:
+        if entry.value.find(b'"encoding"') >= 0:  # `in` would first try to read these bytes as a number.
             for content in contents.values():
                 if isinstance(content, RichValue) and content.encoding >= HASH:
                     decode_patch(content.value)

@@ -350,7 +350,10 @@ class Peers:
         """
         link = self._route(to, message)
         if link is not None and (self.network.quiet or not self.network.lost(to)):
-            (link.enqueue if more else link.send_now)(encode_frame(message))
+            if more:
+                link.enqueue(encode_frame(message))
+            else:
+                link.send_now(encode_frame(message))
 
     def announce(self, step: LongStep) -> None:
         """Send the announcement of a long step, or its end, on all links before this returns."""
@@ -369,7 +372,11 @@ class Peers:
         Returns the drawn delays in ms, by follower and entry; `None` if no link has a simulated delay. A follower
         without a link is left out, and one without a delay has zeros. A lost entry has a delay too.
         """
-        links = [peer.dialed for name in to if (peer := self._peers.get(name)) is not None and peer.dialed is not None]
+        links = []
+        for name in to:
+            peer = self._peers.get(name)
+            if peer is not None and peer.dialed is not None:
+                links.append(peer.dialed)
         return self._delayed.replicate(links, message, time.monotonic() if since_s is None else since_s)
 
     def send_range(self, to: str, message: Append, drawn: Mapping[int, DrawnDelays]) -> None:

@@ -112,7 +112,10 @@ class GroupCommit:
 
     def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         """Make `saves` durable in one transaction, then call `then`: synchronously, or when the thread is done."""
-        if self.is_slow or Install in map(type, saves):
+        needs_thread = self.is_slow
+        for save in saves:
+            needs_thread = needs_thread or type(save) is Install
+        if needs_thread:
             self._commit_in_thread(saves, then)
         elif (error := self._save(saves)) is None and not self.disk_full:
             then()

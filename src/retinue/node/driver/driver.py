@@ -289,7 +289,7 @@ class Driver:
     @property
     def now_ms(self) -> float:
         """The clock of all deadlines, in milliseconds."""
-        return time.monotonic() * 1000
+        return time.monotonic() * 1000.0
 
     @property
     def due_ms(self) -> float:
@@ -379,7 +379,7 @@ class Driver:
             self._commits.commit(saves, partial(self._committed, others))
         elif others:
             self._perform(others)
-        for call in tuple(self.after_step):
+        for call in self.after_step.copy():
             try:
                 call()
             except Exception:
@@ -459,15 +459,15 @@ class Driver:
     # --- effects ---
 
     def _perform(self, effects: list[Effect]) -> None:
-        peers, several = self.peers, len(effects) > 1 and _share_a_peer(effects)
+        peers, is_queued = self.peers, len(effects) > 1 and _share_a_peer(effects)
         for effect in effects:
             if type(effect) is Reply:
                 self.waiting.complete(effect.call_id, effect.result)
             elif type(effect) is Send:
-                peers.send(effect.to, effect.message, more=several)
+                peers.send(effect.to, effect.message, more=is_queued)
             else:
                 self._perform_rare(effect)
-        if several:
+        if is_queued:
             peers.flush()
 
     def _perform_rare(self, effect: Effect) -> None:
