@@ -15,25 +15,28 @@ BENCH = Path(__file__).parents[2] / "bench"
 TOLERANCE = 1.05
 
 BUDGETS = {
-    "SET, one client": {"leader": 179, "follower": 38},
-    "SET, pipelines of 16": {"leader": 15.5, "follower": 2.7},
-    "SET": {"leader": 7.8, "follower": 0.7},
+    "SET, one client": {"leader": 162, "follower": 38},
+    "SET, pipelines of 16": {"leader": 14, "follower": 2.7},
+    "SET": {"leader": 7.6, "follower": 0.7},
     "GET": {"leader": 11, "follower": 0},
-    "SET EX": {"leader": 34.9, "follower": 3.7},
-    "SET NX": {"leader": 49.2, "follower": 1.7},
-    "INCR": {"leader": 18, "follower": 0.7},
-    "script": {"leader": 136.2, "follower": 3.7},
-    "HSET": {"leader": 81.4, "follower": 1.9},
-    "ZINCRBY": {"leader": 91.4, "follower": 3.9},
-    "LPUSH and RPOP": {"leader": 201.8, "follower": 0.7},
-    "MULTI of ten": {"leader": 505, "follower": 9.8},
-    "HSET and HGET, pipelines of 50": {"leader": 337, "follower": 59},
-    "Celery job": {"leader": 2257, "follower": 289},
-    "RQ job": {"leader": 7976, "follower": 1251},
+    "SET EX": {"leader": 33.6, "follower": 3.7},
+    "SET NX": {"leader": 46.9, "follower": 1.7},
+    "INCR": {"leader": 16.7, "follower": 0.7},
+    "script": {"leader": 128.5, "follower": 3.7},
+    "HSET": {"leader": 68.0, "follower": 1.9},
+    "ZINCRBY": {"leader": 78.0, "follower": 3.9},
+    "LPUSH and RPOP": {"leader": 169.4, "follower": 0.7},
+    "MULTI of ten": {"leader": 454, "follower": 9.8},
+    "HSET and HGET, pipelines of 50": {"leader": 128.1, "follower": 2.2},
+    "Celery job": {"leader": 1863, "follower": 248},
+    "RQ job": {"leader": 6921, "follower": 1251},
     "HTTP PUT": {"leader": 71.8, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }
 """On Python 3.11; later versions make fewer calls."""
+
+LONG_WORKLOADS = {"MULTI of ten", "HSET and HGET, pipelines of 50", "Celery job", "RQ job"}
+"""They consist of commands like the others, so they are not repeated on the sharded table."""
 
 
 def counted(script, *options):
@@ -42,12 +45,13 @@ def counted(script, *options):
 
 @pytest.mark.parametrize("options", [[], ["--sharded"]], ids=["small table", "sharded table"])
 def test_each_operation_keeps_its_budget_on_each_role(options):
-    calls = counted("lockstep.py", *options)
-    assert calls.keys() == BUDGETS.keys()
+    chosen = [workload for workload in BUDGETS if workload not in LONG_WORKLOADS] if options else []
+    calls = counted("lockstep.py", *options, *chosen)
+    assert calls.keys() == set(chosen or BUDGETS)
     wrong = {
         (workload, role): calls[workload][role]
-        for workload, budgets in BUDGETS.items()
-        for role, budget in budgets.items()
+        for workload in calls
+        for role, budget in BUDGETS[workload].items()
         if not budget / 2 <= calls[workload][role] <= budget * TOLERANCE
     }
     assert wrong == {}

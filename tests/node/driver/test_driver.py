@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from retinue.core.entries import Change, Kind
-from retinue.core.events import Outcome, Reason, Result
-from retinue.node.driver.driver import Driver
+from retinue.core.events import CloseLinks, Outcome, Reason, Reply, Result, Send
+from retinue.core.messages import Confirm
+from retinue.node.driver.driver import Driver, _share_a_peer
 from retinue.node.requests import CoreResult, new_future, resolve
 from retinue.node.writes.commands import Lane, SoloWrite
 from retinue.node.writes.step import STEP_BYTES
@@ -85,6 +86,13 @@ def test_concurrent_puts_are_batched_into_one_entry(host: Host) -> None:
     assert cluster.leader("PATCH", "/config", {"max_delay_ms": 1}).status == 200
     assert len(set(host.run(versions(driver, "abca")))) == 4
     cluster.stop()
+
+
+def test_frames_are_queued_only_if_several_may_share_a_link() -> None:
+    first, second = Send("follower1", Confirm(1, 1)), Send("follower2", Confirm(1, 1))
+    assert not _share_a_peer([first, Reply(1, Result(Outcome.COMMITTED, Reason.OK)), second])
+    assert _share_a_peer([first, second, first])
+    assert _share_a_peer([first, CloseLinks()])
 
 
 def put_large(driver, size_bytes, finish):
