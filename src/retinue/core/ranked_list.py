@@ -1,0 +1,134 @@
+"""A sorted list in chunks, which finds an item by its value or by its rank in O(log n).
+
+Job queues create and empty short lists all the time, and use long ones at their ends. So a short list is one chunk with
+nothing beside it, and the index of ranks is built only when a rank in an inner chunk is needed.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import chain
+from operator import itemgetter
+from typing import Any, Generic, TypeVar
+
+MIN_CHUNK, MAX_CHUNK = 128, 1024
+"""The number of items in a chunk. The only chunk of a list may have fewer."""
+
+_T = TypeVar("_T", bound=tuple[Any, ...])
+_last = itemgetter(-1)
+
+
+class RankedList(Generic[_T]):
+    """Tuples in ascending order. A *spot* is the number of a chunk and an offset in it, valid until the next change."""
+
+    __slots__ = ("_length", "_sums", "chunks")
+
+    def __init__(self) -> None:
+        self.chunks: list[list[_T]] = [[]]
+        self._length = 0
+        self._sums: list[int] | None = None
+        """The index of ranks: a Fenwick tree over the lengths of the chunks."""
+
+    def __len__(self) -> int:
+        return self._length
+
+    def __iter__(self) -> Iterator[_T]:
+        return chain.from_iterable(self.chunks)
+
+    def __reversed__(self) -> Iterator[_T]:
+        return chain.from_iterable(map(reversed, reversed(self.chunks)))
+
+    # --- by value ---
+
+    def find(self, bound: tuple[Any, ...]) -> tuple[int, int]:
+        """The spot of the first item that is not below `bound`, or else the spot after the last item."""
+        chunks = self.chunks
+        number = bisect_left(chunks, bound, 0, len(chunks) - 1, key=_last) if len(chunks) > 1 else 0
+        return number, bisect_left(chunks[number], bound)
+
+    def insert(self, number: int, offset: int, item: _T) -> None:
+        """Add an item at the spot where it belongs."""
+        chunk = self.chunks[number]
+        chunk.insert(offset, item)
+        self._length += 1
+        if len(chunk) > MAX_CHUNK:
+            self._rechunk(number, number + 1, chunk)
+        elif self._sums is not None:
+            _add_to(self._sums, number, 1)
+
+    def pop(self, number: int, offset: int) -> _T:
+        """Remove the item at a spot, and return it."""
+        chunks = self.chunks
+        item = chunks[number].pop(offset)
+        self._length -= 1
+        if len(chunks) > 1 and len(chunks[number]) < MIN_CHUNK:
+            left = max(number - 1, 0)
+            self._rechunk(left, left + 2, chunks[left] + chunks[left + 1])
+        elif self._sums is not None:
+            _add_to(self._sums, number, -1)
+        return item
+
+    def _rechunk(self, start: int, stop: int, items: list[_T]) -> None:
+        """Replace a range of chunks by one with their items, or by two if one would be too long."""
+        half = len(items) // 2
+        self.chunks[start:stop] = [items[:half], items[half:]] if len(items) > MAX_CHUNK else [items]
+        self._sums = None
+
+    # --- by rank ---
+
+    def rank_of(self, bound: tuple[Any, ...]) -> int:
+        """The number of items below `bound`."""
+        number, rank = self.find(bound)
+        if number == len(self.chunks) - 1:
+            return self._length - len(self.chunks[number]) + rank
+        while number:
+            rank += (self._sums or self._build_sums())[number - 1]
+            number &= number - 1
+        return rank
+
+    def __getitem__(self, rank: int) -> _T:
+        number, offset = self._spot_of(rank + self._length if rank < 0 else rank)
+        return self.chunks[number][offset]
+
+    def at_ranks(self, ranks: range) -> list[_T]:
+        """The items with these consecutive ranks, which must exist and may descend."""
+        if not ranks:
+            return []
+        if ranks.step < 0:
+            items = self.at_ranks(ranks[::-1])
+            items.reverse()
+            return items
+        number, offset = self._spot_of(ranks.start)
+        items = self.chunks[number][offset : offset + len(ranks)]
+        while missing := len(ranks) - len(items):
+            number += 1
+            items += self.chunks[number][:missing]
+        return items
+
+    def _spot_of(self, rank: int) -> tuple[int, int]:
+        chunks = self.chunks
+        if rank < len(chunks[0]):
+            return 0, rank
+        if rank >= (last_start := self._length - len(chunks[-1])):
+            return len(chunks) - 1, rank - last_start
+        sums, number = self._sums or self._build_sums(), 0
+        for bit in reversed(range(len(sums).bit_length())):
+            further = number + (1 << bit)
+            if further <= len(sums) and sums[further - 1] <= rank:
+                number, rank = further, rank - sums[further - 1]
+        return number, rank
+
+    def _build_sums(self) -> list[int]:
+        sums = self._sums = list(map(len, self.chunks))
+        for number, total in enumerate(sums):
+            if (parent := number | (number + 1)) < len(sums):
+                sums[parent] += total
+        return sums
+
+
+def _add_to(sums: list[int], number: int, change: int) -> None:
+    """Record in a Fenwick tree that the length of a chunk has changed."""
+    while number < len(sums):
+        sums[number] += change
+        number |= number + 1
