@@ -1,14 +1,14 @@
 """Collections in the core: immutable states over one container, patches, chunks, and what reads may see."""
 
-import gc
 import random
 import sys
+from itertools import pairwise
 
 import msgspec
 import pytest
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core import containers, streams
+from retinue.core import streams
 from retinue.core.collection import (
     DRAIN_MS,
     HASH,
@@ -19,10 +19,12 @@ from retinue.core.collection import (
     Collection,
     Patch,
     encode_patch,
+    own_bytes_of,
 )
-from retinue.core.containers import SMALL_ELEMENTS, PlaceIndex, free_garbage
+from retinue.core.containers import SMALL_ELEMENTS, PlaceIndex
 from retinue.core.entries import COLLECTIONS_FLAG, Change, Configuration, Entry, HardState, Image, Kind, Row, cut_slices
 from retinue.core.events import SessionRead, Write
+from retinue.core.garbage import FREED_PER_STEP, Garbage
 from retinue.core.log import Log
 from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.replica import Limits
@@ -53,10 +55,10 @@ def built(type_, elements):
     return patch.collection
 
 
-def finish(job):
+def finish(task):
     try:
         while True:
-            next(job)
+            next(task)
     except StopIteration as done:
         return done.value
 
@@ -65,6 +67,7 @@ def assert_holds(collection, model):
     container = collection.open()
     assert dict(collection.elements()) == model
     assert (collection.count, collection.size_bytes) == (len(model), built(collection.type, model).size_bytes)
+    assert collection.own_bytes == own_bytes_of(collection.type, model)
     if collection.type == ZSET:
         assert list(container.order) == sorted((score, member) for member, score in model.items())
     if collection.type >= LIST:
@@ -136,22 +139,19 @@ def test_a_patch_without_changes_keeps_the_state():
     assert_holds(collection.patched(patch.encode()), {b"f": b"v"})
 
 
-def test_pushes_keep_their_order():
-    patch = Patch(Collection(LIST), is_fresh=True)
-    for element, is_left in [(b"b", True), (b"c", False), (b"a", True)]:
-        patch.push(element, is_left=is_left)
-    assert [element for _, element in patch.collection.elements()] == [b"a", b"b", b"c"]
+@every_type
+@pytest.mark.parametrize("count", [10, 1000])
+def test_a_fresh_patch_replaces_the_state(type_, count):
+    changes = draw(random.Random(1), type_, count, 1000)
+    model = applied({}, changes)
+    for patch in (changes, model):
+        assert_holds(built(type_, model).patched(encode_patch((True, patch))), model)
 
 
 def test_the_ids_of_a_stream_sort_as_numbers_and_after_its_last_id():
     fields = [streams.id_field(number) for number in (0, 255, 256, streams.MAX_SEQUENCE + 1, streams.MAX_ID)]
     assert sorted([*fields, streams.LAST_ID]) == [streams.LAST_ID, *fields]
     assert list(map(streams.id_text, fields[2:])) == [b"0-256", b"1-0", b"%d-%d" % (2**64 - 1, 2**64 - 1)]
-
-
-def test_the_last_id_of_a_stream_outlives_its_entry():
-    assert streams.last_id([]) == 0
-    assert streams.last_id([(streams.LAST_ID, streams.id_field(7)), (streams.id_field(5), b"")]) == 7
 
 
 def test_only_the_flag_allows_collections():
@@ -187,21 +187,42 @@ def test_an_emptied_index_has_one_page():
     assert index.page(0) == (0, [])
 
 
+def table_with_large_collection(type_, garbage):
+    """The collection grows after the table has first seen it."""
+    table, rng = Table(garbage), random.Random(1)
+    for version, count in (1, 300), (2, 5000):
+        table.apply(change(draw(rng, type_, count, 1 << 30), is_fresh=version == 1, type_=type_).at(version, 1))
+    return table
+
+
 @every_type
 def test_a_large_collection_is_freed_in_steps(type_):
-    gc.collect()
-    containers.garbage.clear()
-    collection = built(type_, applied({}, draw(random.Random(1), type_, 2000, 1 << 30)))
-    copy = collection.detached()
-    del collection, copy
-    parts = list(containers.garbage)
-    assert max(map(len, parts)) > 1000
-    assert len(list(free_garbage())) > 3
+    table = table_with_large_collection(type_, garbage := Garbage())
+    parts = list(table["k"].collection.open().parts())
+    assert not garbage.unused
+    table.apply(Change(Kind.DELETE, "k").at(3, 1))
+    left = [sum(map(len, parts))] + [sum(map(len, parts)) for _ in garbage.free()]
+    assert left[0] > 3000
+    assert all(before - after <= FREED_PER_STEP for before, after in pairwise(left))
     assert not any(parts)
 
 
+@every_type
+@pytest.mark.parametrize("keep", [lambda state: state, Collection.detached])
+def test_a_deleted_collection_or_its_copy_is_freed_only_after_its_last_reader(type_, keep):
+    table = table_with_large_collection(type_, garbage := Garbage())
+    kept, model = keep(table["k"].collection), shown(table["k"])
+    table.apply(Change(Kind.DELETE, "k").at(3, 1))
+    finish(garbage.free())
+    reader = iter(kept.elements())
+    del kept
+    finish(garbage.free())
+    assert dict(reader) == model
+    assert len(list(garbage.free())) > 3
+
+
 def test_a_state_that_the_table_has_left_is_freed_without_the_garbage_collector():
-    table = Table()
+    table = Table(garbage := Garbage())
     table.apply(change({b"%d" % number: b"" for number in range(200)}, is_fresh=True).at(1, 1))
     items = table["k"].collection.open().items
     patch = Patch(table["k"].collection)
@@ -211,7 +232,7 @@ def test_a_state_that_the_table_has_left_is_freed_without_the_garbage_collector(
     del patch
     table.apply(entry)
     table.apply(Change(Kind.DELETE, "k").at(3, 1))
-    assert containers.garbage[-1] is items
+    assert list(garbage.unused[-1])[-1] is items
 
 
 # --- the table ---

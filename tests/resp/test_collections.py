@@ -10,8 +10,9 @@ from collections.abc import Callable
 import pytest
 import redis
 
-from retinue.core.collection import LIST, POSITION_GAP
-from retinue.resp.commands import elements, lists, streams
+from retinue.core.collection import POSITION_GAP
+from retinue.core.datatypes import List, lists
+from retinue.resp.commands import elements, streams
 from tests.resp.serving import Connect, encoded
 from tests.serving import Cluster, Host, Served, StartLeader
 from tests.waiting import until, wait_until
@@ -110,7 +111,7 @@ def test_insertions_keep_the_order_when_positions_run_out(
     assert client.lrange("list", 0, -1) == model
 
     async def last_position() -> int:
-        return served.resp.view.collection(b"list", LIST).open().order[-1][0]
+        return served.resp.view.collection(b"list", List).position_at(-1)
 
     assert host.run(last_position()) == 99 * POSITION_GAP
 
@@ -335,6 +336,22 @@ def test_a_long_read_pauses_and_shows_one_instant(
 
     host.run(resume())
     assert b"*1\r\n" + conn.reply() == expected + b"\r\n"
+
+
+def test_a_long_script_frees_the_collections_that_it_drops(
+    served: Served, client: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    garbage, backlogs = served.resp.view.garbage, []
+    add = garbage.add
+    monkeypatch.setattr(garbage, "add", lambda parts: (add(parts), backlogs.append(len(garbage.unused))))
+    monkeypatch.setattr("retinue.resp.execution.draft.LONG_S", 0)
+    monkeypatch.setattr("retinue.resp.execution.step_clock.LONG_S", 0)
+    fill(client, "set", names(200))
+    client.eval("for i = 1, 20 do redis.call('COPY', 'set', 'copy', 'REPLACE') end", 0)
+    assert len(backlogs) >= 40  # Each round drops a copy of the source, and the previous destination.
+    assert max(backlogs) < 5
+    client.delete("set", "copy")
+    wait_until(lambda: not garbage.unused)
 
 
 def test_watch_sees_a_change_of_one_element(served: Served, client: redis.Redis, connect: Connect) -> None:

@@ -7,6 +7,8 @@ A change gives a new `Collection` in O(log n), and the old one stays valid. All 
 container (`containers.py`), which holds the elements of the one that was opened last. Each other one has its difference
 from a neighbour, and `open` applies the differences on the way: Baker's rerooting. So a command can work on the outcome
 of its batch while readers see the committed state, and a batch that is refused needs no undoing.
+
+This module treats all types alike. Commands use the typed classes of `datatypes/`.
 """
 
 from __future__ import annotations
@@ -17,7 +19,8 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.containers import Container, Elements, Map, ScoredMap, Series
+from retinue.core.containers import SMALL_ELEMENTS, Container, Elements, Map, ScoredMap, Series
+from retinue.core.garbage import Garbage
 
 HASH, SET, ZSET, LIST, STREAM = range(2, 7)
 """The types, as the `encoding` of a row. Lower ones are strings."""
@@ -52,12 +55,10 @@ def element_bytes(type_: int, field: Any, value: Any) -> int:
     return ELEMENT_BYTES[type_] + (0 if type_ == LIST else len(field)) + (0 if type_ == ZSET else len(value))
 
 
-def size_of(type_: int, elements: Changes) -> int:
-    """What these elements add to the size of their collection."""
+def own_bytes_of(type_: int, elements: Changes) -> int:
+    """The length of these fields and values. Positions and scores do not count."""
     fields_bytes = 0 if type_ == LIST else sum(map(len, elements))
-    return (
-        ELEMENT_BYTES[type_] * len(elements) + fields_bytes + (0 if type_ == ZSET else sum(map(len, elements.values())))
-    )
+    return fields_bytes + (0 if type_ == ZSET else sum(map(len, elements.values())))
 
 
 class Collection:
@@ -65,12 +66,14 @@ class Collection:
 
     __slots__ = ("_container", "_difference", "_neighbour", "_patched", "count", "size_bytes", "type")
 
-    def __init__(self, type_: int, container: Container | Elements | None = None) -> None:
+    def __init__(
+        self, type_: int, container: Container | None = None, count: int = 0, size_bytes: int = CONTAINER_BYTES
+    ) -> None:
         self.type = type_
-        self.count = 0
-        self.size_bytes = CONTAINER_BYTES
-        """The memory that it takes, about."""
-        self._container = container or _CONTAINERS[type_]()
+        self.count = count
+        self.size_bytes = size_bytes
+        """The memory that the collection takes, about."""
+        self._container = _CONTAINERS[type_]() if container is None else container
         self._neighbour: Collection | None = None
         """`None` if the container holds this state."""
         self._difference: Changes = {}
@@ -78,11 +81,15 @@ class Collection:
         self._patched: tuple[bytes, Collection] | None = None
         """A patch in the log above this state, with its outcome."""
 
-    def open(self) -> Any:
+    @property
+    def own_bytes(self) -> int:
+        """The length of all fields and values; see `own_bytes_of`."""
+        return self.size_bytes - CONTAINER_BYTES - self.count * ELEMENT_BYTES[self.type]
+
+    def open(self) -> Container:
         """The container with this state, to be read only, and only until a related collection is used."""
         container = self._container
         if self._neighbour is not None:
-            assert isinstance(container, Container)
             path = [self]
             while (neighbour := path[-1]._neighbour) is not None:
                 path.append(neighbour)
@@ -95,37 +102,43 @@ class Collection:
 
     def elements(self) -> Elements:
         """A copy of the fields with their values. It takes about 20 ms for a million."""
-        return self._container if isinstance(self._container, Elements) else self.open().copy()
+        return self.open().copy()
 
     def detached(self, *, with_elements: bool = True) -> Collection:
-        """A copy to keep for long, which cannot be opened. This one would keep all later changes in memory."""
-        return self._like(self.elements() if with_elements else Elements([]))
+        """A copy to keep for long, which cannot be opened. This state would keep all later changes in memory."""
+        return _Detached(self, self.elements() if with_elements else Elements(None, []))
 
-    def _like(self, container: Container | Elements) -> Collection:
-        other = Collection(self.type, container)
-        other.count, other.size_bytes = self.count, self.size_bytes
-        return other
+    def leave_to(self, garbage: Garbage) -> None:
+        """If the collection is large, have its container and each copy freed in steps when their last user ends."""
+        container = self._container
+        if container.garbage is None and self.count > SMALL_ELEMENTS:
+            container.garbage = garbage
+            garbage.add_after(container, container.parts())
 
     def _with(self, changes: Changes) -> Collection:
         """Like a `Patch` with these changes, in half the time: every follower does this for every write."""
-        container = self.open()
-        other = self._neighbour = self._like(container)
-        self._difference = dict(zip(changes, map(container.put, changes, changes.values()), strict=True))
-        for sign, elements in ((1, changes), (-1, self._difference)):
-            present = {field: value for field, value in elements.items() if value is not None}
-            other.count += sign * len(present)
-            other.size_bytes += sign * size_of(self.type, present)
-        return other
+        container, difference = self.open(), {}
+        type_, count, size_bytes = self.type, self.count, self.size_bytes
+        for field, value in changes.items():
+            old = difference[field] = container.put(field, value)
+            if (old is None) is not (value is None):
+                added = 1 if old is None else -1
+                count += added
+                size_bytes += added * element_bytes(type_, field, value if old is None else old)
+            elif old is not None and type_ != ZSET:
+                size_bytes += len(value) - len(old)
+        self._neighbour, self._difference = Collection(type_, container, count, size_bytes), difference
+        return self._neighbour
 
     def patched(self, patch: bytes, *, is_final: bool = False) -> Collection:
         """The outcome of an encoded patch. Unless it `is_final` for this state, the next call gets it for free."""
         if self._patched is None or self._patched[0] != patch:
             is_fresh, changes = decode_patch(patch)
-            self._patched = patch, (Collection(self.type) if is_fresh else self)._with(changes)
+            self._patched = patch, collection_of(self.type, changes) if is_fresh else self._with(changes)
         collection = self._patched[1]
         if is_final:
             self._patched = None
-            collection.open()  # From now on it does not refer to this state, which can be freed.
+            collection.open()  # From now on the outcome does not refer to this state, which can be freed.
         return collection
 
     def chunks(self, size_bytes: int) -> Iterator[bytes]:
@@ -150,12 +163,35 @@ class Collection:
         return total
 
 
+class _Detached(Collection):
+    """A state that has a copy of its elements, and no container."""
+
+    __slots__ = ("_elements",)
+
+    def __init__(self, original: Collection, elements: Elements) -> None:
+        self.type, self.count, self.size_bytes = original.type, original.count, original.size_bytes
+        self._elements = elements
+
+    def elements(self) -> Elements:
+        return self._elements
+
+
+def collection_of(type_: int, changes: Changes) -> Collection:
+    """The outcome of a fresh patch. A small hash or set, such as the record of a job, takes over the dictionary."""
+    if type_ not in (HASH, SET) or len(changes) > SMALL_ELEMENTS or None in changes.values():
+        return Collection(type_)._with(changes)
+    container: Map[bytes] = Map()
+    container.items = changes
+    size_bytes = CONTAINER_BYTES + len(changes) * ELEMENT_BYTES[type_] + own_bytes_of(type_, changes)
+    return Collection(type_, container, len(changes), size_bytes)
+
+
 class Patch:
     """Changes to the collection `base` that are being made."""
 
     __slots__ = ("_before", "base", "changes", "collection", "is_fresh", "size_bytes")
 
-    def __init__(self, base: Collection, *, is_fresh: bool = False) -> None:
+    def __init__(self, base: Collection, is_fresh: bool = False) -> None:
         self.base = base
         self.is_fresh = is_fresh
         """`base` is empty, and the patch replaces whatever the key has."""
@@ -163,43 +199,47 @@ class Patch:
         """The outcome so far."""
         self.changes: Changes = {}
         self.size_bytes = CONTAINER_BYTES if is_fresh else 0
-        """At least what it takes in the log, and what it adds to the data."""
+        """At least what the patch takes in the log, and what it adds to the data."""
         self._before: Collection | None = None
         """The neighbour of `collection`, as long as `put` may change that."""
 
-    def put(self, field: Any, value: Any) -> Any:
+    def _open(self) -> Container:
+        """The container with the outcome so far; see `Collection.open`."""
+        collection = self.collection
+        return collection._container if collection._neighbour is None else collection.open()
+
+    def put(self, field: Any, value: Any, /) -> Any:
         """Set a field, or remove it if `value` is `None`. Returns its previous value."""
+        # Every write of an element comes here, so `_open` and `element_bytes` are inlined.
         collection, before = self.collection, self._before
-        container: Any = collection._container if collection._neighbour is None else collection.open()
+        container = collection._container if collection._neighbour is None else collection.open()
         old = container.put(field, value)
         if old is None and value is None:
             return None
+        type_ = collection.type
         if before is None:
             before = self._before = collection
-            collection = self.collection = before._neighbour = before._like(container)
+            collection = Collection(type_, container, before.count, before.size_bytes)
+            self.collection = before._neighbour = collection
         before._difference.setdefault(field, old)
         self.changes[field] = value
-        type_ = collection.type
-        if value is not None:
-            self.size_bytes += (added_bytes := element_bytes(type_, field, value))
+        field_bytes = ELEMENT_BYTES[type_] if type_ == LIST else ELEMENT_BYTES[type_] + len(field)
+        value_bytes = 0 if value is None or type_ == ZSET else len(value)
+        self.size_bytes += field_bytes + value_bytes
+        if old is None:
             collection.count += 1
-            collection.size_bytes += added_bytes
-        else:
-            self.size_bytes += element_bytes(type_, field, b"")
-        if old is not None:
+            collection.size_bytes += field_bytes + value_bytes
+        elif value is None:
             collection.count -= 1
-            collection.size_bytes -= element_bytes(type_, field, old)
+            collection.size_bytes -= field_bytes if type_ == ZSET else field_bytes + len(old)
+        elif type_ != ZSET:
+            collection.size_bytes += value_bytes - len(old)
         return old
 
     def update(self, changes: Mapping[Any, Any]) -> None:
-        """Put each of these."""
+        """Put each of these fields."""
         for field, value in changes.items():
             self.put(field, value)
-
-    def push(self, element: bytes, *, is_left: bool) -> None:
-        """Add an element at one end of a list."""
-        order = self.collection.open().order
-        self.put((order[0][0] - POSITION_GAP if is_left else order[-1][0] + POSITION_GAP) if order else 0, element)
 
     def absorb(self, later: Patch) -> None:
         """Include a patch whose base is the outcome of this one."""

@@ -15,39 +15,29 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from array import array
 from bisect import bisect_left, bisect_right
-from collections import deque
-from collections.abc import Generator, Iterable, Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import Any, Generic, TypeVar
 
-from sortedcontainers import SortedList
 from zlib_ng.zlib_ng import crc32
+
+from retinue.core.garbage import Garbage, Parts
+from retinue.core.ranked_list import RankedList
 
 SMALL_ELEMENTS = 128
 """A container up to this size is scanned in one page, and freed at once."""
 
-FREED_PER_STEP = 1000
-
-garbage: deque[Any] = deque()
-"""The lists and dictionaries of larger containers that are no longer used. See `free_garbage`."""
-
-
-def free_garbage() -> Generator[None, None, None]:
-    """Free `garbage` in steps: a million elements at once would block the node for a tenth of a second."""
-    while garbage:
-        part = garbage.popleft()
-        while part:
-            if isinstance(part, dict):
-                for _ in range(min(len(part), FREED_PER_STEP)):
-                    part.popitem()
-            else:
-                del part[-FREED_PER_STEP:]
-            yield
+_V = TypeVar("_V")
+_F = TypeVar("_F", int, bytes)
 
 
 class Container(ABC):
     """The elements of a collection."""
 
-    __slots__ = ()
+    __slots__ = ("__weakref__", "garbage")
+
+    garbage: Garbage | None
+    """Frees the container and its copies in steps; see `Collection.leave_to`."""
 
     @abstractmethod
     def put(self, field: Any, value: Any) -> Any:
@@ -55,24 +45,26 @@ class Container(ABC):
 
     @abstractmethod
     def copy(self) -> Elements:
-        """The elements as they are now."""
+        """The fields with their values as they are now; those of a `Series` in order."""
+
+    @abstractmethod
+    def parts(self) -> Parts:
+        """The lists and dictionaries that a large container has when the result is iterated, which may outlive it."""
 
 
 class Elements:
-    """A copy of the fields of a container with their values; those of a `Series` in order."""
+    """Pairs that were copied from a container: one list of them, or a list of fields and a list of values."""
 
-    __slots__ = ("_parts",)
+    __slots__ = ("__weakref__", "_parts")
 
-    def __init__(self, *parts: list[Any]) -> None:
-        self._parts = parts  # the pairs, or the fields and the values
+    def __init__(self, garbage: Garbage | None, *parts: list[Any]) -> None:
+        self._parts = parts
+        if garbage is not None and len(parts[0]) > SMALL_ELEMENTS:
+            garbage.add_after(self, parts)
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
-        # As a generator it keeps this object alive, and with that its lists.
+        # A generator keeps this object alive, so that its lists do not become garbage while they are read.
         yield from self._parts[0] if len(self._parts) == 1 else zip(*self._parts, strict=True)
-
-    def __del__(self) -> None:
-        if len(self._parts[0]) > SMALL_ELEMENTS:
-            garbage.extend(self._parts)
 
 
 class PlaceIndex:
@@ -85,7 +77,7 @@ class PlaceIndex:
 
     def __init__(self, fields: Iterable[bytes]) -> None:
         self.chunks = [sorted(fields, key=crc32)]
-        """Only the first may be empty."""
+        """Only the first chunk may be empty."""
         self._places = [array("I", map(crc32, self.chunks[0]))]
         self._starts = [0]
 
@@ -100,11 +92,6 @@ class PlaceIndex:
             self.chunks[index : index + 1] = chunk[:at], chunk[at:]
             self._places[index : index + 1] = places[:at], places[at:]
             self._starts.insert(index + 1, places[at])
-
-    def find(self, field: bytes) -> bytes:
-        """The object that is here for a field."""
-        index = bisect_right(self._starts, place := crc32(field)) - 1
-        return self.chunks[index][self.chunks[index].index(field, bisect_left(self._places[index], place))]
 
     def remove(self, field: bytes) -> None:
         """Remove a field that is there."""
@@ -122,13 +109,14 @@ class PlaceIndex:
         return following, self.chunks[index - 1][bisect_left(self._places[index - 1], place) :]
 
 
-class Map(Container):
+class Map(Container, Generic[_V]):
     """A hash or a set."""
 
     __slots__ = ("_index", "items")
 
     def __init__(self) -> None:
-        self.items: dict[bytes, Any] = {}
+        self.garbage = None
+        self.items: dict[bytes, _V] = {}
         self._index: PlaceIndex | None = None
 
     @property
@@ -136,7 +124,7 @@ class Map(Container):
         """The fields in the order of scans."""
         return self._index or PlaceIndex(self.items)
 
-    def put(self, field: bytes, value: Any) -> Any:
+    def put(self, field: bytes, value: _V | None) -> _V | None:
         """See `Container`."""
         items, index = self.items, self._index
         if value is None:
@@ -146,74 +134,100 @@ class Map(Container):
             return old
         old = items.get(field)
         items[field] = value
-        if old is None and index is not None:
-            index.add(field)
-        elif index is None and len(items) > SMALL_ELEMENTS:
-            self._index = PlaceIndex(items)
+        if old is None:
+            if index is not None:
+                index.add(field)
+            elif len(items) > SMALL_ELEMENTS:
+                self._index = PlaceIndex(items)
         return old
 
     def copy(self) -> Elements:
         """See `Container`. Two lists take less than half the time of a dictionary."""
-        return Elements(list(self.items), list(self.items.values()))
+        return Elements(self.garbage, list(self.items), list(self.items.values()))
 
-    def __del__(self) -> None:
-        if self._index is not None:
-            garbage.extend([*self._index.chunks, self.items])
+    def parts(self) -> Parts:
+        """See `Container`."""
+        return chain(self.places.chunks, [self.items])
 
 
-class ScoredMap(Map):
+class ScoredMap(Map[float]):
     """A sorted set."""
 
     __slots__ = ("order",)
 
     def __init__(self) -> None:
-        super().__init__()
-        self.order: Any = SortedList()
+        Map.__init__(self)
+        self.order: RankedList[tuple[float, bytes]] = RankedList()
         """Pairs of score and member."""
 
-    def put(self, field: bytes, value: float | None) -> Any:
+    def put(self, field: bytes, value: float | None) -> float | None:
         """See `Container`."""
-        if (old := self.items.get(field)) is not None:
-            if self._index is not None and value is not None:  # A second object would double its memory.
-                field = self._index.find(field)
-            self.order.remove((old, field))
+        old, order = Map.put(self, field, value), self.order
+        if old is not None:
+            number, offset = order.find((old, field))
+            _, field = order.pop(number, offset)  # A second object for the member would double its memory.
         if value is not None:
-            self.order.add((value, field))
-        return Map.put(self, field, value)
+            number, offset = order.find(pair := (value, field))
+            order.insert(number, offset, pair)
+        return old
 
-    def __del__(self) -> None:
-        if self._index is not None:
-            garbage.extend([*self._index.chunks, self.order, self.items])
+    def parts(self) -> Parts:
+        """See `Container`."""
+        return chain(self.order.chunks, Map.parts(self))
 
 
-class Series(Container):
+class Series(Container, Generic[_F]):
     """A list or a stream."""
 
     __slots__ = ("order",)
 
     def __init__(self) -> None:
-        self.order: Any = SortedList()
+        self.garbage = None
+        self.order: RankedList[tuple[_F, bytes]] = RankedList()
         """Pairs of field and value."""
 
-    def put(self, field: Any, value: bytes | None) -> Any:
+    def first_field(self) -> _F:
+        """The lowest field. There must be one."""
+        return self.order.chunks[0][0][0]
+
+    def last_field(self) -> _F:
+        """The highest field. There must be one."""
+        return self.order.chunks[-1][-1][0]
+
+    def fields_at(self, spans: Iterable[range]) -> dict[_F, bytes]:
+        """The fields with these ranks, and their values."""
+        return dict(chain.from_iterable(map(self.order.at_ranks, spans)))
+
+    def put(self, field: _F, value: bytes | None) -> bytes | None:
         """See `Container`. The two ends need no search."""
         order, old = self.order, None
-        if order and field <= (last := order[-1][0]):
-            if field == last:
-                old = order.pop()[1]
-            elif field == (first := order[0][0]):
-                old = order.pop(0)[1]
-            elif field > first and (pair := next(order.irange((field,))))[0] == field:
-                order.remove(pair)
-                old = pair[1]
-        if value is not None:
-            order.add((field, value))
+        chunks = order.chunks
+        head, tail = chunks[0], chunks[-1]
+        if not tail or field > tail[-1][0]:
+            number, offset = len(chunks) - 1, len(tail)
+        else:
+            if field <= head[0][0]:
+                number = offset = 0
+            elif field == tail[-1][0]:
+                number, offset = len(chunks) - 1, len(tail) - 1
+            else:
+                number, offset = order.find((field,))
+            found_field, found_value = chunks[number][offset]
+            if found_field == field:
+                old = found_value
+        if old is None:
+            if value is not None:
+                order.insert(number, offset, (field, value))
+        elif value is None:
+            order.pop(number, offset)
+        else:
+            chunks[number][offset] = field, value
         return old
 
     def copy(self) -> Elements:
         """See `Container`."""
-        return Elements(list(self.order))
+        return Elements(self.garbage, list(self.order))
 
-    def __del__(self) -> None:
-        if len(self.order) > SMALL_ELEMENTS:
-            garbage.append(self.order)
+    def parts(self) -> Parts:
+        """See `Container`."""
+        return self.order.chunks

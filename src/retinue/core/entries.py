@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 from zlib_ng.zlib_ng import crc32, crc32_combine
 
-from retinue.core.collection import HASH, STREAM, Collection
+from retinue.core.collection import HASH, STREAM, Collection, collection_of, decode_patch
 
 
 class Kind(enum.IntEnum):
@@ -104,10 +104,10 @@ class CollectionRow(Row, frozen=True, kw_only=True, gc=False):
 def patched_row(old: object, patch: Row, *, is_final: bool = False) -> CollectionRow:
     """The row that a patch makes of `old`. Anything but a collection of its type counts as an empty one."""
     if isinstance(old, CollectionRow) and old.encoding == patch.encoding:
-        base = old.collection
+        collection = old.collection.patched(patch.value, is_final=is_final)
     else:
-        base = Collection(patch.encoding)
-    collection = base.patched(patch.value, is_final=is_final)
+        _, changes = decode_patch(patch.value)
+        collection = collection_of(patch.encoding, changes)
     return CollectionRow(patch.version, patch.epoch, b"", patch.encoding, patch.expires_ms, collection=collection)
 
 

@@ -6,8 +6,6 @@ sorts first, always exists, and holds the last id that was added. So a stream wi
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgspec
 
 LAST_ID = b""
@@ -24,11 +22,6 @@ decode_words = msgspec.msgpack.Decoder(list[bytes]).decode
 def id_field(number: int) -> bytes:
     """The stored form of an id."""
     return number.to_bytes(16)
-
-
-def last_id(order: Any) -> int:
-    """The last id that was added, from the sorted fields and values of a stream; 0 if the stream does not exist."""
-    return int.from_bytes(order[0][1]) if order else 0
 
 
 def id_text(field: bytes) -> bytes:

@@ -27,6 +27,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.collection import HASH, LIST
 from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
+from retinue.core.garbage import Garbage
 from retinue.core.names import INTERNAL_NAMES, MARK_START, PREFIX_LENGTH, Database
 from retinue.core.sorted_keys import SortedKeys, shrink
 from retinue.core.ttl_index import TtlIndex
@@ -101,7 +102,9 @@ class _Rows(Mapping[str, Row]):
 class Table(_Rows):
     """The keys that exist, each with its row."""
 
-    def __init__(self) -> None:
+    def __init__(self, garbage: Garbage | None = None) -> None:
+        self._garbage = garbage
+        """Frees large collections in steps. Without it, they are freed at once."""
         self.size_bytes = 0
         """The length of all keys and strings, and the size of all collections."""
         self.collection_count = self.list_count = 0
@@ -321,7 +324,9 @@ class Table(_Rows):
         """
         row = patched_row(rows.get(key), patch, is_final=True)
         self._put(rows, key, row)
-        self.size_bytes += row.size_bytes
+        if self._garbage is not None:
+            row.collection.leave_to(self._garbage)
+        self.size_bytes += row.collection.size_bytes
         self.collection_count += 1
         self.list_count += row.encoding == LIST
 

@@ -20,16 +20,8 @@ from typing import Any, cast
 
 import msgspec
 
-from retinue.core.collection import (
-    CONTAINER_BYTES,
-    ELEMENT_BYTES,
-    HASH,
-    LIST,
-    SET,
-    STREAM,
-    TYPE_NAMES,
-    ZSET,
-)
+from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET
+from retinue.core.datatypes import Hash, Set, SortedSet, Stream
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.streams import LAST_ID, decode_words, id_text
 from retinue.errors import CollectionTooLarge, WrongType
@@ -51,8 +43,8 @@ def type_of(row: Row) -> CollectionType:
 
 
 def count_of(row: CollectionRow) -> int:
-    """The number of elements. One field of a stream holds its last id, and is no entry."""
-    return row.collection.count - (row.encoding == STREAM)
+    """The number of elements; of a stream, the number of entries."""
+    return Stream(row.collection).length if row.encoding == STREAM else row.collection.count
 
 
 def no_bytes(key: str, row: Row) -> WrongType:
@@ -67,20 +59,18 @@ def no_bytes(key: str, row: Row) -> WrongType:
 def json_from_collection(key: str, row: CollectionRow) -> object:
     """The elements as a JSON value. Raises `CollectionTooLarge`."""
     collection, type_ = row.collection, row.encoding
-    own_bytes = collection.size_bytes - CONTAINER_BYTES - collection.count * ELEMENT_BYTES[type_]
-    if count_of(row) > READ_LIMIT_ELEMENTS or own_bytes > READ_LIMIT_BYTES:
+    if count_of(row) > READ_LIMIT_ELEMENTS or collection.own_bytes > READ_LIMIT_BYTES:
         raise _too_large(key, row)
     if type_ == STREAM:
         return _stream(key, row)
     if type_ == LIST:
         return [_string(element) for _, element in collection.elements()]
     if type_ == ZSET:
-        order = collection.open().order
+        order = SortedSet(collection).at_ranks(range(collection.count))
         return [(_string(member), score if math.isfinite(score) else str(score)) for score, member in order]
-    items = collection.open().items
     if type_ == SET:
-        return [_string(member) for member in sorted(items)]
-    pairs = [(_string(field), _string(items[field])) for field in sorted(items)]
+        return [_string(member) for member, _ in sorted(Set(collection).items())]
+    pairs = [(_string(field), _string(value)) for field, value in sorted(Hash(collection).items())]
     return dict(pairs) if all(isinstance(field, str) for field, _ in pairs) else pairs
 
 

@@ -9,7 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from retinue.core.collection import HASH, LIST, ZSET, Collection, Patch
+from retinue.core.collection import HASH, LIST, ZSET
+from retinue.core.datatypes import DATATYPES, List, SortedSet
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Effect, Event, Reason, Result, Started
 from retinue.core.replica import Replica
@@ -25,7 +26,7 @@ from retinue.simulator.node import SimulatedNode
 
 TIMEOUT_MS = 700.0
 FINAL_HOLD_MS = 50.0
-"""Receipts are held this long once the faults are over."""
+"""Pop receipts are held this long once the faults are over."""
 
 STALLED_TICKS = 2
 """A waiter whose key has elements is woken within fewer ticks."""
@@ -39,20 +40,25 @@ def _perform(action: Action, row: Row | None) -> tuple[Writes, Popped | None]:
     if not action.reads:
         return [(key, argument and argument.decode())], None
     if isinstance(row, CollectionRow) and row.encoding == type_:
-        patch, expires_ms, popped = Patch(row.collection), row.expires_ms, None
+        patch, expires_ms, popped = DATATYPES[type_](row.collection), row.expires_ms, None
     elif row is None and name in ("push", "put"):
-        patch, expires_ms, popped = Patch(Collection(type_), is_fresh=True), 0, None
+        patch, expires_ms, popped = DATATYPES[type_].fresh(), 0, None
     else:
         return (), None
     if name == "push":
+        assert isinstance(patch, List)
         for element in argument:
             patch.push(element, is_left=is_left)
     elif name == "put":
         patch.update(argument)
+    elif name == "pop" and isinstance(patch, List):
+        popped = Popped(key, type_, [patch.pop(is_left=is_left)], is_left, expires_ms)
     elif name == "pop":
-        first, second = patch.collection.open().order[0 if is_left else -1]
-        patch.put(first if type_ == LIST else second, None)
-        popped = Popped(key, type_, [second if type_ == LIST else (first, second)], is_left, expires_ms)
+        assert isinstance(patch, SortedSet)
+        rank = 0 if is_left else patch.count - 1
+        ((score, member),) = patch.at_ranks(range(rank, rank + 1))
+        patch.remove([member])
+        popped = Popped(key, type_, [(score, member)], is_left, expires_ms)
     else:
         expires_ms = argument
     return [(key, patch_content(patch, expires_ms))], popped
@@ -135,7 +141,7 @@ class CollectionWorkload:
 
     @property
     def busy(self) -> bool:
-        """Whether a client waits for a result, or the leader has receipts."""
+        """Whether a client waits for a result, or the leader has pop receipts."""
         logs = [node.executor.replica.log for node in self.cluster.serving()]
         return any(client.busy for client in self._clients) or any(log.has_pop_receipts for log in logs)
 

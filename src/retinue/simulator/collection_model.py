@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from retinue.core.collection import HASH, LIST, ZSET
+from retinue.core.datatypes import SortedSet
 from retinue.core.entries import CollectionRow, Entry, Row
 from retinue.core.names import POP_RECEIPTS_NAME
 
@@ -37,7 +38,8 @@ def value_of(row: Row | None) -> Value | None:
     if not isinstance(row, CollectionRow):
         return Value(0, (row.value,), row.expires_ms)
     if row.encoding == ZSET:
-        return _value(row, [(member, score) for score, member in row.collection.open().order])
+        in_order = SortedSet(row.collection).at_ranks(range(row.collection.count))
+        return _value(row, [(member, score) for score, member in in_order])
     return _value(row, row.collection.elements())
 
 

@@ -58,7 +58,7 @@ def _blocking(
 
 
 def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
-    """Finish a pop. Raises `CommandError` if its receipt exceeds `batch_limit_bytes`."""
+    """Finish a pop. Raises `CommandError` if its pop receipt exceeds `batch_limit_bytes`."""
     if len(popped.elements) > 1:
         check_batch(edits.draft.client, 1, len(reply))
     row = edits.draft.find(popped.key)
@@ -72,7 +72,7 @@ def _pop_list(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
         return None
     raw_key, elements = found
     reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(draft, elements, raw_key)
-    return _keep(edits, Popped(draft.name_of(raw_key), LIST, elements, wanted.is_first), reply)
+    return _keep(edits, Popped(draft.name_of(raw_key), LIST, elements, wanted.is_left), reply)
 
 
 def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
@@ -81,7 +81,8 @@ def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | 
         return None
     raw_key, pairs = found
     if is_single:
-        reply = array([bulk(raw_key), bulk(pairs[0][1]), score_reply(edits.protocol, pairs[0][0])])
+        score, member = pairs[0]
+        reply = array([bulk(raw_key), bulk(member), score_reply(edits.protocol, score)])
     else:
         reply = sorted_sets.popped_reply(draft, raw_key, pairs)
     return _keep(edits, Popped(draft.name_of(raw_key), ZSET, pairs), reply)

@@ -1,19 +1,15 @@
-"""What the commands of all collections share: their declaration, long replies, ranges, random picks and scans."""
+"""What the commands of all collections share: their declaration, long replies, random picks and scans."""
 
 from __future__ import annotations
 
 import random
 import time
-from bisect import bisect_right
 from collections.abc import Callable, Generator, Iterable
 from functools import partial, wraps
-from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from zlib_ng.zlib_ng import crc32
-
-from retinue.core.collection import HASH, ZSET, Collection, element_bytes
-from retinue.core.containers import SMALL_ELEMENTS, Elements, Map
+from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
+from retinue.node.limits import LONG_ITEMS
 from retinue.node.tasks import SLICE_S
 from retinue.resp.commands.arguments import (
     INTEGER_MAX,
@@ -55,7 +51,8 @@ COPIES_PER_ITEM, _COMPARISONS_PER_ITEM = 100, 1000
 
 def run_editor(editor: Editor, arguments: list[bytes], draft: Draft) -> bytes:
     """Run a command that changes collections, and return its reply. Raises `CommandError` and `Aborted`."""
-    draft.expect(len(arguments) // 2)
+    if len(arguments) > LONG_ITEMS:
+        draft.expect(len(arguments) // 2)
     edits = Edits(draft)
     reply = editor(edits, arguments)
     edits.keep()
@@ -64,14 +61,17 @@ def run_editor(editor: Editor, arguments: list[bytes], draft: Draft) -> bytes:
 
 def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Callable[[Editor], Editor]:
     """Like `command`, for a function that changes collections through `Edits`. It may be run more than once."""
+    has_one_key = keys == ONE_KEY and "movable_keys" not in fields
 
     def add(editor: Editor) -> Editor:
         @wraps(editor)
         def run(client: ClientState, arguments: list[bytes]) -> Atomic | bytes:
-            if isinstance(client.view, Draft):  # A transaction or a script is running already.
-                return run_editor(editor, arguments, client.view)
-            named = COMMANDS[arguments[0].lower()].keys_in(arguments)
-            return Atomic(list(map(client.view.name_of, named)), partial(run_editor, editor, arguments))
+            if isinstance(view := client.view, Draft):  # A transaction or a script is running already.
+                return run_editor(editor, arguments, view)
+            work = partial(run_editor, editor, arguments)
+            if has_one_key:
+                return Atomic([view.name_of(arguments[1])], work)
+            return Atomic(list(map(view.name_of, COMMANDS[arguments[0].lower()].keys_in(arguments))), work)
 
         command(names, arity, WRITE, keys, in_scripts=True, **fields)(run)
         return editor
@@ -80,7 +80,7 @@ def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
 
 
 def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Callable[[Reader], Reader]:
-    """Like `command`, for a read that may return a task. After its first step, the task must use no open container."""
+    """Like `command`, for a read that may return a task. The task must look up its keys in its first step."""
 
     def add(reader: Reader) -> Reader:
         @wraps(reader)
@@ -183,8 +183,8 @@ class MultiPop(NamedTuple):
     """The arguments of LMPOP and ZMPOP."""
 
     keys: list[bytes]
-    is_first: bool
-    """Whether it pops at the start: LEFT or MIN."""
+    is_left: bool
+    """Whether the command pops at the start: LEFT or MIN."""
     most: int
 
 
@@ -192,18 +192,12 @@ def multi_pop_of(words: list[bytes], ends: tuple[str, str]) -> MultiPop:
     """Parse `numkeys key [key ...] end [COUNT count]`. Raises `CommandError`."""
     if (at := at_least(words[0], 1, NO_KEYS) + 1) >= len(words):
         raise CommandError(SYNTAX_ERROR)
-    is_first, most = is_first_of(words[at], ends), 0
+    is_left, most = is_first_of(words[at], ends), 0
     for _, raw in each_option(words[at + 1 :], (), ("COUNT",)):
         if most:
             raise CommandError(SYNTAX_ERROR)
         most = at_least(raw, 1, "ERR count should be greater than 0")
-    return MultiPop(words[1:at], is_first, most or 1)
-
-
-def ranks_between(first: int, last: int, count: int) -> range:
-    """The ranks from `first` to `last` among `count` elements. Negative ones count from the end."""
-    start = min(max(first + count if first < 0 else first, 0), count)
-    return range(start, max(start, min(last + count + 1 if last < 0 else last + 1, count)))
+    return MultiPop(words[1:at], is_left, most or 1)
 
 
 # --- replies ---
@@ -244,59 +238,28 @@ def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, b
     return listing(client.view, head, (form % (len(field), field, reply) for field, reply in pairs))
 
 
-def all_of(view: View, collection: Collection) -> Elements:
-    """A copy of all elements."""
+def all_of(view: View, collection: Keyed[_T]) -> Iterable[tuple[bytes, _T]]:
+    """A copy of all fields with their values."""
     view.expect(collection.count // COPIES_PER_ITEM)
-    return collection.elements()
+    return collection.items()
 
 
-def slice_of(view: View, order: Any, ranks: range) -> Elements:
-    """A copy of the pairs of a sorted list that have these ranks. The ranks may descend."""
+def slice_of(view: View, collection: Ranked[_T], ranks: range) -> Iterable[_T]:
+    """A copy of the elements with these ranks, which may descend."""
     view.expect(len(ranks) // COPIES_PER_ITEM)
-    if not ranks:
-        return Elements([])
-    pairs = order[min(ranks[0], ranks[-1]) : max(ranks[0], ranks[-1]) + 1]
-    if ranks.step < 0:
-        pairs.reverse()
-    return Elements(pairs)
+    return collection.at_ranks(ranks)
 
 
-def remove_fields(edits: Edits, arguments: list[bytes], type_: int) -> int:
-    """Remove the elements of `key field [field ...]`, and return how many there were."""
-    edit = edits.of(arguments[1], type_)
-    return sum([edit.put(field, None) is not None for field in arguments[2:]])
+# --- random picks and scans ---
 
 
-# --- random picks ---
-
-
-def picks(view: View, container: Map, count: int) -> list[bytes]:
-    """So many different fields at random, at most all; with a negative count they may repeat."""
-    size = len(container.items)
-    wanted = min(count, size) if count >= 0 or not size else -count
-    if wanted <= 0:
-        return []
-    view.expect(wanted)
-    chunks = container.places.chunks if size > SMALL_ELEMENTS else [list(container.items)]
-    picked: list[bytes] = []
-    # Rejection sampling gives each field the same chance, whatever the size of its chunk. It spares counting them all.
-    while wanted <= min(len(chunks) // 16, SMALL_ELEMENTS):
-        chunk = random.choice(chunks)  # noqa: S311
-        at = random.randrange(max(len(chunk), 2 * SMALL_ELEMENTS))  # noqa: S311
-        if at < len(chunk) and (count < 0 or chunk[at] not in picked):
-            picked.append(chunk[at])
-        if len(picked) == wanted:
-            return picked
-    ends = list(accumulate(map(len, chunks)))
-    ranks = random.sample(range(size), wanted) if count > 0 else random.choices(range(size), k=wanted)  # noqa: S311
-    return [chunks[(index := bisect_right(ends, rank))][rank - ends[index]] for rank in ranks]
-
-
-def random_elements(client: ClientState, arguments: list[bytes], type_: int, option: str = "") -> bytes | ReplyTask:
-    """The reply to `key [count [option]]`, where the option adds the values."""
+def random_elements(
+    client: ClientState, arguments: list[bytes], datatype: type[Keyed[Any]], option: str = ""
+) -> bytes | ReplyTask:
+    """The reply to `key [count [option]]`, where the option adds the values. With a negative count, picks repeat."""
     view, protocol = client.view, client.protocol
     if len(arguments) == 2:
-        picked = picks(view, view.collection(arguments[1], type_).open(), 1)
+        picked = view.collection(arguments[1], datatype).pick(1, random)
         return bulk(picked[0]) if picked else NULLS[protocol]
     if arguments[3:] and not option:
         raise CommandError(SYNTAX_ERROR)
@@ -305,62 +268,42 @@ def random_elements(client: ClientState, arguments: list[bytes], type_: int, opt
         raise CommandError(SYNTAX_ERROR)
     if words and abs(count) > INTEGER_MAX // 2:
         raise CommandError("ERR value is out of range")
-    collection = view.collection(arguments[1], type_)
-    if count >= collection.count:
+    collection = view.collection(arguments[1], datatype)
+    if count >= collection.count or not collection.count:
         count, pairs = collection.count, all_of(view, collection)
     else:
-        container = collection.open()
-        fields = picks(view, container, count)
-        count, pairs = len(fields), Elements(fields, list(map(container.items.get, fields)))
+        view.expect(abs(count))
+        count, pairs = abs(count), collection.items_among(collection.pick(abs(count), random, may_repeat=count < 0))
     if not words:
         return listing(client.view, array_head(count), (bulk(field) for field, _ in pairs))
-    encode = partial(score_reply, protocol) if type_ == ZSET else bulk
+    encode = partial(score_reply, protocol) if datatype is SortedSet else bulk
     return pair_listing(client, count, ((field, encode(value)) for field, value in pairs))
 
 
-# --- scans ---
-
-_WITHOUT_VALUES = {"NOVALUES": (HASH, "HSCAN"), "NOSCORES": (ZSET, "ZSCAN")}
+_WITHOUT_VALUES = {"NOVALUES": (Hash, "HSCAN"), "NOSCORES": (SortedSet, "ZSCAN")}
 
 
-def scan_elements(client: ClientState, arguments: list[bytes], type_: int) -> ReplyTask:
+def scan_elements(client: ClientState, arguments: list[bytes], datatype: type[Keyed[Any]]) -> ReplyTask:
     """The reply to `key cursor [MATCH pattern] [COUNT count]`. A cursor is a place, and so valid on every node."""
     view, cursor = client.view, cursor_of(arguments[2])
-    collection = view.collection(arguments[1], type_)
-    count, pattern, has_values = SCAN_COUNT, None, type_ in (HASH, ZSET)
+    collection = view.collection(arguments[1], datatype)
+    count, pattern, has_values = SCAN_COUNT, None, datatype is not Set
     for word, raw in each_option(arguments[3:] if collection.count else [], (*_WITHOUT_VALUES,), ("MATCH", "COUNT")):
         if word == "MATCH":
             pattern = None if raw == b"*" else Pattern(raw)
         elif word != "COUNT":
-            if _WITHOUT_VALUES[word][0] != type_:
-                raise CommandError(f"ERR {word} option can only be used in {_WITHOUT_VALUES[word][1]}")
+            owner, name = _WITHOUT_VALUES[word]
+            if datatype is not owner:
+                raise CommandError(f"ERR {word} option can only be used in {name}")
             has_values = False
         elif (count := integer_of(raw)) < 1:
             raise CommandError(SYNTAX_ERROR)
-    cursor, pairs = _page(collection, cursor, count if collection.count > SMALL_ELEMENTS else SMALL_ELEMENTS)
+    cursor, pairs = collection.page(cursor, min(count, 10 * KEYS_PER_SLICE), SCAN_LIMIT_BYTES)
     words: list[bytes] = []
     for field, value in pairs:
         if pattern is not None:
             view.expect(len(field) * pattern.size // _COMPARISONS_PER_ITEM)
             yield None
         if pattern is None or pattern.matches(field):
-            words += [field, score_text(value) if type_ == ZSET else value] if has_values else [field]
-    return (
-        yield from listing(client.view, b"*2\r\n" + bulk(b"%d" % cursor) + array_head(len(words)), map(bulk, words))
-    )
-
-
-def _page(collection: Collection, place: int, count: int) -> tuple[int, list[tuple[bytes, Any]]]:
-    """The place to continue at (0 at the end), and about `count` elements from `place` on."""
-    container, size_bytes = collection.open(), 0
-    pairs: list[tuple[bytes, Any]] = []
-    while True:
-        place, fields = container.places.page(place)
-        for field in fields:
-            is_full = len(pairs) >= min(count, 10 * KEYS_PER_SLICE) or size_bytes > SCAN_LIMIT_BYTES
-            if is_full and crc32(field) != crc32(pairs[-1][0]):
-                return crc32(field), pairs
-            pairs.append((field, container.items[field]))
-            size_bytes += element_bytes(collection.type, *pairs[-1])
-        if not place:
-            return 0, pairs
+            words += [field, score_text(value) if datatype is SortedSet else value] if has_values else [field]
+    return (yield from listing(view, b"*2\r\n" + bulk(b"%d" % cursor) + array_head(len(words)), map(bulk, words)))

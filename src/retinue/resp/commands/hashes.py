@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from retinue.core.collection import HASH
+from retinue.core.datatypes import Hash
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited, word_of
 from retinue.resp.commands.elements import (
     all_of,
@@ -14,7 +14,6 @@ from retinue.resp.commands.elements import (
     listing,
     random_elements,
     reading,
-    remove_fields,
     scan_elements,
     wrong_arity,
 )
@@ -28,47 +27,42 @@ if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
 
-def _fields(client: ClientState, raw_key: bytes) -> dict[bytes, bytes]:
-    return client.view.collection(raw_key, HASH).open().items  # type: ignore[no-any-return]
-
-
 @editing("hset hmset", -4)
 def hset(edits: Edits, arguments: list[bytes]) -> bytes:
     """HSET key field value [field value ...]: sets fields of a hash, and returns how many are new. HMSET returns OK."""
     if len(arguments) % 2:
         raise wrong_arity(arguments)
-    edit = edits.of(arguments[1], HASH)
-    added = int(edit.put(arguments[2], arguments[3]) is None)  # A write in any case, for WATCH.
-    for at in range(4, len(arguments), 2):  # Programs save whole objects, of which little has changed.
-        if edit.open().items.get(arguments[at]) != arguments[at + 1]:
-            added += edit.put(arguments[at], arguments[at + 1]) is None
-    return integer(added) if word_of(arguments[0]) == "HSET" else OK
+    fields = edits.hash(arguments[1])
+    # The first field is written even if it has this value, so that WATCH sees the command.
+    added = 1 if fields.put(arguments[2], arguments[3]) is None else 0
+    if len(arguments) > 4:  # Programs save whole objects, of which little has changed.
+        added += fields.put_changed(zip(arguments[4::2], arguments[5::2], strict=True))
+    return integer(added) if arguments[0].upper() == b"HSET" else OK
 
 
 @editing("hsetnx", 4)
 def hsetnx(edits: Edits, arguments: list[bytes]) -> bytes:
     """HSETNX key field value: sets a field of a hash unless it exists."""
-    edit = edits.of(arguments[1], HASH)
-    if arguments[2] in edit.open().items:
+    if arguments[2] in (fields := edits.hash(arguments[1])):
         return ZERO
-    edit.put(arguments[2], arguments[3])
+    fields.put(arguments[2], arguments[3])
     return ONE
 
 
 @editing("hdel", -3)
 def hdel(edits: Edits, arguments: list[bytes]) -> bytes:
     """HDEL key field [field ...]: removes fields of a hash."""
-    return integer(remove_fields(edits, arguments, HASH))
+    return integer(edits.hash(arguments[1]).remove(arguments[2:]))
 
 
 @editing("hincrby", 4)
 def hincrby(edits: Edits, arguments: list[bytes]) -> bytes:
     """HINCRBY key field number: adds a whole number to a field of a hash."""
-    amount, edit = integer_of(arguments[3]), edits.of(arguments[1], HASH)
-    number = integer_of(edit.open().items.get(arguments[2], b"0"), "ERR hash value is not an integer") + amount
+    amount, fields = integer_of(arguments[3]), edits.hash(arguments[1])
+    number = integer_of(fields.get_or(arguments[2], b"0"), "ERR hash value is not an integer") + amount
     if not INTEGER_MIN <= number <= INTEGER_MAX:
         raise CommandError("ERR increment or decrement would overflow")
-    edit.put(arguments[2], b"%d" % number)
+    fields.put(arguments[2], b"%d" % number)
     return integer(number)
 
 
@@ -77,16 +71,16 @@ def hincrbyfloat(edits: Edits, arguments: list[bytes]) -> bytes:
     """HINCRBYFLOAT key field number: adds a decimal number to a field of a hash."""
     if (amount := parse_float(arguments[3])).is_infinite():
         raise CommandError("ERR value is NaN or Infinity")
-    edit = edits.of(arguments[1], HASH)
-    before = parse_float(edit.open().items.get(arguments[2], b"0"), "ERR hash value is not a float")
-    edit.put(arguments[2], value := limited(edits.draft.client, add_floats(before, amount)))
+    fields = edits.hash(arguments[1])
+    before = parse_float(fields.get_or(arguments[2], b"0"), "ERR hash value is not a float")
+    fields.put(arguments[2], value := limited(edits.draft.client, add_floats(before, amount)))
     return bulk(value)
 
 
 @reading("hget", 3)
 def hget(client: ClientState, arguments: list[bytes]) -> bytes:
     """HGET key field: the value of a field of a hash."""
-    value = _fields(client, arguments[1]).get(arguments[2])
+    value = client.view.collection(arguments[1], Hash).get(arguments[2])
     if value is not None and client.transaction.buffered_bytes:  # A worker watches the record that it will put back.
         client.limits.allow_return_of_record(len(value))
     return bulk_or_null(client.protocol, value)
@@ -95,7 +89,7 @@ def hget(client: ClientState, arguments: list[bytes]) -> bytes:
 @reading("hmget", -3)
 def hmget(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HMGET key field [field ...]: the values of fields of a hash."""
-    values = list(map(_fields(client, arguments[1]).get, arguments[2:]))
+    values = client.view.collection(arguments[1], Hash).get_many(arguments[2:])
     if isinstance(client.view, Draft) and client.view.taken and (jobs := [*filter(None, values)]):
         # The step has popped ids, and fetches their jobs.
         client.view.take(jobs)
@@ -105,25 +99,25 @@ def hmget(client: ClientState, arguments: list[bytes]) -> ReplyTask:
 @reading("hexists", 3)
 def hexists(client: ClientState, arguments: list[bytes]) -> bytes:
     """HEXISTS key field: whether a hash has a field."""
-    return integer(arguments[2] in _fields(client, arguments[1]))
+    return integer(arguments[2] in client.view.collection(arguments[1], Hash))
 
 
 @reading("hstrlen", 3)
 def hstrlen(client: ClientState, arguments: list[bytes]) -> bytes:
     """HSTRLEN key field: the length of the value of a field of a hash."""
-    return integer(len(_fields(client, arguments[1]).get(arguments[2], b"")))
+    return integer(len(client.view.collection(arguments[1], Hash).get_or(arguments[2], b"")))
 
 
 @reading("hlen", 2)
 def hlen(client: ClientState, arguments: list[bytes]) -> bytes:
     """HLEN key: the number of fields of a hash."""
-    return integer(client.view.collection(arguments[1], HASH).count)
+    return integer(client.view.collection(arguments[1], Hash).count)
 
 
 @reading("hgetall", 2)
 def hgetall(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HGETALL key: the fields of a hash with their values."""
-    found = client.view.collection(arguments[1], HASH)
+    found = client.view.collection(arguments[1], Hash)
     head = b"%%%d\r\n" % found.count if client.protocol == 3 else array_head(2 * found.count)
     return listing(client.view, head, (bulk(field) + bulk(value) for field, value in all_of(client.view, found)))
 
@@ -131,17 +125,18 @@ def hgetall(client: ClientState, arguments: list[bytes]) -> ReplyTask:
 @reading("hkeys hvals", 2)
 def hkeys(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HKEYS key: the fields of a hash. HVALS: their values."""
-    found, side = client.view.collection(arguments[1], HASH), word_of(arguments[0]) == "HVALS"
-    return listing(client.view, array_head(found.count), (bulk(pair[side]) for pair in all_of(client.view, found)))
+    found, wants_values = client.view.collection(arguments[1], Hash), word_of(arguments[0]) == "HVALS"
+    replies = (bulk(value if wants_values else field) for field, value in all_of(client.view, found))
+    return listing(client.view, array_head(found.count), replies)
 
 
 @reading("hrandfield", -2)
 def hrandfield(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """HRANDFIELD key [count [WITHVALUES]]: random fields of a hash; with a negative count they may repeat."""
-    return random_elements(client, arguments, HASH, "WITHVALUES")
+    return random_elements(client, arguments, Hash, "WITHVALUES")
 
 
 @reading("hscan", -3)
 def hscan(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]: the fields of a hash, a page at a time."""
-    return scan_elements(client, arguments, HASH)
+    return scan_elements(client, arguments, Hash)

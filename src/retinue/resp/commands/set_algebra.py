@@ -1,122 +1,147 @@
-"""Unions, intersections and differences of sets and sorted sets, in steps."""
+"""Commands that combine several sets or sorted sets: unions, intersections and differences."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
-from itertools import islice
-from typing import Any, NamedTuple
+from collections.abc import Generator
+from typing import TYPE_CHECKING, NamedTuple
 
-from retinue.core.collection import SET, ZSET, Collection
-from retinue.core.containers import SMALL_ELEMENTS, garbage
-from retinue.resp.keys import View
-from retinue.resp.protocol.replies import StepTooLarge
+from retinue.core.collection import ZSET
+from retinue.core.datatypes import Set, SortedSet, algebra
+from retinue.core.datatypes.algebra import Aggregate, Operand, Scores, add_scores
+from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, word_of
+from retinue.resp.commands.elements import NO_KEYS, at_least, editing, finish, listing, reading, set_head
+from retinue.resp.commands.sorted_sets import member_listing
+from retinue.resp.commands.table import ALL_KEYS, NO_KEY, counted_keys
+from retinue.resp.execution.edits import Edits
+from retinue.resp.keys import ReplyTask, View
+from retinue.resp.protocol.floats import parse_score
+from retinue.resp.protocol.replies import CommandError, StepTooLarge, bulk, integer
 
-STEP = 4000
+if TYPE_CHECKING:
+    from retinue.resp.client_state import ClientState
 
-INPUTS_PER_RESULT = 5
-"""The copy of an operand takes a fraction of the memory of a result."""
-
-LOOKUPS = 50_000
-"""A task looks up at most so many members in one step."""
-
-Scores = dict[bytes, float]
-Aggregate = Callable[[float, float], float]
-
-
-class Operand(NamedTuple):
-    """A sorted set, or a set, whose members have the score 1."""
-
-    collection: Collection
-    weight: float = 1.0
+_AGGREGATES: dict[str, Aggregate] = {"SUM": add_scores, "MIN": min, "MAX": max}
 
 
-def operands_of(view: View, raw_keys: list[bytes], *, takes_sorted: bool = False) -> list[Operand]:
-    """Look up sets, and sorted sets if they are allowed. Raises `CommandError` for another type."""
-    types = [ZSET if takes_sorted and (row := view.row(raw)) and row.encoding == ZSET else SET for raw in raw_keys]
-    return [Operand(view.collection(raw, type_)) for raw, type_ in zip(raw_keys, types, strict=True)]
-
-
-def operation_of(name: bytes) -> str:
-    """UNION, INTER or DIFF, from the name of a command."""
-    return name[1:].upper().decode().removesuffix("STORE").removesuffix("CARD")
-
-
-def add_scores(first: float, second: float) -> float:
-    """The sum; 0 where it is not a number, as in Redis."""
-    total = first + second
-    return total if total == total else 0.0
-
-
-def combine(
-    view: View, operation: str, operands: list[Operand], aggregate: Aggregate = add_scores
+def _combine(
+    view: View, command: bytes, operands: list[Operand], aggregate: Aggregate = add_scores
 ) -> Generator[None, None, Scores]:
-    """The members of the result with their scores, as of the first step. Pass them to `release` afterwards."""
-    if operation != "DIFF":
-        operands = sorted(operands, key=lambda operand: operand.collection.count)
-    copies = yield from _copies(view, [operand.collection for operand in operands], is_union=operation == "UNION")
-    result: Scores = {}
-    for number, ((collection, weight), pairs) in enumerate(zip(operands, copies, strict=True)):
-        earlier = result
-        if number and operation == "INTER":
-            result = {}
-        for part in in_parts(pairs):
-            scored = [(member, weight if collection.type == SET else score * weight) for member, score in part]
-            if not number or operation == "UNION":
-                _unite(result, scored, aggregate)
-            elif operation == "INTER":
-                result |= {member: aggregate(earlier[member], score) for member, score in scored if member in earlier}
-            else:
-                for member, _ in scored:
-                    result.pop(member, None)
-            if len(result) > view.limits.result_elements:
-                release(result)
-                raise StepTooLarge(f"ERR {view.limits.memory_error}")
-            yield
-        if earlier is not result:
-            release(earlier)
-    return result
+    """`algebra.combine` for the operation in the name of a command. Raises `StepTooLarge`."""
+    operation = word_of(command)[1:].removesuffix("STORE").removesuffix("CARD")
+    try:
+        return (yield from algebra.combine(operation, operands, aggregate, view.limits.result_elements, view.garbage))
+    except algebra.TooManyMembers:
+        raise StepTooLarge(f"ERR {view.limits.memory_error}") from None
 
 
-def _copies(
-    view: View, collections: list[Collection], *, is_union: bool
-) -> Generator[None, None, list[Iterable[tuple[bytes, Any]]]]:
-    """The elements of each that matter. If the first is small, its members are looked up in the larger ones."""
-    first = collections[0].count
-    counts = [each.count if is_union or first > LOOKUPS else min(each.count, first) for each in collections]
-    if sum(counts) > INPUTS_PER_RESULT * view.limits.result_elements:
-        raise StepTooLarge(f"ERR {view.limits.memory_error}")
-    copies: list[Iterable[tuple[bytes, Any]]] = []
-    for collection, count in zip(collections, counts, strict=True):
-        if count == collection.count:
-            copies.append(collection.elements())
+def _count(view: View, command: bytes, operands: list[Operand], limit: int) -> ReplyTask:
+    """The size of the result; at most `limit`, unless that is 0."""
+    common = yield from _combine(view, command, operands)
+    algebra.release(common, view.garbage)
+    return integer(min(len(common), limit) if limit else len(common))
+
+
+# --- sets ---
+
+
+def _sets(view: View, raw_keys: list[bytes]) -> list[Operand]:
+    return [Operand(view.collection(raw_key, Set)) for raw_key in raw_keys]
+
+
+@reading("sunion sinter sdiff", -2, ALL_KEYS)
+def sunion(client: ClientState, arguments: list[bytes]) -> ReplyTask:
+    """SUNION key [key ...]: the members of any of these sets. SINTER: of all. SDIFF: of the first only."""
+    members = yield from _combine(client.view, arguments[0], _sets(client.view, arguments[1:]))
+    try:
+        return (yield from listing(client.view, set_head(client.protocol, len(members)), map(bulk, members)))
+    finally:
+        algebra.release(members, client.view.garbage)
+
+
+@editing("sunionstore sinterstore sdiffstore", -3, ALL_KEYS)
+def sunionstore(edits: Edits, arguments: list[bytes]) -> bytes:
+    """SUNIONSTORE destination key [key ...]: stores the result of SUNION. Likewise SINTERSTORE and SDIFFSTORE."""
+    members = finish(edits.draft, _combine(edits.draft, arguments[0], _sets(edits.draft, arguments[2:])))
+    edits.store(arguments[1], Set, dict.fromkeys(members, b""))
+    return integer(len(members))
+
+
+@reading("sintercard", -3, NO_KEY, movable_keys=counted_keys(1))
+def sintercard(client: ClientState, arguments: list[bytes]) -> ReplyTask:
+    """SINTERCARD numkeys key [key ...] [LIMIT limit]: how many members all these sets have in common."""
+    end, limit = 2 + at_least(arguments[1], 1, NO_KEYS), 0
+    if end > len(arguments):
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    for _, raw in each_option(arguments[end:], (), ("LIMIT",)):
+        limit = at_least(raw, 0, "ERR LIMIT can't be negative")
+    return (yield from _count(client.view, arguments[0], _sets(client.view, arguments[2:end]), limit))
+
+
+# --- sorted sets, which may be combined with sets ---
+
+
+def _operand(view: View, raw_key: bytes) -> Operand:
+    is_sorted = (row := view.row(raw_key)) is not None and row.encoding == ZSET
+    return Operand(view.collection(raw_key, SortedSet) if is_sorted else view.collection(raw_key, Set))
+
+
+class Combination(NamedTuple):
+    """The arguments from `numkeys` on."""
+
+    operands: list[Operand]
+    aggregate: Aggregate
+    has_scores: bool
+    limit: int
+
+
+def _combination_of(view: View, command: bytes, words: list[bytes]) -> Combination:
+    """Parse `numkeys key [key ...] [option ...]`, and look up the keys. Raises `CommandError`."""
+    name = word_of(command)
+    if (count := integer_of(words[0])) < 1:
+        raise CommandError(f"ERR at least 1 input key is needed for '{name.lower()}' command")
+    if count >= len(words):
+        raise CommandError(SYNTAX_ERROR)
+    operands = [_operand(view, raw_key) for raw_key in words[1 : count + 1]]
+    options = list(reversed(words[count + 1 :]))
+    is_weighted = "DIFF" not in name and "CARD" not in name
+    aggregate, has_scores, limit = _AGGREGATES["SUM"], False, 0
+    while options:
+        word = word_of(options.pop())
+        if word == "WEIGHTS" and is_weighted and len(options) >= count:
+            weights = [parse_score(options.pop(), "ERR weight value is not a float") for _ in operands]
+            operands = [Operand(each.members, weight) for each, weight in zip(operands, weights, strict=True)]
+        elif word == "AGGREGATE" and is_weighted and options and word_of(options[-1]) in _AGGREGATES:
+            aggregate = _AGGREGATES[word_of(options.pop())]
+        elif word == "WITHSCORES" and not name.endswith(("STORE", "CARD")):
+            has_scores = True
+        elif word == "LIMIT" and name == "ZINTERCARD" and options:
+            limit = at_least(options.pop(), 0, "ERR LIMIT can't be negative")
         else:
-            items = collection.open().items
-            copies.append([(member, items[member]) for member, _ in copies[0] if member in items])
-        yield
-    return copies
+            raise CommandError(SYNTAX_ERROR)
+    return Combination(operands, aggregate, has_scores, limit)
 
 
-def _unite(result: Scores, scored: list[tuple[bytes, float]], aggregate: Aggregate) -> None:
-    for member, product in scored:
-        score = product if product == product else 0.0
-        result[member] = aggregate(result[member], score) if member in result else score
+@reading("zunion zinter zdiff", -3, NO_KEY, movable_keys=counted_keys(1))
+def zunion(client: ClientState, arguments: list[bytes]) -> ReplyTask:
+    """ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]; ZINTER; ZDIFF."""
+    wanted = _combination_of(client.view, arguments[0], arguments[1:])
+    scores = yield from _combine(client.view, arguments[0], wanted.operands, wanted.aggregate)
+    count = len(scores)
+    ordered = yield from algebra.in_order(scores, client.view.garbage)
+    return (yield from member_listing(client, count, ordered, has_scores=wanted.has_scores))
 
 
-def in_parts(items: Iterable[Any]) -> Iterator[list[Any]]:
-    """The items, in lists for one step each."""
-    rest = iter(items)
-    while part := list(islice(rest, STEP)):
-        yield part
+@editing("zunionstore zinterstore zdiffstore", -4, movable_keys=counted_keys(2))
+def zunionstore(edits: Edits, arguments: list[bytes]) -> bytes:
+    """ZUNIONSTORE destination numkeys key [key ...] [option ...]: stores a ZUNION. Likewise ZINTERSTORE, ZDIFFSTORE."""
+    wanted = _combination_of(edits.draft, arguments[0], arguments[2:])
+    scores = finish(edits.draft, _combine(edits.draft, arguments[0], wanted.operands, wanted.aggregate))
+    edits.store(arguments[1], SortedSet, {member: score or 0.0 for member, score in scores.items()})
+    return integer(len(scores))
 
 
-def release(scores: Scores) -> None:
-    """Have a large result freed in steps."""
-    if len(scores) > SMALL_ELEMENTS:
-        garbage.append(scores)
-
-
-def count_common(view: View, operands: list[Operand], limit: int) -> Generator[None, None, int]:
-    """The size of the intersection; at most `limit`, unless that is 0."""
-    common = yield from combine(view, "INTER", operands)
-    release(common)
-    return min(len(common), limit) if limit else len(common)
+@reading("zintercard", -3, NO_KEY, movable_keys=counted_keys(1))
+def zintercard(client: ClientState, arguments: list[bytes]) -> ReplyTask:
+    """ZINTERCARD numkeys key [key ...] [LIMIT limit]: how many members all these sorted sets have in common."""
+    wanted = _combination_of(client.view, arguments[0], arguments[1:])
+    return (yield from _count(client.view, arguments[0], wanted.operands, wanted.limit))

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from retinue.core.collection import ZSET
+from retinue.core.datatypes import Scored, SortedSet
 from retinue.resp.commands.arguments import SYNTAX_ERROR, word_of
 from retinue.resp.commands.elements import (
     MultiPop,
@@ -20,13 +19,12 @@ from retinue.resp.commands.elements import (
     pop_count,
     random_elements,
     reading,
-    remove_fields,
     scan_elements,
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, counted_keys
 from retinue.resp.execution.draft import Draft
-from retinue.resp.execution.edits import Edit, Edits
+from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import parse_score, score_reply
 from retinue.resp.protocol.replies import NO_LIST, NULLS, CommandError, array, bulk, integer
@@ -36,10 +34,7 @@ if TYPE_CHECKING:
 
 ENDS = ("MIN", "MAX")
 
-Scored = tuple[float, bytes]
-"""A score with its member."""
-
-_FLAGS = frozenset(["NX", "XX", "GT", "LT", "CH", "INCR"])
+_FLAGS = frozenset([b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"])
 
 
 def member_listing(client: ClientState, count: int, pairs: Iterable[Scored], *, has_scores: bool) -> ReplyTask:
@@ -56,51 +51,60 @@ def member_listing(client: ClientState, count: int, pairs: Iterable[Scored], *, 
 @editing("zadd", -4)
 def zadd(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]: sets scores. ZINCRBY: with INCR."""
-    given = list(takewhile(_FLAGS.__contains__, map(word_of, arguments[2:])))
-    flags, words = {*given, "INCR"} if word_of(arguments[0]) == "ZINCRBY" else {*given}, arguments[2 + len(given) :]
-    if len(words) % 2 or not words:
+    flags, start = {b"INCR"} if arguments[0].upper() == b"ZINCRBY" else set(), 2
+    while start < len(arguments) and (flag := arguments[start].upper()) in _FLAGS:
+        flags.add(flag)
+        start += 1
+    if (word_count := len(arguments) - start) % 2 or not word_count:
         raise CommandError(SYNTAX_ERROR)
-    if flags >= {"NX", "XX"}:
+    if b"NX" in flags and b"XX" in flags:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
-    if len(flags & {"NX", "GT", "LT"}) > 1:
+    if len(flags) > 1 and len(flags & {b"NX", b"GT", b"LT"}) > 1:
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-    if "INCR" in flags and len(words) > 2:
+    if b"INCR" in flags and word_count > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    scores, edit = list(map(parse_score, words[::2])), edits.of(arguments[1], ZSET)
-    before, changed, items = edit.count, 0, edit.open().items
-    for score, member in zip(scores, words[1::2], strict=True):
-        outcome = _set_score(edit, member, old := items.get(member), score, flags)
-        changed += outcome not in (None, old)
-    if "INCR" in flags:
-        return score_reply(edits.protocol, outcome)
-    return integer(changed if "CH" in flags else edit.count - before)
+    given: list[Scored] = []
+    while start < len(arguments):
+        given.append((parse_score(arguments[start]), arguments[start + 1]))
+        start += 2
+    found, counted = edits.sorted_set(arguments[1]), 0
+    for score, member in given:
+        old = found.get(member)
+        new = _new_score(old, score, flags) if flags else score
+        if new is not None and new != old:
+            found.put(member, new or 0.0)  # A score of -0 is stored as 0.
+            counted += old is None or b"CH" in flags
+    return score_reply(edits.protocol, new) if b"INCR" in flags else integer(counted)
 
 
-def _set_score(edit: Edit, member: bytes, old: float | None, score: float, flags: set[str]) -> float | None:
-    """Returns the member's score, or `None` if a flag has ruled the change out."""
-    if ("XX" if old is None else "NX") in flags:
+def _new_score(old: float | None, score: float, flags: set[bytes]) -> float | None:
+    """The score that ZADD gives a member, or `None` if a flag rules the change out."""
+    if old is None:
+        return None if b"XX" in flags else score
+    if b"NX" in flags:
         return None
-    if old is not None:
-        if "INCR" in flags and math.isnan(score := score + old):
-            raise CommandError("ERR resulting score is not a number (NaN)")
-        if ("GT" in flags and score <= old) or ("LT" in flags and score >= old):
-            return None
-    if score != old:
-        edit.put(member, score or 0.0)  # Not -0.
-    return score
+    if b"INCR" in flags and math.isnan(score := score + old):
+        raise CommandError("ERR resulting score is not a number (NaN)")
+    return None if (b"GT" in flags and score <= old) or (b"LT" in flags and score >= old) else score
 
 
 @editing("zrem", -3)
 def zrem(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZREM key member [member ...]: removes members of a sorted set."""
-    return integer(remove_fields(edits, arguments, ZSET))
+    return integer(edits.sorted_set(arguments[1]).remove(arguments[2:]))
+
+
+def _pop(edits: Edits, raw_key: bytes, most: int, *, is_left: bool) -> list[Scored]:
+    if popped := edits.sorted_set(raw_key).pop_many(most, edits, is_left=is_left):
+        edits.draft.take([member for _, member in popped])
+    return popped
 
 
 def pop_first_sorted_set(edits: Edits, wanted: MultiPop) -> tuple[bytes, list[Scored]] | None:
     """Pop from the first of the keys that has a sorted set. Returns that key, and the scores with their members."""
     for raw_key in wanted.keys:
-        if edits.draft.collection(raw_key, ZSET).count:
-            return raw_key, edits.pop(raw_key, ZSET, wanted.most, is_first=wanted.is_first)
+        if edits.sorted_set(raw_key).count:
+            return raw_key, _pop(edits, raw_key, wanted.most, is_left=wanted.is_left)
     return None
 
 
@@ -114,9 +118,10 @@ def popped_reply(draft: Draft, raw_key: bytes, pairs: list[Scored]) -> bytes:
 def zpop(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZPOPMIN key [count]: removes and returns the members with the lowest scores. ZPOPMAX: the highest."""
     most, protocol = pop_count(arguments), edits.protocol
-    pairs = edits.pop(arguments[1], ZSET, 1 if most is None else most, is_first=word_of(arguments[0]) == "ZPOPMIN")
+    pairs = _pop(edits, arguments[1], 1 if most is None else most, is_left=word_of(arguments[0]) == "ZPOPMIN")
     if most is None and pairs:
-        return array([bulk(pairs[0][1]), score_reply(protocol, pairs[0][0])])
+        score, member = pairs[0]
+        return array([bulk(member), score_reply(protocol, score)])
     return finish(edits.draft, member_listing(edits.draft.client, len(pairs), pairs, has_scores=True))
 
 
@@ -133,19 +138,19 @@ def zmpop(edits: Edits, arguments: list[bytes]) -> bytes:
 @reading("zcard", 2)
 def zcard(client: ClientState, arguments: list[bytes]) -> bytes:
     """ZCARD key: the number of members of a sorted set."""
-    return integer(client.view.collection(arguments[1], ZSET).count)
+    return integer(client.view.collection(arguments[1], SortedSet).count)
 
 
 @reading("zscore", 3)
 def zscore(client: ClientState, arguments: list[bytes]) -> bytes:
     """ZSCORE key member: the score of a member of a sorted set."""
-    return score_reply(client.protocol, client.view.collection(arguments[1], ZSET).open().items.get(arguments[2]))
+    return score_reply(client.protocol, client.view.collection(arguments[1], SortedSet).get(arguments[2]))
 
 
 @reading("zmscore", -3)
 def zmscore(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZMSCORE key member [member ...]: the scores of members of a sorted set."""
-    scores = list(map(client.view.collection(arguments[1], ZSET).open().items.get, arguments[2:]))
+    scores = client.view.collection(arguments[1], SortedSet).get_many(arguments[2:])
     return listing(client.view, array_head(len(scores)), (score_reply(client.protocol, score) for score in scores))
 
 
@@ -156,21 +161,21 @@ def zrank(client: ClientState, arguments: list[bytes]) -> bytes:
         raise wrong_arity(arguments)
     if (has_score := len(arguments) == 4) and word_of(arguments[3]) != "WITHSCORE":
         raise CommandError(SYNTAX_ERROR)
-    container = client.view.collection(arguments[1], ZSET).open()
-    if (score := container.items.get(arguments[2])) is None:
+    found = client.view.collection(arguments[1], SortedSet)
+    if (score := found.get(arguments[2])) is None:
         return (NO_LIST if has_score else NULLS)[client.protocol]
-    rank = container.order.bisect_left((score, arguments[2]))
-    reply = integer(rank if word_of(arguments[0]) == "ZRANK" else len(container.items) - 1 - rank)
+    rank = found.rank_of(score, arguments[2])
+    reply = integer(rank if word_of(arguments[0]) == "ZRANK" else found.count - 1 - rank)
     return array([reply, score_reply(client.protocol, score)]) if has_score else reply
 
 
 @reading("zrandmember", -2)
 def zrandmember(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """ZRANDMEMBER key [count [WITHSCORES]]: random members of a sorted set; with a negative count they may repeat."""
-    return random_elements(client, arguments, ZSET, "WITHSCORES")
+    return random_elements(client, arguments, SortedSet, "WITHSCORES")
 
 
 @reading("zscan", -3)
 def zscan(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]: the members of a sorted set, a page at a time."""
-    return scan_elements(client, arguments, ZSET)
+    return scan_elements(client, arguments, SortedSet)

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-import math
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Callable
-from operator import itemgetter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import partial
+from itertools import accumulate
+from typing import TYPE_CHECKING, NamedTuple
 
-from retinue.core.collection import ZSET
+from retinue.core.datatypes import SortedSet
+from retinue.node.limits import ITEM_BYTES, StepLimits
+from retinue.node.writes.pop_receipts import MIN_JOB_BYTES
+from retinue.node.writes.taken_jobs import TAKEN_AT_ONCE
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
-from retinue.resp.commands.elements import editing, ranks_between, reading, slice_of
+from retinue.resp.commands.elements import editing, reading, run_editor, slice_of
 from retinue.resp.commands.sorted_sets import member_listing
-from retinue.resp.commands.table import TWO_KEYS
+from retinue.resp.commands.table import ONE_KEY, TWO_KEYS, WRITE, command
+from retinue.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import parse_bound
@@ -21,25 +25,24 @@ from retinue.resp.protocol.replies import CommandError, integer
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
 
-Finder = Callable[[Any], range]
-"""Maps the pairs of score and member to the ranks within a range."""
+Finder = Callable[[SortedSet], range]
+"""Finds the ranks of the members within a range."""
+
+_ENCODING_BYTES = 6
+_REMOVALS_PER_S = 50_000
+"""The members that a slow machine removes in a second."""
 
 
 def _by_rank(low: bytes, high: bytes) -> Finder:
     first, last = integer_of(low), integer_of(high)
-    return lambda order: ranks_between(first, last, len(order))
+    return lambda found: found.ranks_between(first, last)
 
 
 def _by_score(low: bytes, high: bytes) -> Finder:
     least, most = parse_bound(low.removeprefix(b"(")), parse_bound(high.removeprefix(b"("))
-
-    def rank(order: Any, score: float, *, is_after: bool) -> int:
-        if is_after and score == math.inf:
-            return len(order)
-        return int(order.bisect_left((math.nextafter(score, math.inf) if is_after else score,)))
-
-    return lambda order: range(
-        rank(order, least, is_after=low.startswith(b"(")), rank(order, most, is_after=not high.startswith(b"("))
+    return lambda found: range(
+        found.count_below_score(least, or_equal=low.startswith(b"(")),
+        found.count_below_score(most, or_equal=not high.startswith(b"(")),
     )
 
 
@@ -47,12 +50,12 @@ def _by_member(low: bytes, high: bytes) -> Finder:
     if not all(bound in (b"-", b"+") or bound.startswith((b"(", b"[")) for bound in (low, high)):
         raise CommandError("ERR min or max not valid string range item")
 
-    def rank(order: Any, bound: bytes, after: bytes) -> int:
+    def rank(found: SortedSet, bound: bytes, after: bytes) -> int:
         if bound in (b"-", b"+"):
-            return len(order) if bound == b"+" else 0
-        return (bisect_right if bound.startswith(after) else bisect_left)(order, bound[1:], key=itemgetter(1))
+            return found.count if bound == b"+" else 0
+        return found.count_below_member(bound[1:], or_equal=bound.startswith(after))
 
-    return lambda order: range(rank(order, low, b"("), rank(order, high, b"["))
+    return lambda found: range(rank(found, low, b"("), rank(found, high, b"["))
 
 
 FINDERS = {"RANK": _by_rank, "SCORE": _by_score, "LEX": _by_member}
@@ -62,7 +65,7 @@ class Query(NamedTuple):
     """The arguments of ZRANGE after its key."""
 
     ranks: Finder
-    """In the order of the reply."""
+    """Finds the ranks in the order of the reply."""
     has_scores: bool
 
 
@@ -70,7 +73,7 @@ def _query_of(name: str, words: list[bytes]) -> Query:
     """Parse `start stop [option ...]` for the command with this name. Raises `CommandError`."""
     is_general, is_reversed, has_scores = name in ("ZRANGE", "ZRANGESTORE"), "REV" in name, False
     kind, offset, most = name.partition("BY")[2] or "RANK", 0, -1
-    options = words[:1:-1]
+    options = list(reversed(words[2:]))
     while options:
         word = word_of(options.pop())
         if word == "WITHSCORES" and name != "ZRANGESTORE":
@@ -87,13 +90,15 @@ def _query_of(name: str, words: list[bytes]) -> Query:
         raise CommandError(f"{SYNTAX_ERROR}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if has_scores and kind == "LEX":
         raise CommandError(f"{SYNTAX_ERROR}, WITHSCORES not supported in combination with BYLEX")
-    find = FINDERS[kind](*(words[1::-1] if is_reversed and kind != "RANK" else words[:2]))
+    start, stop = words[:2]
+    find = FINDERS[kind](stop, start) if is_reversed and kind != "RANK" else FINDERS[kind](start, stop)
 
-    def ranks(order: Any) -> range:
-        found = find(order)
+    def ranks(found: SortedSet) -> range:
+        span = find(found)
         if kind == "RANK":
-            return range(len(order))[::-1][found.start : found.stop] if is_reversed else found
-        return found[:: -1 if is_reversed else 1][offset:][: None if most < 0 else most] if offset >= 0 else range(0)
+            return range(found.count - 1 - span.start, found.count - 1 - span.stop, -1) if is_reversed else span
+        ordered = span[::-1] if is_reversed else span
+        return range(0) if offset < 0 else ordered[offset : None if most < 0 else offset + most]
 
     return Query(ranks, has_scores)
 
@@ -102,16 +107,16 @@ def _query_of(name: str, words: list[bytes]) -> Query:
 def zrange(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]: a range of a sorted set."""
     query = _query_of(word_of(arguments[0]), arguments[2:])
-    ranks = query.ranks(order := client.view.collection(arguments[1], ZSET).open().order)
-    return member_listing(client, len(ranks), slice_of(client.view, order, ranks), has_scores=query.has_scores)
+    ranks = query.ranks(found := client.view.collection(arguments[1], SortedSet))
+    return member_listing(client, len(ranks), slice_of(client.view, found, ranks), has_scores=query.has_scores)
 
 
 @editing("zrangestore", -5, TWO_KEYS)
 def zrangestore(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]: stores a range."""
     query = _query_of("ZRANGESTORE", arguments[3:])
-    ranks = query.ranks(order := edits.draft.collection(arguments[2], ZSET).open().order)
-    edits.store(arguments[1], ZSET, {member: score for score, member in slice_of(edits.draft, order, ranks)})
+    ranks = query.ranks(found := edits.draft.collection(arguments[2], SortedSet))
+    edits.store(arguments[1], SortedSet, {member: score for score, member in slice_of(edits.draft, found, ranks)})
     return integer(len(ranks))
 
 
@@ -119,4 +124,55 @@ def zrangestore(edits: Edits, arguments: list[bytes]) -> bytes:
 def zcount(client: ClientState, arguments: list[bytes]) -> bytes:
     """ZCOUNT key min max: how many members have a score in this range. ZLEXCOUNT: how many are in it themselves."""
     find = (_by_score if word_of(arguments[0]) == "ZCOUNT" else _by_member)(*arguments[2:])
-    return integer(len(find(client.view.collection(arguments[1], ZSET).open().order)))
+    return integer(len(find(client.view.collection(arguments[1], SortedSet))))
+
+
+# --- removing ---
+
+
+def _finder_of(arguments: list[bytes]) -> Finder:
+    return FINDERS[word_of(arguments[0]).partition("BY")[2]](*arguments[2:])
+
+
+@editing("zremrangebyrank", 4)
+def zremrange(edits: Edits, arguments: list[bytes]) -> bytes:
+    """ZREMRANGEBYRANK key start stop: removes a range of a sorted set."""
+    ranks = _finder_of(arguments)(found := edits.sorted_set(arguments[1]))
+    if ranks and len(found.members_at(ranks[:1])[0]) >= MIN_JOB_BYTES:  # A scheduler takes the jobs that are due.
+        edits.draft.take(found.members_at(ranks[:TAKEN_AT_ONCE]))
+    found.remove_ranks([ranks], edits)
+    return integer(len(ranks))
+
+
+def _room_bytes(limits: StepLimits) -> float:
+    """The length of the members that one step surely removes."""
+    return min(limits.entry_bytes / 2, limits.step_bytes / 2, limits.batch_bytes)
+
+
+def _room_members(limits: StepLimits) -> int:
+    return min(limits.step_bytes // (3 * ITEM_BYTES), int(limits.cpu_s * _REMOVALS_PER_S))
+
+
+def _remove_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
+    """Like `zremrange`, but leave for the next step what exceeds this one."""
+    draft, found = edits.draft, edits.sorted_set(arguments[1])
+    ranks = _finder_of(arguments)(found)
+    if len(ranks) < found.count:
+        most = ranks[: _room_members(draft.limits)]
+        draft.expect(len(most))
+        totals = list(accumulate(len(member) + _ENCODING_BYTES for member in found.members_at(most)))
+        count = bisect_right(totals, _room_bytes(draft.limits)) or 1
+        ranks, draft.is_unfinished = ranks[:count], count < len(ranks)
+    found.remove_ranks([ranks], edits)
+    return integer(len(ranks))
+
+
+@command("zremrangebyscore zremrangebylex", 4, WRITE, ONE_KEY)
+def zremrangebyscore(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """ZREMRANGEBYSCORE key min max: removes the members with these scores. ZREMRANGEBYLEX: those in this range."""
+    keys = [client.view.name_of(arguments[1])]
+    row = None if isinstance(client.view, Draft) else client.view.find(keys[0])
+    # Queues clear their registries with this command, so no size may refuse it.
+    if row is not None and row.size_bytes > min(_room_bytes(client.limits), ITEM_BYTES * _room_members(client.limits)):
+        return Repeated(keys, partial(run_editor, _remove_what_fits, arguments))
+    return Atomic(keys, partial(run_editor, zremrange, arguments))

@@ -1,24 +1,14 @@
-"""Commands on streams, without consumer groups. `core/streams.py` has their layout: the entries have ranks from 1."""
+"""Commands on streams, without consumer groups."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from retinue.core.collection import STREAM
-from retinue.core.streams import (
-    LAST_ID,
-    MAX_ID,
-    MAX_SEQUENCE,
-    SEQUENCE_BITS,
-    decode_words,
-    encode_words,
-    id_field,
-    id_text,
-    last_id,
-)
+from retinue.core.datatypes import Stream
+from retinue.core.streams import MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
 from retinue.resp.execution.edits import Edits
@@ -59,11 +49,6 @@ def _bound_of(raw: bytes, *, is_start: bool) -> int:
     if not 0 <= number <= MAX_ID:
         raise CommandError(f"ERR invalid {'start' if is_start else 'end'} ID for the interval")
     return number
-
-
-def _rank_of(order: Any, number: int) -> int:
-    """The rank of the first entry with at least this id."""
-    return len(order) if number > MAX_ID else int(order.bisect_left((id_field(number),)))
 
 
 # --- adding and removing ---
@@ -127,11 +112,10 @@ def _new_ids(raw: bytes) -> tuple[int, int] | None:
 
 def _trim(edits: Edits, raw_key: bytes, trim: Trim) -> int:
     """Remove the oldest entries, and return how many."""
-    order = edits.of(raw_key, STREAM).open().order
-    stop = len(order) - trim.threshold if trim.strategy == "MAXLEN" else _rank_of(order, trim.threshold)
-    ranks = range(1, stop)[: trim.most]
-    edits.remove(raw_key, STREAM, ranks)
-    return len(ranks)
+    stream = edits.stream(raw_key)
+    kept = trim.threshold if trim.strategy == "MAXLEN" else len(stream.ranks_of_ids(trim.threshold))
+    stream.remove_oldest(count := min(max(stream.length - kept, 0), trim.most), edits)
+    return count
 
 
 @editing("xadd", -5)
@@ -143,18 +127,17 @@ def xadd(edits: Edits, arguments: list[bytes]) -> bytes:
     low, high = _new_ids(trim.rest[0]) or (edits.draft.now_ms() << SEQUENCE_BITS, MAX_ID)
     if not high:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    edit = edits.of(arguments[1], STREAM)
-    if not (edit.count or trim.creates):
+    stream = edits.stream(arguments[1])
+    if not (stream.count or trim.creates):
         return NULLS[edits.protocol]
-    if (last := last_id(edit.open().order)) == MAX_ID:
+    if (last := stream.last_id) == MAX_ID:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if last >= high:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
-    field = id_field(max(low, last + 1))
-    edit.update({LAST_ID: field, field: encode_words(trim.rest[1:])})
+    new_id = stream.add(max(low, last + 1), trim.rest[1:])
     if trim.strategy:
         _trim(edits, arguments[1], trim)
-    return bulk(id_text(field))
+    return bulk(new_id)
 
 
 @editing("xtrim", -4)
@@ -166,26 +149,25 @@ def xtrim(edits: Edits, arguments: list[bytes]) -> bytes:
 @editing("xdel", -3)
 def xdel(edits: Edits, arguments: list[bytes]) -> bytes:
     """XDEL key id [id ...]: removes entries of a stream."""
-    if not (edit := edits.of(arguments[1], STREAM)).count:
+    if not (stream := edits.stream(arguments[1])).count:
         return ZERO
-    return integer(sum([edit.put(id_field(_id_of(raw)), None) is not None for raw in arguments[2:]]))
+    return integer(sum([stream.remove(_id_of(raw)) for raw in arguments[2:]]))
 
 
 # --- reading ---
 
 
-def _entries(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+def _entries(entries: Iterable[tuple[bytes, list[bytes]]]) -> Iterator[bytes]:
     """The parts of the replies for these entries."""
-    for field, value in pairs:
-        words = decode_words(value)
-        yield b"*2\r\n%b*%d\r\n" % (bulk(id_text(field)), len(words))
+    for id_, words in entries:
+        yield b"*2\r\n%b*%d\r\n" % (bulk(id_), len(words))
         yield from map(bulk, words)
 
 
 @reading("xlen", 2)
 def xlen(client: ClientState, arguments: list[bytes]) -> bytes:
     """XLEN key: the number of entries of a stream."""
-    return integer(max(client.view.collection(arguments[1], STREAM).count - 1, 0))
+    return integer(client.view.collection(arguments[1], Stream).length)
 
 
 @reading("xrange xrevrange", -4)
@@ -196,12 +178,12 @@ def xrange(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     first, last, most = _bound_of(start, is_start=True), _bound_of(end, is_start=False), INTEGER_MAX
     for _, raw in each_option(arguments[4:], (), ("COUNT",)):
         most = integer_of(raw)
-    if not (order := client.view.collection(arguments[1], STREAM).open().order):
+    if not (stream := client.view.collection(arguments[1], Stream)).count:
         return EMPTY
     if most <= 0:
         return NO_LIST[client.protocol]
-    ranks = range(_rank_of(order, first), _rank_of(order, last + 1))[::step][:most]
-    return listing(client.view, array_head(len(ranks)), _entries(slice_of(client.view, order, ranks)))
+    ranks = stream.ranks_of_ids(first, last)[::step][:most]
+    return listing(client.view, array_head(len(ranks)), _entries(slice_of(client.view, stream, ranks)))
 
 
 class StreamRead(NamedTuple):
@@ -248,28 +230,28 @@ def stream_read_of(view: View, arguments: list[bytes]) -> StreamRead:
 
 
 def _after(view: View, raw_key: bytes, raw_id: bytes) -> int:
-    order = view.collection(raw_key, STREAM).open().order
+    stream = view.collection(raw_key, Stream)
     if raw_id == b">":
         raise CommandError(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
         )
-    if raw_id == b"+" and len(order) > 1:
-        return int.from_bytes(order[-1][0]) - 1
-    return last_id(order) if raw_id in (b"$", b"+") else _id_of(raw_id)
+    if raw_id == b"+" and stream.length:
+        return stream.newest_id - 1
+    return stream.last_id if raw_id in (b"$", b"+") else _id_of(raw_id)
 
 
 def read_streams(view: View, protocol: int, wanted: StreamRead) -> ReplyTask | None:
     """The task that builds the reply to XREAD; `None` if no stream has new entries."""
     found = []
     for raw_key, after in wanted.after:
-        collection = view.collection(raw_key, STREAM)
-        if ranks := range(_rank_of(collection.open().order, after + 1), collection.count)[: wanted.most]:
-            found.append((raw_key, collection, ranks))
+        stream = view.collection(raw_key, Stream)
+        if ranks := stream.ranks_of_ids(after + 1)[: wanted.most]:
+            found.append((raw_key, stream, ranks))
     if sum([len(ranks) for _, _, ranks in found]) > view.limits.result_elements:
         raise CommandError(f"ERR the streams have more than {view.limits.result_elements} new entries: use COUNT")
     parts: list[Iterable[bytes]] = []
-    for raw_key, collection, ranks in found:
+    for raw_key, stream, ranks in found:
         head = (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key) + array_head(len(ranks))
-        parts += [head], _entries(slice_of(view, collection.open().order, ranks))
+        parts += [head], _entries(slice_of(view, stream, ranks))
     head = b"%%%d\r\n" % len(found) if protocol == 3 else array_head(len(found))
     return listing(view, head, chain(*parts)) if found else None

@@ -8,16 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, starmap
 from typing import Any
 
-from retinue.core.collection import (
-    CONTAINER_BYTES,
-    HASH,
-    LIST,
-    SET,
-    STREAM,
-    ZSET,
-    Collection,
-    element_bytes,
-)
+from retinue.core.collection import CONTAINER_BYTES, HASH, LIST, SET, STREAM, ZSET, Collection, element_bytes
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import INTERNAL_NAMES, Names
 from retinue.core.streams import decode_words
@@ -87,7 +78,7 @@ def _parts(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator
         elif key not in INTERNAL_NAMES:
             encode = _stream if row.encoding == STREAM else _collection
             parts = encode(key, raw_key, row.collection.detached(), row.expires_ms, translator)
-            del row  # It would keep all later changes in memory, for as long as the replica takes.
+            del row  # The row would keep all later changes in memory, for as long as the replica takes.
             yield from parts
 
 
@@ -107,7 +98,7 @@ def _collection(
 
 
 def _pages(type_: int, elements: Iterable[tuple[Any, Any]], size_bytes: int) -> Iterator[tuple[_Page, int]]:
-    """The elements in pages of about this size, each with its own."""
+    """The elements in pages of about this size, each with its actual size."""
     page: _Page = []
     held = 0
     for element in elements:

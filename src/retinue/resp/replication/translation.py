@@ -15,8 +15,9 @@ from typing import Any
 from sortedcontainers import SortedList
 
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Changes, Collection, decode_patch
-from retinue.core.containers import SMALL_ELEMENTS, garbage
+from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import Row
+from retinue.core.garbage import Garbage
 from retinue.core.names import Names
 from retinue.core.streams import LAST_ID, decode_words, id_text
 from retinue.resp.protocol.replies import array, bulk
@@ -47,7 +48,7 @@ class Translator:
     def __init__(self, names: Names) -> None:
         self._names = names
         self._database = 0
-        """The one that the replica has selected."""
+        """The database that the replica has selected."""
         self._positions: defaultdict[str, Any] = defaultdict(SortedList)
         self._marker = secrets.token_hex(20).encode()
         """Stands in for an element within a transaction. No element has this value."""
@@ -73,10 +74,10 @@ class Translator:
                 yield b"".join(_change_stream(raw_key, entries, is_fresh=False))
             yield b"".join([*_change_stream(raw_key, {LAST_ID: last_id}, is_fresh=False), _ttl(raw_key, expires_ms)])
 
-    def release(self) -> None:
+    def release(self, garbage: Garbage) -> None:
         """The replica is gone: have the positions freed in steps."""
-        garbage.extend([each for each in self._positions.values() if len(each) > SMALL_ELEMENTS])
-        garbage.append(self._positions)
+        garbage.add([each for each in self._positions.values() if len(each) > SMALL_ELEMENTS])
+        garbage.add([self._positions])
 
     def translate(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
         """The commands for the changes of a `WatchUpdate`, in one or more parts; with a patch, a transaction."""
@@ -118,7 +119,7 @@ class Translator:
             yield from _change_stream(raw_key, changes, is_fresh=is_fresh)
         else:
             yield from _change_map(raw_key, row.encoding, changes)
-        # Always, because a collection that was empty for a moment has lost its TTL.
+        # The TTL is always sent, because a collection that was empty for a moment has lost its TTL.
         yield _ttl(raw_key, row.expires_ms)
 
     def _change_list(self, key: bytes, positions: Any, changes: Changes) -> Iterator[bytes]:

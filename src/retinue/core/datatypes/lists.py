@@ -1,0 +1,122 @@
+"""Lists. The field of an element is its *position*: a number that gives the order, with gaps for insertions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Sequence
+from itertools import compress, count, islice, repeat
+from operator import eq, itemgetter
+
+from retinue.core.collection import LIST, POSITION_GAP, Changes
+from retinue.core.containers import Elements, Series
+from retinue.core.datatypes.datatype import Budget, Ranked
+
+SEARCH_STEP = 10_000
+
+SPREAD_GAP, SPREAD_REACHES = 16, (32, 128, 512, 2048)
+"""When an insertion finds no free position, so many neighbours on each side move away, to at most this distance."""
+
+_element_of = itemgetter(1)
+
+
+class NoRoom(Exception):
+    """An insertion finds no free position, even if its neighbours move."""
+
+
+class List(Ranked[bytes]):
+    """Elements in the order that clients gave them. A negative rank counts from the end."""
+
+    __slots__ = ()
+
+    TYPE = LIST
+    _open: Callable[[], Series[int]]
+    put: Callable[[int, bytes | None], bytes | None]
+
+    def push(self, element: bytes, *, is_left: bool) -> None:
+        """Add an element at one end."""
+        if not self.collection.count:
+            self.put(0, element)
+        elif is_left:
+            self.put(self._open().first_field() - POSITION_GAP, element)
+        else:
+            self.put(self._open().last_field() + POSITION_GAP, element)
+
+    def pop(self, *, is_left: bool) -> bytes | None:
+        """Remove the element at one end, and return it; `None` if the list is empty."""
+        if not self.collection.count:
+            return None
+        return self.put(self._open().first_field() if is_left else self._open().last_field(), None)
+
+    def pop_many(self, most: int, budget: Budget, *, is_left: bool) -> list[bytes]:
+        """See `Ranked`. Workers mostly pop one element, which needs no budget."""
+        if most == 1 and (element := self.pop(is_left=is_left)) is not None:
+            return [element]
+        return super().pop_many(most, budget, is_left=is_left)
+
+    def __getitem__(self, rank: int) -> bytes:
+        _, element = self._open().order[rank]
+        return element
+
+    def __setitem__(self, rank: int, element: bytes) -> None:
+        self.put(self.position_at(rank), element)
+
+    def __delitem__(self, rank: int) -> None:
+        self.put(self.position_at(rank), None)
+
+    def position_at(self, rank: int) -> int:
+        """The position of the element with this rank."""
+        position, _ = self._open().order[rank]
+        return position
+
+    def at_ranks(self, ranks: range) -> Iterable[bytes]:
+        """See `Ranked`."""
+        container = self._open()
+        return map(_element_of, Elements(container.garbage, container.order.at_ranks(ranks)))
+
+    def _fields_at(self, spans: Sequence[range]) -> Changes:
+        return self._open().fields_at(spans)
+
+    def search(self, element: bytes, wanted: int, length: int, *, is_atomic: bool) -> Generator[None, None, list[int]]:
+        """A task that finds the ranks of the first `wanted` matches among `length` elements; if negative, of the last.
+
+        Unless the task `is_atomic`, other commands run between its steps, so its first step copies what is left.
+        """
+        container = self._open()
+        pairs = reversed(container.order) if wanted < 0 else iter(container.order)
+        ranks = count(self.count - 1, -1) if wanted < 0 else count()
+        found: list[int] = []
+        for start in range(0, length, SEARCH_STEP):
+            step = min(SEARCH_STEP, length - start)
+            matches = compress(islice(ranks, step), map(eq, map(_element_of, pairs), repeat(element)))
+            found += islice(matches, min(abs(wanted) - len(found), step))
+            if len(found) == abs(wanted):
+                break
+            if not start and not is_atomic:
+                pairs = iter(Elements(container.garbage, list(islice(pairs, length - step))))
+            yield
+        return found
+
+    def insert(self, rank: int, element: bytes) -> None:
+        """Add an element so that it has this rank. Raises `NoRoom`."""
+        if rank in (0, self.count):
+            self.push(element, is_left=rank == 0)
+            return
+        if self.position_at(rank) - self.position_at(rank - 1) < 2:
+            self._spread(rank)
+        self.put((self.position_at(rank - 1) + self.position_at(rank)) // 2, element)
+
+    def _spread(self, rank: int) -> None:
+        """Free positions before this rank. Most of the room gathers there, since more insertions are likely."""
+        for reach in SPREAD_REACHES:
+            start, stop = max(rank - reach, 0), min(rank + reach, self.count)
+            low = self.position_at(start - 1) if start else self.position_at(0) - reach * POSITION_GAP
+            high = self.position_at(stop) if stop < self.count else self.position_at(-1) + reach * POSITION_GAP
+            if (gap := min((high - low) // (2 * (stop - start + 1)), SPREAD_GAP)) == SPREAD_GAP:
+                break
+        if not gap:
+            raise NoRoom
+        before = self._fields_at([range(start, stop)])
+        positions = [*range(low + gap, high, gap)[: rank - start], *range(high - gap * (stop - rank), high, gap)]
+        after = dict(zip(positions, before.values(), strict=True))
+        for position, element in (dict.fromkeys(before) | after).items():
+            if before.get(position) is not element:
+                self.put(position, element)

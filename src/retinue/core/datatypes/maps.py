@@ -1,0 +1,138 @@
+"""Hashes and sets, and what they share with sorted sets: lookups, scans and random picks."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate
+from typing import Generic, Protocol, TypeVar
+
+from zlib_ng.zlib_ng import crc32
+
+from retinue.core.collection import HASH, SET, element_bytes
+from retinue.core.containers import SMALL_ELEMENTS, Elements, Map
+from retinue.core.datatypes.datatype import Datatype
+
+_V = TypeVar("_V")
+
+
+class Rng(Protocol):
+    """A source of random numbers, such as the module `random`, which the core does not import."""
+
+    def randrange(self, stop: int, /) -> int:
+        """A number from 0 to `stop - 1`."""
+
+    def sample(self, population: Sequence[int], /, k: int) -> list[int]:
+        """So many different numbers."""
+
+    def choices(self, population: Sequence[int], /, *, k: int) -> list[int]:
+        """So many numbers, which may repeat."""
+
+
+class Keyed(Datatype, Generic[_V]):
+    """A hash, set or sorted set: a client names an element by its field, which is the member of a set."""
+
+    __slots__ = ()
+
+    # These narrow the types of inherited methods.
+    _open: Callable[[], Map[_V]]
+    put: Callable[[bytes, _V | None], _V | None]
+
+    def __contains__(self, field: bytes) -> bool:
+        return field in self._open().items
+
+    def get(self, field: bytes) -> _V | None:
+        """The value of a field."""
+        return self._open().items.get(field)
+
+    def get_many(self, fields: Iterable[bytes]) -> list[_V | None]:
+        """The value of each of these fields."""
+        return list(map(self._open().items.get, fields))
+
+    def items(self) -> Iterable[tuple[bytes, _V]]:
+        """A copy of all fields with their values."""
+        return self.collection.elements()
+
+    def items_among(self, fields: Iterable[bytes]) -> Iterable[tuple[bytes, _V]]:
+        """A copy of those of the fields that exist, with their values."""
+        container = self._open()
+        found = list(filter(container.items.__contains__, fields))
+        return Elements(container.garbage, found, self.get_many(found))
+
+    def remove(self, fields: Iterable[bytes]) -> int:
+        """Remove these fields, and return how many there were."""
+        before = self.collection.count
+        for field in fields:
+            self.put(field, None)
+        return before - self.collection.count
+
+    def page(self, place: int, count: int, limit_bytes: int) -> tuple[int, list[tuple[bytes, _V]]]:
+        """The place to continue at (0 at the end), and about `count` elements from `place` on; all if they are few."""
+        container, size_bytes = self._open(), 0
+        count = count if self.count > SMALL_ELEMENTS else SMALL_ELEMENTS
+        items: list[tuple[bytes, _V]] = []
+        while True:
+            place, fields = container.places.page(place)
+            for field in fields:
+                is_full = len(items) >= count or size_bytes > limit_bytes
+                if is_full and crc32(field) != crc32(items[-1][0]):  # Fields with one place stay together.
+                    return crc32(field), items
+                items.append((field, value := container.items[field]))
+                size_bytes += element_bytes(self.TYPE, field, value)
+            if not place:
+                return 0, items
+
+    def pick(self, count: int, rng: Rng, *, may_repeat: bool = False) -> list[bytes]:
+        """So many fields at random; none if there are none. Unless they may repeat, there must be enough."""
+        container, size = self._open(), self.count
+        if not (count and size):
+            return []
+        chunks = container.places.chunks if size > SMALL_ELEMENTS else [list(container.items)]
+        if count > min(len(chunks) // 16, SMALL_ELEMENTS):
+            ends = list(accumulate(map(len, chunks)))
+            ranks = rng.choices(range(size), k=count) if may_repeat else rng.sample(range(size), count)
+            return [chunks[(number := bisect_right(ends, rank))][rank - ends[number]] for rank in ranks]
+        # Rejection sampling gives each field the same chance, whatever the size of its chunk, without counting all.
+        picked: list[bytes] = []
+        while len(picked) < count:
+            chunk = chunks[rng.randrange(len(chunks))]
+            offset = rng.randrange(max(len(chunk), 2 * SMALL_ELEMENTS))
+            if offset < len(chunk) and (may_repeat or chunk[offset] not in picked):
+                picked.append(chunk[offset])
+        return picked
+
+
+class Hash(Keyed[bytes]):
+    """Fields with values."""
+
+    __slots__ = ()
+
+    TYPE = HASH
+
+    def get_or(self, field: bytes, default: bytes) -> bytes:
+        """The value of a field, or `default` if there is no such field."""
+        return self._open().items.get(field, default)
+
+    def put_changed(self, items: Iterable[tuple[bytes, bytes]]) -> int:
+        """Set the fields that do not have these values yet, and return how many are new."""
+        stored, before = self._open().items, self.collection.count
+        for field, value in items:
+            if stored.get(field) != value:
+                self.put(field, value)
+        return self.collection.count - before
+
+
+class Set(Keyed[bytes]):
+    """Members, which are fields with an empty value."""
+
+    __slots__ = ()
+
+    TYPE = SET
+
+    def add(self, members: Iterable[bytes]) -> int:
+        """Add these members, and return how many are new."""
+        stored, before = self._open().items, self.collection.count
+        for member in members:
+            if member not in stored:
+                self.put(member, b"")
+        return self.collection.count - before
