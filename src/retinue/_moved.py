@@ -128,6 +128,8 @@ MODULES: dict[str, str] = {
     "resp.counters": "resp.connections.fast_path",
     "resp.door": "resp.server",
     "resp.draft": "resp.execution.draft",
+    "resp.commands.sorted_sets_algebra": "resp.commands.set_algebra",
+    "resp.commands.sorted_sets_trims": "resp.commands.sorted_sets_ranges",
     "resp.edits": "resp.execution.edits",
     "resp.floats": "resp.protocol.floats",
     "resp.keepalives": "resp.connections.keepalives",

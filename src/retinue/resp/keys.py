@@ -9,10 +9,12 @@ import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from itertools import islice, repeat, takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
-from retinue.core.collection import HASH, TYPE_NAMES, Collection
+from retinue.core.collection import HASH, TYPE_NAMES
+from retinue.core.datatypes import Datatype
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.garbage import Garbage
 from retinue.core.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
 from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
@@ -38,6 +40,8 @@ if TYPE_CHECKING:
 
 ReplyTask = Generator[Pause, None, bytes]
 """A long-running command: yields where other clients may run, and returns the reply."""
+
+_D = TypeVar("_D", bound=Datatype)
 
 KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
@@ -116,14 +120,14 @@ class View:
             raise CommandError(WRONG_TYPE)
         return row
 
-    def collection(self, raw_key: bytes, type_: int) -> Collection:
+    def collection(self, raw_key: bytes, datatype: type[_D]) -> _D:
         """The collection of a key; an empty one if it has no value. Raises `CommandError` for another type."""
         row = self.find(self.name_of(raw_key))
         if row is None:
-            return Collection(type_)
-        if row.encoding != type_ or not isinstance(row, CollectionRow):
+            return datatype.fresh()
+        if row.encoding != datatype.TYPE or not isinstance(row, CollectionRow):
             raise CommandError(WRONG_TYPE)
-        return row.collection
+        return datatype(row.collection)
 
     def type_of(self, key: str) -> str:
         """The type of a key's value, as `TYPE` names it."""
@@ -166,6 +170,11 @@ class View:
     def long_reads(self) -> TaskQueue:
         """The queue of the node's long reads, each of which copies what it reads in its first step."""
         return self._node.tasks.long_reads
+
+    @property
+    def garbage(self) -> Garbage:
+        """What the node frees in steps."""
+        return self._replica.log.garbage
 
     def until_durable(self) -> Iterable[Pause]:
         """The pauses of a task until the state that reads show now is durable."""

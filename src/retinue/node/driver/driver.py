@@ -30,7 +30,6 @@ from typing import cast, get_args
 
 import msgspec
 
-from retinue.core.containers import free_garbage, garbage
 from retinue.core.entries import Entry
 from retinue.core.events import (
     Announce,
@@ -562,8 +561,8 @@ class Driver:
         self.expiry.tick()
         if self.replica.log.flushed:
             self._free_flushed()
-        if garbage and (self._freeing is None or self._freeing.done()):
-            self._freeing = self.tasks.run(free_garbage())
+        if self.replica.log.garbage.unused and (self._freeing is None or self._freeing.done()):
+            self._freeing = self.tasks.run(self.replica.log.garbage.free())
         self.replica.compaction.store_is_behind = self.store.is_behind
         self.announcer.before_reclaiming(has_work=self.store.can_reclaim)
         self._commits.reclaim(partial(self._committed, []))

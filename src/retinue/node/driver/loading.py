@@ -27,6 +27,6 @@ def load_snapshot(log: Log, effect: LoadSnapshot) -> Generator[None, None, Recei
     old, log.rows = log.rows, LoadingTable()
     yield from old.release()
     del old
-    state = LoadedState(effect.snapshot.slices)
+    state = LoadedState(effect.snapshot.slices, log.garbage)
     yield from state.load()
     return Received(effect.sender, msgspec.structs.replace(effect.snapshot, slices=state))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from retinue.core.collection import ELEMENT_BYTES
-from retinue.core.containers import garbage
+from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import TAKEN_JOBS_NAME
 from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
@@ -115,10 +115,11 @@ class Draft(View):
 
     def check(self) -> None:
         """Announce the work if it is long. Raises `CommandError` beyond a limit."""
-        if time.monotonic() > self.begun_s + LONG_S and self.clock.is_over():
-            raise StepTooLarge(self.clock.error)
-        if garbage and self.clock.is_long:
-            garbage.clear()  # No task frees it until the work ends.
+        if time.monotonic() > self.begun_s + LONG_S:
+            if self.clock.is_over():
+                raise StepTooLarge(self.clock.error)
+            if self.clock.is_long:
+                self.garbage.unused.clear()  # No task frees the garbage until the work ends.
         limits = self.limits
         held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
         if held_bytes + self.message_bytes > limits.step_bytes:
@@ -188,6 +189,8 @@ class Draft(View):
             if before is not None and before.patch is not None and not patch.is_fresh:
                 before.patch.absorb(patch)
                 stored = msgspec.structs.replace(stored, patch=before.patch)
+            if self.changed_elements > SMALL_ELEMENTS:  # A fresh collection is dropped once its patch is encoded.
+                patch.collection.leave_to(self.garbage)
         elif stored is not None:
             self._changed_bytes += len(stored.value)
         self._changed[key] = stored

@@ -59,7 +59,7 @@ class PsyncReplica:
     def end(self) -> None:
         """Stop sending: the connection is gone."""
         self._task.cancel()
-        self._translator.release()
+        self._translator.release(self._client.view.garbage)
 
     async def _replicate(self) -> None:
         client = self._client
