@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 
-from retinue.core.collection import LIST, Collection, Patch
+from retinue.core.collection import LIST
+from retinue.core.datatypes import List
 from retinue.core.events import PromoteRequested
 from retinue.core.quorum import founder_names
 from retinue.links.network import NetworkPatch
@@ -19,7 +20,7 @@ class Push:
     keys, reads = ("jobs",), True
 
     def run(self, state):
-        patch = Patch(Collection(LIST), is_fresh=True)
+        patch = List.fresh()
         patch.push(b"job", is_left=False)
         return [("jobs", patch_content(patch, 0))]
 

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from retinue.core.collection import LIST, Collection, Patch
+from retinue.core.collection import LIST
+from retinue.core.datatypes import List
 from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import Condition, DiskLow, Outcome, Proposed, Reason, Received
 from retinue.core.messages import Confirm, Rejected, TransferRequest
@@ -58,7 +59,7 @@ def put(key, content="v"):
 
 
 def one_element():
-    patch = Patch(Collection(LIST), is_fresh=True)
+    patch = List.fresh()
     patch.push(b"a", is_left=False)
     return patch_content(patch, 0)
 

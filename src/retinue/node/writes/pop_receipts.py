@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from retinue.core.collection import HASH, LIST, Collection, Patch
+from retinue.core.datatypes import DATATYPES, Hash, List, SortedSet
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
 from retinue.core.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME
@@ -118,7 +119,7 @@ class PopReceipts(InternalCommand):
             return []
         stored, clients, most_bytes = self._stored(), [], max(map(len, values)) + WORKER_BYTES
         for client, (pop_receipt, _) in self._held.items():
-            encoded = stored.get(pop_receipt, b"")
+            encoded = stored.get_or(pop_receipt, b"")
             if 0 < len(encoded) < most_bytes and (popped := _decode(encoded)).type == LIST:
                 job = popped.elements[0]
                 record_bytes = with_envelope(len(job))
@@ -133,18 +134,18 @@ class PopReceipts(InternalCommand):
 
     def inherited(self) -> list[bytes]:
         """The pop receipts that earlier leaders have left."""
-        return list(self._stored())
+        return [pop_receipt for pop_receipt, _ in self._stored().items()]
 
-    def _stored(self) -> dict[bytes, bytes]:
+    def _stored(self) -> Hash:
         row = self._replica.read_committed(POP_RECEIPTS_NAME)
-        return row.collection.open().items if isinstance(row, CollectionRow) else {}
+        return Hash(row.collection) if isinstance(row, CollectionRow) else Hash.fresh()
 
     def drop_before(self, flush: Flush) -> bool:
         """Drop the pop receipts of a database that is about to be flushed. Returns whether they are gone."""
         if flush.pop_receipts is None and flush.database is not None and flush.rest is None:
             self._follow_leadership()
-            stored = self._stored()
-            flush.pop_receipts = [each for each in stored if flush.database.among([_decode(stored[each]).key])]
+            stored = self._stored().items()
+            flush.pop_receipts = [each for each, encoded in stored if flush.database.among([_decode(encoded).key])]
             if flush.pop_receipts:
                 self.due |= dict.fromkeys(flush.pop_receipts, False)
                 self.submit()
@@ -211,16 +212,16 @@ def _restore(popped: Popped, state: State, patches: dict[str, tuple[Patch, int]]
     if popped.key not in patches:
         row = state.get(popped.key)
         if isinstance(row, CollectionRow):
-            patches[popped.key] = Patch(row.collection), row.expires_ms
+            patches[popped.key] = DATATYPES[row.encoding](row.collection), row.expires_ms
         elif row is None and not 0 < popped.expires_ms <= state.now_ms:
-            patches[popped.key] = Patch(Collection(popped.type), is_fresh=True), popped.expires_ms
+            patches[popped.key] = DATATYPES[popped.type].fresh(), popped.expires_ms
         else:
             return
     patch, _ = patches[popped.key]
     if patch.base.type != popped.type:
         return
     for element in reversed(popped.elements):
-        if popped.type == LIST:
+        if isinstance(patch, List):
             patch.push(element, is_left=popped.is_left)
-        elif element[1] not in patch.collection.open().items:
+        elif isinstance(patch, SortedSet) and element[1] not in patch:
             patch.put(element[1], element[0])

@@ -13,7 +13,7 @@ import struct
 from collections import deque
 from itertools import islice
 
-from retinue.core.collection import LIST, Collection, Patch
+from retinue.core.datatypes import List
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Result
 from retinue.core.names import INTERNAL_EXPIRES_MS, TAKEN_JOBS_NAME
@@ -95,11 +95,11 @@ class SavedJobs(InternalCommand):
         records = list(islice(reversed(self._records), self._last_number - saved_number))
         records.reverse()
         if isinstance(row, CollectionRow):
-            patch = Patch(row.collection)
-            last_element = patch.put(saved_number, None)
+            patch = List(row.collection)
+            last_element = patch.pop(is_left=False) or b""
             records = _records_in(last_element) + records
         else:
-            patch = Patch(Collection(LIST), is_fresh=True)
+            patch = List.fresh()
         position = self._last_number - len(records)
         for start in range(0, len(records), _ELEMENT_RECORDS):
             part = records[start : start + _ELEMENT_RECORDS]
@@ -107,8 +107,7 @@ class SavedJobs(InternalCommand):
             patch.put(position, b"".join(part))
         limit_bytes = min(max(self._data_limit.max_bytes * LIST_FRACTION, MIN_LIST_BYTES), MAX_LIST_BYTES)
         while patch.collection.size_bytes > limit_bytes:
-            oldest_position, _ = patch.collection.open().order[0]
-            patch.put(oldest_position, None)
+            patch.pop(is_left=True)
         return [(TAKEN_JOBS_NAME, patch_content(patch, INTERNAL_EXPIRES_MS))]
 
     def finish(self, result: Result) -> None:
@@ -119,8 +118,7 @@ class SavedJobs(InternalCommand):
 def _last_number_in(row: Row | None) -> int:
     if not isinstance(row, CollectionRow):
         return 0
-    position, _ = row.collection.open().order[-1]
-    return int(position)
+    return List(row.collection).position_at(-1)
 
 
 def _records_in(element: bytes) -> list[bytes]:

@@ -14,9 +14,9 @@ from itertools import islice
 from typing import NamedTuple, Protocol
 
 from retinue.core.collection import STREAM
+from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
-from retinue.core.streams import last_id
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
@@ -71,7 +71,7 @@ class Waiter:
         """Whether the row of one of its keys is worth an attempt."""
         if not isinstance(row, CollectionRow) or row.encoding != self.type:
             return False
-        return not self.after_id or last_id(row.collection.open().order) > self.after_id
+        return not self.after_id or Stream(row.collection).last_id > self.after_id
 
     def wake(self) -> _Attempt:
         """The next attempt, for the executor."""
