@@ -121,12 +121,11 @@ class Collection:
         type_, count, size_bytes = self.type, self.count, self.size_bytes
         for field, value in changes.items():
             old = difference[field] = container.put(field, value)
-            if (old is None) is not (value is None):
-                added = 1 if old is None else -1
+            if added := (old is None) - (value is None):  # 1 for a new element, -1 for a removed one
                 count += added
-                size_bytes += added * element_bytes(type_, field, value if old is None else old)
-            elif old is not None and type_ != ZSET:
-                size_bytes += len(value) - len(old)
+                size_bytes += added * (ELEMENT_BYTES[type_] + (0 if type_ == LIST else len(field)))
+            if type_ != ZSET:
+                size_bytes += len(value or b"") - len(old or b"")
         self._neighbour, self._difference = Collection(type_, container, count, size_bytes), difference
         return self._neighbour
 
