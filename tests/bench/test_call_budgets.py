@@ -22,21 +22,18 @@ BUDGETS = {
     "SET EX": {"leader": 33.6, "follower": 3.7},
     "SET NX": {"leader": 46.9, "follower": 1.7},
     "INCR": {"leader": 16.7, "follower": 0.7},
-    "script": {"leader": 128.5, "follower": 3.7},
-    "HSET": {"leader": 68.0, "follower": 1.9},
-    "ZINCRBY": {"leader": 78.0, "follower": 3.9},
-    "LPUSH and RPOP": {"leader": 169.4, "follower": 0.7},
-    "MULTI of ten": {"leader": 454, "follower": 9.8},
-    "HSET and HGET, pipelines of 50": {"leader": 128.1, "follower": 2.2},
-    "Celery job": {"leader": 1863, "follower": 248},
-    "RQ job": {"leader": 6921, "follower": 1251},
+    "script": {"leader": 128.6, "follower": 3.7},
+    "HSET": {"leader": 59.0, "follower": 1.9},
+    "ZINCRBY": {"leader": 71.0, "follower": 6.9},
+    "LPUSH and RPOP": {"leader": 149.4, "follower": 0.7},
+    "MULTI of ten": {"leader": 350, "follower": 9.7},
+    "HSET and HGET, pipelines of 50": {"leader": 116.4, "follower": 2.1},
+    "Celery job": {"leader": 1728, "follower": 218},
+    "RQ job": {"leader": 6341, "follower": 1073},
     "HTTP PUT": {"leader": 71.8, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }
 """On Python 3.11; later versions make fewer calls."""
-
-LONG_WORKLOADS = {"MULTI of ten", "HSET and HGET, pipelines of 50", "Celery job", "RQ job"}
-"""They consist of commands like the others, so they are not repeated on the sharded table."""
 
 
 def counted(script, *options):
@@ -45,13 +42,12 @@ def counted(script, *options):
 
 @pytest.mark.parametrize("options", [[], ["--sharded"]], ids=["small table", "sharded table"])
 def test_each_operation_keeps_its_budget_on_each_role(options):
-    chosen = [workload for workload in BUDGETS if workload not in LONG_WORKLOADS] if options else []
-    calls = counted("lockstep.py", *options, *chosen)
-    assert calls.keys() == set(chosen or BUDGETS)
+    calls = counted("lockstep.py", *options)
+    assert calls.keys() == BUDGETS.keys()
     wrong = {
         (workload, role): calls[workload][role]
-        for workload in calls
-        for role, budget in BUDGETS[workload].items()
+        for workload, budgets in BUDGETS.items()
+        for role, budget in budgets.items()
         if not budget / 2 <= calls[workload][role] <= budget * TOLERANCE
     }
     assert wrong == {}
