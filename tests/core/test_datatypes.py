@@ -158,7 +158,7 @@ def test_members_are_counted_by_score_and_by_their_bytes():
 def test_the_removal_of_a_long_member_writes_the_short_ones(member, is_fresh):
     found = stored(SortedSet, {b"a": 1.0, member: 2.0, b"c": 3.0})
     found.remove_ranks([range(1, 2)], Unlimited())
-    assert (everything(found), found.is_fresh) == ([(1.0, b"a"), (3.0, b"c")], is_fresh)
+    assert (list(found.in_order()), found.is_fresh) == ([(1.0, b"a"), (3.0, b"c")], is_fresh)
 
 
 def test_the_last_id_of_a_stream_outlives_its_entries():

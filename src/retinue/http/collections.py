@@ -66,7 +66,7 @@ def json_from_collection(key: str, row: CollectionRow) -> object:
     if type_ == LIST:
         return [_string(element) for _, element in collection.elements()]
     if type_ == ZSET:
-        order = SortedSet(collection).at_ranks(range(collection.count))
+        order = SortedSet(collection).in_order()
         return [(_string(member), score if math.isfinite(score) else str(score)) for score, member in order]
     if type_ == SET:
         return [_string(member) for member, _ in sorted(Set(collection).items())]

@@ -55,8 +55,7 @@ def _perform(action: Action, row: Row | None) -> tuple[Writes, Popped | None]:
         popped = Popped(key, type_, [patch.pop(is_left=is_left)], is_left, expires_ms)
     elif name == "pop":
         assert isinstance(patch, SortedSet)
-        rank = 0 if is_left else patch.count - 1
-        ((score, member),) = patch.at_ranks(range(rank, rank + 1))
+        score, member = list(patch.in_order())[0 if is_left else -1]
         patch.remove([member])
         popped = Popped(key, type_, [(score, member)], is_left, expires_ms)
     else:

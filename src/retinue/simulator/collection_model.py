@@ -38,8 +38,7 @@ def value_of(row: Row | None) -> Value | None:
     if not isinstance(row, CollectionRow):
         return Value(0, (row.value,), row.expires_ms)
     if row.encoding == ZSET:
-        in_order = SortedSet(row.collection).at_ranks(range(row.collection.count))
-        return _value(row, [(member, score) for score, member in in_order])
+        return _value(row, [(member, score) for score, member in SortedSet(row.collection).in_order()])
     return _value(row, row.collection.elements())
 
 

@@ -29,6 +29,10 @@ class SortedSet(Keyed[float], Ranked[Scored]):
         container = self._open()
         return Elements(container.garbage, container.order.at_ranks(ranks))
 
+    def in_order(self) -> Iterable[Scored]:
+        """A copy of all scores with their members."""
+        return self.at_ranks(range(len(self._open().order)))
+
     def members_at(self, ranks: range) -> list[bytes]:
         """Like `at_ranks`, without the scores."""
         return [member for _, member in self._open().order.at_ranks(ranks)]
