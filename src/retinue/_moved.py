@@ -415,6 +415,7 @@ NAMES: dict[str, str] = {
     "node.expiry.alive": "node.ttl.alive",
     "node.expiry.now_ms": "node.ttl.now_ms",
     "node.jobs.Jobs": "node.tasks.SlicedTasks",
+    "node.limits.LONG_ITEMS": "node.work.LONG_ITEMS",
     "node.node.CONFIGURE_TIMEOUT_MS": "node.admin.control.CONFIGURE_TIMEOUT_MS",
     "node.node.MAX_SNAPSHOTS": "node.reads.MAX_SNAPSHOTS",
     "node.node.POLL_S": "node.reads.POLL_S",

@@ -14,8 +14,8 @@ from retinue.settings import ENTRY_BYTES_MAX, ENTRY_BYTES_PER_VALUE_BYTE, KEY_LI
 ITEM_BYTES = 200
 """What a key or an element counts towards the memory of a step, beside its own bytes."""
 
-LONG_ITEMS, LONG_BYTES = 10_000, 2 * MIB
-"""A step is announced before it handles more keys or elements, or more bytes."""
+LONG_BYTES = 2 * MIB
+"""A step is announced before it handles more bytes, or more than `work.LONG_ITEMS`."""
 
 ENTRY_SHARE, STEP_SHARE = 32, 16
 """The memory of a node, divided by these, bounds an entry and a step. Each takes several times its size at its peak."""
@@ -124,8 +124,9 @@ class StepLimits:
         # By default these two bound only the batches of HTTP.
         self.batch_keys = settings.batch_limit if settings.is_given("batch_limit") else math.inf
         self.batch_bytes = settings.batch_limit_bytes if settings.is_given("batch_limit_bytes") else math.inf
+        self.has_batch_limit = min(self.batch_keys, self.batch_bytes) < math.inf
         self.worker_bytes = self.returnable_bytes + WORKER_BYTES if self.returnable_bytes else 0
-        """They do not refuse a step of this size on a few collections."""
+        """The batch limits do not refuse a step of this size on a few collections."""
         self.request_bytes = int(min(self.step_bytes, max(self.argument_bytes + self.batch_bytes, self.worker_bytes)))
         self.transaction_bytes = int(min(self.step_bytes, max(self.batch_bytes, self.worker_bytes)))
 

@@ -11,7 +11,16 @@ ITEM_S = 1e-5
 BYTES_PER_ITEM = 8192
 """The bytes of a request or a reply."""
 
+COPIES_PER_ITEM, COMPARISONS_PER_ITEM = 100, 1000
+"""The references that a read copies, and the bytes that it compares with a pattern."""
+
 # --- budgets ---
+
+STEP_ITEMS = 8192
+"""A step of the executor starts no further command after so much, so that it does not block the event loop."""
+
+LONG_ITEMS = 10_000
+"""More work at once is announced to the cluster as a long step."""
 
 WINDOW_ITEMS = 2048
 """No pipeline starts a write while so much is in flight (`resp/connections/scheduler.py`)."""

@@ -18,9 +18,10 @@ from retinue.core.garbage import Garbage
 from retinue.core.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
 from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
-from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS, StepLimits
+from retinue.node.limits import ITEM_BYTES, LONG_BYTES, StepLimits
 from retinue.node.tasks import Pause, TaskQueue
 from retinue.node.ttl import alive, alive_now
+from retinue.node.work import LONG_ITEMS
 from retinue.node.writes.commands import LONG_SEARCH_KEYS
 from retinue.resp.protocol.replies import (
     LOADING,

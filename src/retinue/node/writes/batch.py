@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+import msgspec
+
 from retinue.core.collection import Patch
 from retinue.core.entries import (
     ROW_BYTES,
@@ -135,35 +137,24 @@ class Batch:
         return encode_single(key, content)
 
 
-class State:
+class State(msgspec.Struct):
     """The view of one lane's commands: the batch so far over committed state, without expired values."""
 
-    __slots__ = (
-        "_replica",
-        "batch",
-        "has_read_batch",
-        "has_refusal",
-        "has_written",
-        "now_ms",
-        "reads",
-        "version",
-        "work",
-    )
-
-    def __init__(self, replica: Replica, batch: Batch, now_ms: int) -> None:
-        self._replica, self.batch = replica, batch
-        self.now_ms = now_ms
-        """Wall-clock time against which TTLs are checked."""
-        self.reads: dict[str, int] = {}
-        """The keys read from committed state; see `Write.reads`."""
-        self.version = 0
-        """The highest committed version that was read."""
-        self.work = 0
-        """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
-        self.has_refusal = False
-        """One of the lane's commands was refused in this step."""
-        self.has_read_batch = self.has_written = False
-        """If either is set, the replies are valid only if the batch commits."""
+    _replica: Replica
+    batch: Batch
+    now_ms: int
+    """Wall-clock time against which TTLs are checked."""
+    reads: dict[str, int] = {}
+    """The keys read from committed state; see `Write.reads`."""
+    version: int = 0
+    """The highest committed version that was read."""
+    work: float = 0
+    """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
+    has_refusal: bool = False
+    """One of the lane's commands was refused in this step."""
+    has_read_batch: bool = False
+    has_written: bool = False
+    """After a write, or a read of the batch, the replies are valid only if the batch commits."""
 
     def get(self, key: str) -> Row | None:
         """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""

@@ -16,7 +16,8 @@ from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.core.log import Log
 from retinue.core.names import Database
 from retinue.core.table import Table
-from retinue.node.limits import ITEM_BYTES, LONG_BYTES, LONG_ITEMS
+from retinue.node.limits import ITEM_BYTES, LONG_BYTES
+from retinue.node.work import LONG_ITEMS
 from retinue.node.writes.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10

@@ -10,7 +10,7 @@ from retinue.core.leader import Leadership
 from retinue.core.names import MARK_START, TAKEN_JOBS_NAME
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
-from retinue.node.limits import LONG_ITEMS
+from retinue.node.work import LONG_ITEMS, STEP_ITEMS
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Writes
@@ -22,9 +22,6 @@ from retinue.node.writes.watched_keys import WatchedIndex
 
 STEP_BYTES = 1 << 20
 """A step runs commands for about this many bytes of writes, so that followers can start while the rest waits."""
-
-STEP_ITEMS = 8192
-"""A step does about this much work, so that it does not block the event loop. A key or changed element is one item."""
 
 LARGE_PENDING_BYTES = 32 << 20
 """No command runs while large entries of this total size are pending."""
@@ -39,7 +36,7 @@ class StepRunner:
         self._queue, self._host, self._replica = queue, queue.host, queue.replica
         self._conflicts, self._admission, self._watched = conflicts, admission, watched
         self._waiters, self._pop_receipts = waiters, waiters.pop_receipts
-        self._bytes_left = self._items_left = 0
+        self._bytes_left, self._items_left = 0, 0.0
         self._flush_version = 0
         """The version of the last flush, unless the core has refused a write of its step."""
 
@@ -140,7 +137,7 @@ class StepRunner:
             writes = command.run(state)
         except Exception:  # This is a step of the driver: an exception would stop the node.
             log.exception("a command failed and wrote nothing")
-            command, writes = FailedCommand(command), ()
+            command, writes, state.has_refusal = FailedCommand(command), (), True
         keys, free_bytes = command.keys, batch.free_bytes
         self._items_left -= (len(keys) or 1) + state.work
         state.work = 0
@@ -154,7 +151,8 @@ class StepRunner:
             # The ids of taken jobs share the entry of their pop. A large entry leaves them to the next tick.
             if TAKEN_JOBS_NAME in keys and free_bytes - batch.free_bytes <= self._admission.limits.entry_bytes // 2:
                 self._append(self._admission.saved_jobs.run(state), state)
-        state.has_refusal |= type(admitted) is FailedCommand
+        elif admitted is not None:
+            state.has_refusal = True
         return admitted
 
     def _append(self, writes: Writes, state: State) -> None:

@@ -9,8 +9,8 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
-from retinue.node.limits import LONG_ITEMS
 from retinue.node.tasks import SLICE_S
+from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
 from retinue.resp.commands.arguments import (
     INTEGER_MAX,
     SYNTAX_ERROR,
@@ -41,9 +41,6 @@ NO_KEYS = "ERR numkeys should be greater than 0"
 
 STEP_BYTES = 16 << 10
 """A task adds about so much to a reply in one step."""
-
-COPIES_PER_ITEM, _COMPARISONS_PER_ITEM = 100, 1000
-"""So many references are copied, or bytes compared with a pattern, in the time that changing an element takes."""
 
 
 # --- declaring ---
@@ -302,7 +299,7 @@ def scan_elements(client: ClientState, arguments: list[bytes], datatype: type[Ke
     words: list[bytes] = []
     for field, value in pairs:
         if pattern is not None:
-            view.expect(len(field) * pattern.size // _COMPARISONS_PER_ITEM)
+            view.expect(len(field) * pattern.size // COMPARISONS_PER_ITEM)
             yield None
         if pattern is None or pattern.matches(field):
             words += [field, score_text(value) if datatype is SortedSet else value] if has_values else [field]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
@@ -49,15 +48,15 @@ class AtomicCommand(Slot):
             draft.report_taken(connection.lane)
         if [*draft.used] != self.keys:
             self.keys = list(dict.fromkeys(self.keys) | draft.used)
-        self.needs_confirmation = bool(self.keys) or draft.has_listed_keys  # `PUBLISH` depends on no key.
+        self.needs_confirmation = len(self.keys) > 0 or draft.has_listed_keys  # `PUBLISH` depends on no key.
         self._is_unfinished = draft.is_unfinished
-        state.work = int((time.monotonic() - draft.begun_s) / ITEM_S)
+        state.work = (draft.checked_s - draft.begun_s) / ITEM_S
         if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
             if connection.reply_budget.held_bytes > draft.limits.reply_bytes:
                 self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
                 return ()
             reply = charge_reply(connection, reply, draft.message_bytes)
-        self._commit_reply, self._messages, self._has_writes = reply, draft.messages, bool(writes)
+        self._commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
         return writes
 
     def finish(self, result: Result) -> None:

@@ -17,8 +17,9 @@ from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import TAKEN_JOBS_NAME
-from retinue.node.limits import ITEM_BYTES, LONG_ITEMS, WORKER_KEYS
+from retinue.node.limits import ITEM_BYTES, WORKER_KEYS
 from retinue.node.ttl import alive
+from retinue.node.work import LONG_ITEMS
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.resp.execution.step_clock import LONG_S, StepClock
@@ -67,7 +68,7 @@ class Draft(View):
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
         self.has_listed_keys = False
-        self.begun_s = time.monotonic()
+        self.begun_s = self.checked_s = time.monotonic()
         self.messages: list[Message] = []
         """What is published if the work commits."""
         self.message_bytes = 0
@@ -108,6 +109,7 @@ class Draft(View):
             for stored in self._changed.values():
                 if stored is not None and stored.patch is not None:
                     stored.patch.base.open()  # Undo a large patch now, while the step is announced.
+            self.checked_s = time.monotonic()
             return error(str(failed)), ()
         finally:
             client.view = view
@@ -115,7 +117,8 @@ class Draft(View):
 
     def check(self) -> None:
         """Announce the work if it is long. Raises `CommandError` beyond a limit."""
-        if time.monotonic() > self.begun_s + LONG_S:
+        self.checked_s = time.monotonic()
+        if self.checked_s > self.begun_s + LONG_S:
             if self.clock.is_over():
                 raise StepTooLarge(self.clock.error)
             if self.clock.is_long:
@@ -124,9 +127,7 @@ class Draft(View):
         held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
         if held_bytes + self.message_bytes > limits.step_bytes:
             raise StepTooLarge(f"ERR {limits.memory_error}")
-        if (keys := len(self._changed)) <= limits.batch_keys and self._changed_bytes <= limits.batch_bytes:
-            return
-        if keys > 1 or self.changed_elements > 1:
+        if limits.has_batch_limit and ((keys := len(self._changed)) > 1 or self.changed_elements > 1):
             is_worker = self.changed_elements and 1 < keys <= WORKER_KEYS and self._changed_bytes < limits.worker_bytes
             if not is_worker:  # Under an operator's `batch_limit`, a collection counts half.
                 check_batch(self.client, keys - self._patched_keys // 2, self._changed_bytes)
@@ -183,7 +184,7 @@ class Draft(View):
         if (before := self._changed.get(key)) is not None:
             self._changed_bytes -= len(before.value)
         if stored is not None and (patch := stored.patch) is not None:
-            self._patched_keys += key not in self._changed
+            self._patched_keys += 0 if key in self._changed else 1
             self.changed_elements += len(patch.changes)
             self._changed_bytes += patch.size_bytes - ELEMENT_BYTES[stored.encoding] * len(patch.changes)
             if before is not None and before.patch is not None and not patch.is_fresh:

@@ -87,9 +87,11 @@ class Edits(msgspec.Struct):
     def keep(self) -> None:
         """Put the edits into the draft, all or none. An empty collection is deleted. Raises `CommandError`."""
         draft = self.draft
-        for raw_key, (edit, _, _) in self._edits.items():
-            if len(raw_key) > KEY_BYTES and edit.count and edit.changes:
-                draft.name_to_write(raw_key)  # This refuses the key, before anything is put.
+        for raw_key in self._edits:
+            if len(raw_key) > KEY_BYTES:
+                edit, _, _ = self._edits[raw_key]
+                if edit.count and edit.changes:
+                    draft.name_to_write(raw_key)  # This refuses the key, before anything is put.
         for edit, key, expires_ms in self._edits.values():
             if not edit.collection.count:
                 if not edit.is_fresh or draft.find(key) is not None:

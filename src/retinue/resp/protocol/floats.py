@@ -53,7 +53,7 @@ _INTEGER_SCORE = float(1 << 62)
 
 def parse_score(raw: bytes, message: str = _NOT_A_FLOAT) -> float:
     """A double that neither overflows nor underflows. Raises `CommandError`."""
-    if not _FLOAT.fullmatch(raw):
+    if not (raw.isdigit() or _FLOAT.fullmatch(raw)):
         raise CommandError(message)
     score = float(raw)
     if (not score or math.isinf(score)) and raw.lower().partition(b"e")[0].strip(b"+-.0infty"):
@@ -71,7 +71,7 @@ def parse_bound(raw: bytes) -> float:
 def score_text(score: float) -> bytes:
     """The shortest text that reads back as this score, laid out as Valkey does."""
     if score.is_integer() and abs(score) <= _INTEGER_SCORE:
-        return b"%.0f" % score
+        return b"%d" % int(score) if score else b"%.0f" % score  # Zero may have a sign.
     text = b"%r" % score
     if b"e" not in text and (len(text) - text.find(b".") <= 7 or 0.001 <= abs(score) < 10_000):
         return text
