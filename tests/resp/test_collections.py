@@ -13,6 +13,7 @@ import redis
 from retinue.core.collection import POSITION_GAP
 from retinue.core.datatypes import List, lists
 from retinue.resp.commands import elements, streams
+from retinue.resp.connections.connection import RespConnection
 from tests.resp.serving import Connect, encoded
 from tests.serving import Cluster, Host, Served, StartLeader
 from tests.waiting import until, wait_until
@@ -323,16 +324,15 @@ def test_a_long_read_pauses_and_shows_one_instant(
         fill(client, key, names(3000))
     conn, held = connect(served), []
     expected = [conn("MULTI"), conn(*read.split()), conn("EXEC")][-1]
-    start_task = served.resp.start_task
     monkeypatch.setattr(elements, "SLICE_S", 0)
     monkeypatch.setattr(lists, "SEARCH_STEP", 100)
-    monkeypatch.setattr(type(served.resp), "start_task", lambda _, *task: held.append(task))
+    monkeypatch.setattr(RespConnection, "start_task", lambda end, task: held.append(end.defer_reply().fill_from(task)))
     conn.send(encoded(*read.split()))
     wait_until(lambda: held)
     client.pipeline().hdel("hash", "02999").srem("set", "02999").zadd("zset", {"02999": 0}).rpop("list").execute()
 
     async def resume() -> None:
-        start_task(*held.pop())
+        served.node.tasks.run(held.pop())
 
     host.run(resume())
     assert b"*1\r\n" + conn.reply() == expected + b"\r\n"

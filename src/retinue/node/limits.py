@@ -65,12 +65,11 @@ class StepLimits:
         if size_bytes > self.argument_bytes:
             self._inherited_bytes = size_bytes
         # A job that grows with each return must not lift the limits without end.
-        largest_bytes = max(self.value_bytes, self._inherited_bytes, KEY_LIMIT_BYTES)
-        size_bytes = with_envelope(min(size_bytes, 2 * largest_bytes))
-        if (
-            size_bytes + WORKER_BYTES > min(self.value_bytes, self.batch_bytes)
-            or 2 * size_bytes > self.returnable_bytes
-        ):
+        if size_bytes > self.value_bytes:
+            size_bytes = min(size_bytes, 2 * max(self.value_bytes, self._inherited_bytes, KEY_LIMIT_BYTES))
+        size_bytes = with_envelope(size_bytes)
+        is_among_largest = 2 * size_bytes > self.returnable_bytes
+        if is_among_largest or size_bytes + WORKER_BYTES > min(self.value_bytes, self.batch_bytes):
             self._returnable_until_s = time.monotonic() + JOB_S
         if size_bytes > self.returnable_bytes:
             self.returnable_bytes = size_bytes

@@ -48,7 +48,7 @@ async def resign(node: Node) -> None:
 
 
 async def _drain_pop_receipts(node: Node) -> None:
-    """Wait until no receipt is left that would repeat a job. A follower waits too: its leader may be stopping."""
+    """Wait until no pop receipt could repeat a job. A follower waits too: its leader may be stopping."""
     node.executor.pop_receipts.is_stopping = True
     replica, end_s = node.replica, time.monotonic() + DRAIN_MS / 1000
     while time.monotonic() < end_s:

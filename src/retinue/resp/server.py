@@ -1,4 +1,4 @@
-"""The Redis protocol server: listener, connection limits, long-running tasks, and one flush per loop iteration."""
+"""The Redis protocol server: listener, connection limits, and one flush per loop iteration."""
 
 from __future__ import annotations
 
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry, Metric
 
     from retinue.node.node import Node
-    from retinue.resp.connections.slots import Slot
-    from retinue.resp.keys import ReplyTask
     from retinue.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -267,12 +265,6 @@ class RespServer(Collector):
     def commands_processed(self) -> int:
         """The number of known commands received so far."""
         return sum(self.calls.values()) - self.calls["unknown"]
-
-    # --- long-running tasks ---
-
-    def start_task(self, slot: Slot, task: ReplyTask) -> None:
-        """Run a task in slices, and fill the slot with its reply."""
-        self.node.tasks.run(slot.fill_from(task))
 
     # --- one flush per loop iteration ---
 

@@ -73,7 +73,7 @@ def zadd(edits: Edits, arguments: list[bytes]) -> bytes:
         new = _new_score(old, score, flags) if flags else score
         if new is not None and new != old:
             found.put(member, new or 0.0)  # A score of -0 is stored as 0.
-            counted += old is None or b"CH" in flags
+            counted += 1 if old is None or b"CH" in flags else 0
     return score_reply(edits.protocol, new) if b"INCR" in flags else integer(counted)
 
 

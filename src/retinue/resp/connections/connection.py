@@ -270,7 +270,7 @@ class RespConnection(ClientState, asyncio.Protocol):
 
     def start_task(self, task: ReplyTask) -> None:
         """Reply with the result of a long-running task; other clients are served meanwhile."""
-        self.server.start_task(self.defer_reply(), task)
+        self.node.tasks.run(self.defer_reply().fill_from(task))
 
     def wait_for_followers(self, needed: int, timeout_ms: int, reply: Callable[[int], bytes]) -> None:
         """Reply when `needed` followers have all writes of this client; see `FollowerWait`."""

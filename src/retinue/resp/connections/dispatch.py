@@ -34,7 +34,6 @@ log = logging.getLogger("retinue.resp.connection")
 LOOKAHEAD = 8
 """A read joins the lane only if a write may follow within so many requests. Otherwise waiting is cheaper."""
 
-_OVERLOADED = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
 _WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
 
 
@@ -180,7 +179,8 @@ def _admit_write(connection: RespConnection, command: CommandSpec, arguments: li
             transaction.note_refusal()
             connection.discard()
         connection.has_failed_write = True
-        raise CommandError(refusal(connection.node, _OVERLOADED).decode().removeprefix("-").rstrip())
+        reply = refusal(connection.node, Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED))
+        raise CommandError(reply.decode().removeprefix("-").rstrip())
     budget.reserve(size_bytes, reply_bytes)
     scheduler.allowance -= items + (size_bytes + reply_bytes) // BYTES_PER_ITEM
     return True

@@ -202,7 +202,7 @@ class Draft(View):
     def take(self, elements: list[bytes]) -> None:
         """Note elements that the client takes, and may record or put back."""
         self.taken += elements
-        self.limits.allow_return(max(map(len, elements)))
+        self.limits.allow_return(len(elements[0]) if len(elements) == 1 else max(map(len, elements)))
 
     def report_taken(self, lane: Lane) -> None:
         """Tell the reserve what the work has taken. If it saves the ids, their list is a key of the work."""

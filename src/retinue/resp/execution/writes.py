@@ -50,9 +50,6 @@ class KeySteps(msgspec.Struct, frozen=True):
     """Whether a collection is an error."""
 
 
-WRONG_TYPE_REPLY = error(WRONG_TYPE)
-
-
 class FlushAll(msgspec.Struct, frozen=True):
     """A command that deletes all keys, or all of one database."""
 
@@ -135,7 +132,7 @@ class StepsCommand(Slot):
             key = self.keys[0]
             row = state.get(key)
             if row is not None and row.encoding >= HASH and self._needs_string:
-                self.commit_reply = WRONG_TYPE_REPLY
+                self.commit_reply = error(WRONG_TYPE)
                 return ()
             before = None if row is None else stored_value_of(row)
             self.commit_reply, after = self._step(before)
