@@ -21,6 +21,10 @@ def test_it_agrees_with_a_plain_list_while_it_grows_and_empties(seed, monkeypatc
         else:
             item = model.pop(rng.choice([0, -1, rng.randrange(len(model))]))
             assert ranked.pop(*ranked.find(item)) == item
+        if model:
+            rank = rng.randrange(len(model))
+            model[rank] = (model[rank][0], step)
+            ranked.replace(*ranked.find(model[rank][:1]), model[rank])
         assert (len(ranked), list(ranked), list(reversed(ranked))) == (len(model), model, model[::-1])
         assert len(ranked.chunks) == 1 or all(3 <= len(chunk) <= 8 for chunk in ranked.chunks)
         bound = (rng.random(),)

@@ -18,7 +18,7 @@ def replies(conn, commands):
     "commands",
     [
         ["HSET large f {}", "HGET large f"],
-        ["HSET small f {}", "HVALS small"],
+        ["HSET small f {}", "HGETALL small"],
         ["SET k {} EX 100", "GET k"],
         ["GET absent", "SET k {}", "GET k"],
         ["DEL k", "SET k {}", "MGET absent k"],
@@ -110,3 +110,9 @@ def test_a_read_neither_waits_for_the_write_of_another_client_nor_pins_a_ttl(hos
             assert conn("GET", "lock") == b"$-1"
     finally:
         cluster.stop()
+
+
+def test_hkeys_and_hvals_agree_on_the_order_of_the_fields(start_leader, connect):
+    commands = ["HSET h a A b B", "HDEL h a", "HSET h a A", "HKEYS h", "SET x 1", "HVALS h"]
+    *_, fields, _, values = replies(connect(start_leader()), commands)
+    assert fields.upper() == values

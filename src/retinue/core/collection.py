@@ -235,7 +235,7 @@ class Patch:
             collection.size_bytes += value_bytes - len(old)
         return old
 
-    def update(self, changes: Mapping[Any, Any]) -> None:
+    def update(self, changes: Mapping[Any, Any], /) -> None:
         """Put each of these fields."""
         for field, value in changes.items():
             self.put(field, value)

@@ -221,7 +221,7 @@ class Series(Container, Generic[_F]):
         elif value is None:
             order.pop(number, offset)
         else:
-            chunks[number][offset] = field, value
+            order.replace(number, offset, (field, value))
         return old
 
     def copy(self) -> Elements:

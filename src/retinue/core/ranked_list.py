@@ -1,7 +1,7 @@
 """A sorted list in chunks, which finds an item by its value or by its rank in O(log n).
 
-Job queues create and empty short lists all the time, and use long ones at their ends. So a short list is one chunk with
-nothing beside it, and the index of ranks is built only when a rank in an inner chunk is needed.
+Job queues create and empty short lists all the time, and use long ones at their ends. So a short list is one chunk,
+and the index of ranks is built only when a rank in an inner chunk is needed.
 """
 
 from __future__ import annotations
@@ -22,11 +22,13 @@ _last = itemgetter(-1)
 class RankedList(Generic[_T]):
     """Tuples in ascending order. A *spot* is the number of a chunk and an offset in it, valid until the next change."""
 
-    __slots__ = ("_length", "_sums", "chunks")
+    __slots__ = ("_length", "_maxima", "_sums", "chunks")
 
     def __init__(self) -> None:
         self.chunks: list[list[_T]] = [[]]
         self._length = 0
+        self._maxima: list[_T] = []
+        """The last item of each chunk but the last."""
         self._sums: list[int] | None = None
         """The index of ranks: a Fenwick tree over the lengths of the chunks."""
 
@@ -43,12 +45,14 @@ class RankedList(Generic[_T]):
 
     def find(self, bound: tuple[Any, ...]) -> tuple[int, int]:
         """The spot of the first item that is not below `bound`, or else the spot after the last item."""
-        chunks = self.chunks
-        number = bisect_left(chunks, bound, 0, len(chunks) - 1, key=_last) if len(chunks) > 1 else 0
-        return number, bisect_left(chunks[number], bound)
+        tail = self.chunks[-1]
+        if not tail or bound > tail[-1]:  # Timestamps, the usual scores, arrive in order.
+            return len(self._maxima), len(tail)
+        number = bisect_left(self._maxima, bound)
+        return number, bisect_left(self.chunks[number], bound)
 
     def insert(self, number: int, offset: int, item: _T) -> None:
-        """Add an item at the spot where it belongs."""
+        """Add an item at the spot that `find` gives for it."""
         chunk = self.chunks[number]
         chunk.insert(offset, item)
         self._length += 1
@@ -65,14 +69,25 @@ class RankedList(Generic[_T]):
         if len(chunks) > 1 and len(chunks[number]) < MIN_CHUNK:
             left = max(number - 1, 0)
             self._rechunk(left, left + 2, chunks[left] + chunks[left + 1])
-        elif self._sums is not None:
+            return item
+        if number < len(self._maxima):
+            self._maxima[number] = chunks[number][-1]
+        if self._sums is not None:
             _add_to(self._sums, number, -1)
         return item
+
+    def replace(self, number: int, offset: int, item: _T) -> None:
+        """Replace the item at a spot by one that belongs there too."""
+        self.chunks[number][offset] = item
+        if number < len(self._maxima):
+            self._maxima[number] = self.chunks[number][-1]
 
     def _rechunk(self, start: int, stop: int, items: list[_T]) -> None:
         """Replace a range of chunks by one with their items, or by two if one would be too long."""
         half = len(items) // 2
-        self.chunks[start:stop] = [items[:half], items[half:]] if len(items) > MAX_CHUNK else [items]
+        self.chunks[start:stop] = parts = [items[:half], items[half:]] if len(items) > MAX_CHUNK else [items]
+        self._maxima[start:stop] = map(_last, parts)
+        del self._maxima[len(self.chunks) - 1 :]
         self._sums = None
 
     # --- by rank ---

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import compress, count, islice, repeat
 from operator import eq, itemgetter
 
@@ -28,8 +28,11 @@ class List(Ranked[bytes]):
     __slots__ = ()
 
     TYPE = LIST
+
+    # These narrow the types of inherited methods.
     _open: Callable[[], Series[int]]
     put: Callable[[int, bytes | None], bytes | None]
+    update: Callable[[Mapping[int, bytes | None]], None]
 
     def push(self, element: bytes, *, is_left: bool) -> None:
         """Add an element at one end."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import Generic, Protocol, TypeVar
 
@@ -37,6 +37,7 @@ class Keyed(Datatype, Generic[_V]):
     # These narrow the types of inherited methods.
     _open: Callable[[], Map[_V]]
     put: Callable[[bytes, _V | None], _V | None]
+    update: Callable[[Mapping[bytes, _V | None]], None]
 
     def __contains__(self, field: bytes) -> bool:
         return field in self._open().items

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("retinue.resp.connection")
 
+SHORT_READ_ARGUMENTS = 16
 LOOKAHEAD = 8
 """A read joins the lane only if a write may follow within so many requests. Otherwise waiting is cheaper."""
 
@@ -126,6 +127,9 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     """Put a short read between two writes into the lane. False if it must wait for the earlier replies instead."""
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
     if not (command.reads_keyspace and connection.lane.commands) or scheduler.allowance <= 0:
+        return False
+    # HKEYS and HVALS must agree on the order of the fields, which may differ between a batch and committed state.
+    if len(arguments) > SHORT_READ_ARGUMENTS or command.name in ("hkeys", "hvals"):
         return False
     is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
     if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):
