@@ -50,7 +50,7 @@ def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(host, connect)
 
 
 def test_a_follower_serves_the_reads_between_the_writes_that_it_refuses(cluster, connect):
-    found = replies(connect(cluster.followers[0]), ["INCR mixed", "GET mixed", "INCR mixed"])
+    found = replies(connect(cluster.followers[0]), ["INCR never-written", "GET never-written", "INCR never-written"])
     assert [reply.split()[0] for reply in found] == [b"-READONLY", b"$-1", b"-READONLY"]
 
 
