@@ -4,6 +4,7 @@ import pytest
 
 from tests.resp.serving import encoded
 from tests.serving import Cluster
+from tests.waiting import wait_until
 
 WRITES = [
     *map(str.split, ("SADD set a", "SREM set b", "ZADD scores 1 a", "HDEL none f", "LTRIM none 1 0", "LPOP none")),
@@ -20,6 +21,9 @@ def three(host, connect):
     cluster = Cluster(host, write_quorum=1, failover_ms=0, peer_timeout_ms=600_000)
     conn = connect(cluster.leader)
     assert [conn("SADD", "set", "a"), conn("ZADD", "scores", 1, "a"), conn("SETNX", "text", "a")] == [b":1"] * 3
+    # A slow script is a long step, which holds all deadlines until a write quorum has applied these writes.
+    followers = cluster.leader.node.replica.leadership.reconfiguration.followers
+    wait_until(lambda: all(each.trusted >= cluster.leader.last_version for each in followers))
     yield cluster
     cluster.stop()
 
