@@ -171,7 +171,7 @@ class Node:
         control = Control(self.cluster, self.driver, self.memory)
         self.config, self.configure, self.promote = control.config, control.configure, control.promote
         self.leaders = self.driver.leaders
-        self.tasks = self.driver.tasks
+        self.tasks = self.jobs = self.driver.tasks  # The second name is the earlier one.
         self._indexing: asyncio.Future[None] | None = None
         self.started_s = time.monotonic()
         # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
@@ -185,8 +185,8 @@ class Node:
         """Run a command after the earlier ones of its lane."""
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
-        self.is_syncing = self.driver.is_syncing
-        """Whether a read must wait for the disk; see `when_synced`."""
+        self.is_syncing = self.is_unsettled = self.driver.is_syncing
+        """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 
     # --- lifecycle ---
 
@@ -466,6 +466,9 @@ class Node:
     def when_synced(self, callback: Callable[[], None]) -> None:
         """While `is_syncing`: call `callback` as soon as that ends, before the next write. It must not raise."""
         self.driver.on_synced.append(callback)
+
+    when_settled = when_synced
+    """The earlier name."""
 
     def _read_response(
         self, key: str, name: str, result: ReadResult, given: tuple[int, int] | None = None, at_ms: int | None = None
