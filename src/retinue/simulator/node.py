@@ -63,7 +63,8 @@ SNAPSHOT_MS = 100.0
 BROKEN_STREAMS = 0.1
 """The share of snapshot streams that are aborted."""
 
-JOB_STEP_MS = 2.0
+TASK_STEP_MS = 2.0
+JOB_STEP_MS = TASK_STEP_MS  # The earlier name.
 
 _SAVES = frozenset(get_args(Save))
 _TICK = Tick()
@@ -278,14 +279,18 @@ class SimulatedNode:
                 self.inbox.append(_TICK)
                 self._run(incarnation)
 
-    def _run_task(self, job: Generator[None, None, None]) -> None:
-        """Run sliced work, a step every `JOB_STEP_MS`."""
+    def _run_task(self, task: Generator[None, None, None]) -> None:
+        """Run sliced work, a step every `TASK_STEP_MS`."""
 
         def step() -> None:
-            if self.paused or next(job, job) is None:
-                self._run_task(job)
+            if not self.paused:
+                try:
+                    next(task)
+                except StopIteration:
+                    return
+            self._run_task(task)
 
-        _Timer(self, JOB_STEP_MS, step)
+        _Timer(self, TASK_STEP_MS, step)
 
     def _run(self, incarnation: int) -> None:
         """Step all queued events, then commit."""
