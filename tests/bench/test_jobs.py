@@ -1,13 +1,14 @@
-"""The job benchmark: its schedule, its plot, and a short run on both systems."""
+"""The job benchmarks: the schedule of faults, the plot, and short runs."""
 
 import json
 
 import pytest
 import redis
 
-from bench import jobs, jobs_plot
+from bench import jobs, jobs_load, jobs_plot
 from bench.jobs_apps import App
 from bench.jobs_run import JOBS_PER_S, Fault, Load, Tally, schedule
+from bench.systems.contract import Work
 from tests.waiting import wait_until
 
 
@@ -49,3 +50,13 @@ def test_a_short_run_counts_the_jobs_of_both_systems(tmp_path, monkeypatch):
     tallies = [tally for run in json.loads(report.read_text())["runs"] for tally in run["tallies"]]
     assert [tally["acknowledged"] > 0 for tally in tallies] == [True] * 4
     assert plot.read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("library", "results"), [("celery", "celery-task-meta-*"), ("rq", "rq:results:*")])
+def test_the_rate_of_jobs_counts_those_that_stored_a_result(library, results, retinue_node, tmp_path):
+    port = retinue_node.leader.redis_address[1]
+    measured = jobs_load.run(Work(what=library, connections=1, seconds=0.2), port, tmp_path)
+    with redis.Redis(port=port) as client:
+        assert len(client.keys(results)) == measured.all == measured.count + jobs_load.WARM_UP_JOBS
+    assert measured.count >= jobs_load.BURST

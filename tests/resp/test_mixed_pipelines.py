@@ -1,8 +1,11 @@
 """Reads and transactions between the writes of a pipeline share their log entries, and reply as if they had waited."""
 
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
+import redis
 
 from tests.resp.serving import encoded
 from tests.serving import Cluster
@@ -116,3 +119,41 @@ def test_hkeys_and_hvals_agree_on_the_order_of_the_fields(start_leader, connect)
     commands = ["HSET h a A b B", "HDEL h a", "HSET h a A", "HKEYS h", "SET x 1", "HVALS h"]
     *_, fields, _, values = replies(connect(start_leader()), commands)
     assert fields.upper() == values
+
+
+def count_until_disconnected(url, name, acknowledged):
+    """Send pipelines of 500 rounds. Each round changes a counter and a list in one transaction, and reads both."""
+    write = [("MULTI",), ("INCR", f"{name}:count"), ("RPUSH", f"{name}:list", "x"), ("EXEC",)]
+    commands = [*write, ("GET", f"{name}:count"), ("LLEN", f"{name}:list")]
+    with redis.from_url(url, single_connection_client=True) as client, suppress(redis.ConnectionError):
+        conn = client.connection
+        while True:
+            conn.send_packed_command(conn.pack_commands(commands * 500))
+            for _ in range(500):
+                count = acknowledged[name] + 1
+                assert [conn.read_response() for _ in commands][3:] == [[count, count], b"%d" % count, count]
+                acknowledged[name] = count
+
+
+@pytest.mark.retinue(tls=True, require_token=True)
+def test_long_pipelines_keep_what_they_acknowledged_when_leaders_are_killed(retinue_cluster):
+    acknowledged = dict.fromkeys("abc", 0)
+    for _ in range(2):
+        leader, url = retinue_cluster.leader, retinue_cluster.redis_url
+        enough = max(acknowledged.values()) + 600
+        with ThreadPoolExecutor() as pool:
+            clients = [pool.submit(count_until_disconnected, url, name, acknowledged) for name in acknowledged]
+            try:
+                wait_until(lambda enough=enough: min(acknowledged.values()) > enough, "a second pipeline", 60)
+            finally:
+                leader.kill()
+                for client in clients:
+                    client.result()
+        retinue_cluster.wait_for_leader()
+        with redis.from_url(retinue_cluster.redis_url) as client:
+            for name, count in acknowledged.items():
+                stored = client.incrby(f"{name}:count", 0)
+                assert count <= stored == client.llen(f"{name}:list") <= count + 500
+                acknowledged[name] = stored
+        leader.start()
+        retinue_cluster.wait_for_replication()
