@@ -237,4 +237,4 @@ def _shows(entry: Entry, key: str, row: Row) -> bool:
 def _same_content(one: Entry, other: Entry) -> bool:
     if (one.kind, one.key, one.request_id) != (other.kind, other.key, other.request_id):
         return False
-    return (one.value, one.encoding) == (other.value, other.encoding)
+    return (one.value, one.encoding, one.expires_ms) == (other.value, other.encoding, other.expires_ms)
