@@ -115,10 +115,28 @@ def test_a_read_neither_waits_for_the_write_of_another_client_nor_pins_a_ttl(hos
         cluster.stop()
 
 
-def test_hkeys_and_hvals_agree_on_the_order_of_the_fields(start_leader, connect):
-    commands = ["HSET h a A b B", "HDEL h a", "HSET h a A", "HKEYS h", "SET x 1", "HVALS h"]
+def test_a_read_does_not_tie_a_message_to_the_open_batch(host, connect):
+    cluster = Cluster(host, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=1500)
+    try:
+        writer, publisher = connect(cluster.leader), connect(cluster.leader)
+        ends = [cluster.leader.resp.connections[int(conn("CLIENT", "ID")[1:])] for conn in (writer, publisher)]
+
+        async def receive_together():
+            ends[0].data_received(encoded("SET", "k", "v"))
+            ends[1].data_received(encoded("PUBLISH", "c", "m") + encoded("GET", "k") + encoded("PUBLISH", "c", "m"))
+
+        with cluster.holding_back():
+            host.run(receive_together())
+            assert [publisher.reply() for _ in range(3)] == [b":0\r\n", b"$-1\r\n", b":0\r\n"]
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.parametrize("read", [["HKEYS h"], ["MULTI", "INCR n", "HKEYS h", "EXEC"]], ids=["plain", "MULTI"])
+def test_hkeys_and_hvals_agree_on_the_order_of_the_fields(start_leader, connect, read):
+    commands = ["HSET h a A b B", "HDEL h a", "HSET h a A", *read, "SET x 1", "HVALS h"]
     *_, fields, _, values = replies(connect(start_leader()), commands)
-    assert fields.upper() == values
+    assert fields.upper().endswith(values)
 
 
 def count_until_disconnected(url, name, acknowledged):

@@ -183,6 +183,8 @@ class Node:
         """The fast path of a counter, such as a lone `INCR`."""
         self.submit = self.executor.submit
         """Run a command after the earlier ones of its lane."""
+        self.resume_lane = self.executor.queue.resume
+        """Let the remaining commands of a paused lane run."""
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
         self.is_syncing = self.is_unsettled = self.driver.is_syncing

@@ -255,6 +255,8 @@ class Lane:
     commands: deque[Command | SoloWrite] = field(default_factory=deque)
     is_active: bool = False
     """The lane is in the executor's queue, or waits for the result of its entry."""
+    is_paused: bool = False
+    """The client must take its replies before further commands run. It submits none until `WriteQueue.resume`."""
     is_internal: bool = False
     """The lane has an `InternalCommand`, and no client."""
     deadline: float = 0.0

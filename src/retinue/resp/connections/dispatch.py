@@ -33,7 +33,7 @@ log = logging.getLogger("retinue.resp.connection")
 
 SHORT_READ_ARGUMENTS = 16
 LOOKAHEAD = 8
-"""A read joins the lane only if a write may follow within so many requests. Otherwise waiting is cheaper."""
+"""A read joins the lane only if it is that short, and a write may follow within so many requests."""
 
 _WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
 
@@ -128,8 +128,8 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
     if not (command.reads_keyspace and connection.lane.commands) or scheduler.allowance <= 0:
         return False
-    # HKEYS and HVALS must agree on the order of the fields, which may differ between a batch and committed state.
-    if len(arguments) > SHORT_READ_ARGUMENTS or command.name in ("hkeys", "hvals"):
+    # A lane that begins with `PUBLISH` may need no entry, but a read of the open batch would tie it to one.
+    if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
         return False
     is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
     if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):
@@ -147,7 +147,7 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
 
 
 def _is_free_to_read(connection: RespConnection, key: str) -> bool:
-    """Whether reading a key in the lane adds no wait for another client's write, and pins no further TTL."""
+    """Whether reading a key in the lane adds no wait for another client's entry, and pins no further TTL."""
     if (leadership := connection.node.replica.leadership) is None:
         return False
     if any(key in earlier.keys for earlier in islice(reversed(connection.lane.commands), LOOKAHEAD)):

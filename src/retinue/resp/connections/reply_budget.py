@@ -2,7 +2,7 @@
 
 Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
 is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the values have grown
-meanwhile, the replies count towards the server's buffer limit, and beyond `reply_bytes` commands are refused.
+meanwhile, the lane pauses whenever its replies exceed the budget, until the client has taken them.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 _LOOKUPS = {"hget", "hexists", "hlen", "llen", "scard", "sismember", "ttl", "type", "xlen", "zcard", "zscore"}
 """Reads that are cheap on a collection of any size, so that they can be run once more to measure their reply."""
 
-_UNBOUNDED = {"eval", "evalsha", "hrandfield", "srandmember", "zrandmember"}
-_UNBOUNDED |= {"blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"}
-"""Commands whose reply has no bound that is known beforehand."""
+_MUST_WAIT = {"eval", "evalsha", "hkeys", "hvals", "hrandfield", "srandmember", "zrandmember"}
+_MUST_WAIT |= {"blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"}
+"""Their replies have no known bound. `HKEYS` and `HVALS` must agree on an order of fields, which a batch may change."""
 
 SMALL_REPLY_BYTES = 1024
 """Replies up to this size are not counted: the write window bounds their number."""
@@ -70,9 +70,9 @@ class ReplyBudget:
     def bound(self, client: ClientState, command: CommandSpec, arguments: list[bytes], queued_bytes: int = 0) -> int:
         """The size of a reply at most, after the writes in flight and a transaction. `BUDGET_BYTES` if unknown."""
         written_bytes = self._written_bytes + queued_bytes
-        if command.role is Role.WRITE and not (command.name in _UNBOUNDED or returns_value(command, arguments)):
+        if command.role is Role.WRITE and not (command.name in _MUST_WAIT or returns_value(command, arguments)):
             return 0
-        if self.values_may_grow or command.movable_keys or not command.keys[0] or command.name in _UNBOUNDED:
+        if self.values_may_grow or command.movable_keys or not command.keys[0] or command.name in _MUST_WAIT:
             return BUDGET_BYTES
         try:
             if command.name in _LOOKUPS and isinstance(reply := command.run(client, arguments), bytes):
@@ -107,5 +107,6 @@ def charge_reply(connection: RespConnection, reply: bytes, message_bytes: int = 
     if connection.transport.is_closing():
         return b""
     connection.reply_budget.held_bytes += len(reply)
+    connection.lane.is_paused = connection.reply_budget.held_bytes >= BUDGET_BYTES and len(connection.lane.commands) > 1
     connection.server.track_buffered(len(reply) + message_bytes)
     return reply
