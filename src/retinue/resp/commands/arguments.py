@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from retinue.core.names import DATABASES
+from retinue.resp.client_state import ClientState
 from retinue.resp.protocol.replies import CommandError
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
-
 
 ECHOED_NAME_BYTES = 128
 

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
 from retinue.resp.execution.writes import KeySteps, StoredValue
 from retinue.resp.protocol.floats import add_floats, parse_float
 from retinue.resp.protocol.replies import CommandError, bulk, error, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @command("incr decr", 2, WRITE, ONE_KEY)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from retinue.core.collection import LIST, STREAM, ZSET
 from retinue.node.writes.pop_receipts import Popped
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands import lists, sorted_sets
 from retinue.resp.commands.arguments import INTEGER_MAX, word_of
 from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of, read_later
@@ -22,9 +22,6 @@ from retinue.resp.execution.writes import check_batch
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import parse_score, score_reply
 from retinue.resp.protocol.replies import NO_LIST, NULLS, CommandError, array, bulk
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 _KEYS_BEFORE_TIMEOUT = (1, -2, 1)
 
@@ -106,18 +103,16 @@ def blmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
 def bzpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BZPOPMIN key [key ...] timeout: ZPOPMIN from the first of these keys that has members. BZPOPMAX: ZPOPMAX."""
     wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BZPOPMIN", 1)
-    return _blocking(
-        client, wanted.keys, ZSET, _timeout_s(client, arguments[-1]), partial(_pop_sorted_set, wanted, True)
-    )
+    attempt = partial(_pop_sorted_set, wanted, True)
+    return _blocking(client, wanted.keys, ZSET, _timeout_s(client, arguments[-1]), attempt)
 
 
 @command("bzmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
 def bzmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]: ZMPOP that waits for members."""
     wanted = multi_pop_of(arguments[2:], sorted_sets.ENDS)
-    return _blocking(
-        client, wanted.keys, ZSET, _timeout_s(client, arguments[1]), partial(_pop_sorted_set, wanted, False)
-    )
+    attempt = partial(_pop_sorted_set, wanted, False)
+    return _blocking(client, wanted.keys, ZSET, _timeout_s(client, arguments[1]), attempt)
 
 
 @command("brpoplpush", 4, WRITE, TWO_KEYS)

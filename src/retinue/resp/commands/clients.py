@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from retinue.resp import info
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, integer_of, options_of, printable, word_of
 from retinue.resp.commands.table import PUBLIC, READ, WRITE, command, container
 from retinue.resp.execution.draft import Draft
 from retinue.resp.protocol.replies import NULLS, OK, CommandError, array, bulk, integer, mapping, page, text
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @command("ping", -1, READ, in_scripts=True)

@@ -6,11 +6,12 @@ import random
 import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import (
     INTEGER_MAX,
     SYNTAX_ERROR,
@@ -26,9 +27,6 @@ from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Pattern, ReplyTask, View
 from retinue.resp.protocol.floats import score_reply, score_text
 from retinue.resp.protocol.replies import NULLS, CommandError, bulk, reply_too_large
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 Editor = Callable[[Edits, list[bytes]], bytes]
 Reader = Callable[["ClientState", list[bytes]], bytes | ReplyTask]

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from retinue.core.datatypes import Hash
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited, word_of
 from retinue.resp.commands.elements import (
     all_of,
@@ -22,9 +21,6 @@ from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import add_floats, parse_float
 from retinue.resp.protocol.replies import OK, ONE, ZERO, CommandError, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @editing("hset hmset", -4)

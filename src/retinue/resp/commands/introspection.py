@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from retinue.resp import info
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, printable, word_of
 from retinue.resp.commands.table import (
     COMMANDS,
@@ -30,9 +29,6 @@ from retinue.resp.protocol.replies import (
     strings,
     text,
 )
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @command("info", -1, READ, in_multi=False)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from retinue.core.collection import TYPE_NAMES
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, each_option, integer_of, options_of, word_of
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
 from retinue.resp.execution.draft import Atomic, Draft
@@ -12,9 +11,6 @@ from retinue.resp.execution.edits import copy_of
 from retinue.resp.execution.writes import FlushAll, KeySteps
 from retinue.resp.keys import KEYS_PER_SLICE, Pattern, ReplyTask, count_many, find_all, find_some
 from retinue.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, array, bulk, integer, status, text
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 def is_long(client: ClientState, arguments: list[bytes]) -> bool:
@@ -127,9 +123,8 @@ def randomkey(client: ClientState, arguments: list[bytes]) -> bytes:
 @command("del unlink", -2, WRITE, ALL_KEYS)
 def delete(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """DEL key [key ...]: deletes keys; UNLINK is the same."""
-    return KeySteps(
-        list(map(client.view.name_of, arguments[1:])), lambda stored: (ZERO, None) if stored is None else (ONE, None)
-    )
+    names = list(map(client.view.name_of, arguments[1:]))
+    return KeySteps(names, lambda stored: (ZERO, None) if stored is None else (ONE, None))
 
 
 @command("delifeq", 3, WRITE, ONE_KEY)
@@ -145,11 +140,8 @@ def delifeq(client: ClientState, arguments: list[bytes]) -> KeySteps:
 @command("rename renamenx", 3, WRITE, TWO_KEYS)
 def rename(client: ClientState, arguments: list[bytes]) -> Atomic:
     """RENAME key newkey: moves a value with its TTL. RENAMENX: only if newkey has no value."""
-    source, target, replaces = (
-        client.view.name_of(arguments[1]),
-        client.view.name_to_write(arguments[2]),
-        word_of(arguments[0]) == "RENAME",
-    )
+    source, target = client.view.name_of(arguments[1]), client.view.name_to_write(arguments[2])
+    replaces = word_of(arguments[0]) == "RENAME"
 
     def work(draft: Draft) -> bytes:
         if (stored := draft.get(source)) is None:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from retinue.core.datatypes import List, NoRoom
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, each_option, integer_of
 from retinue.resp.commands.elements import (
     NOT_POSITIVE,
@@ -27,9 +26,6 @@ from retinue.resp.execution.draft import Draft
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.replies import NO_LIST, NULLS, OK, ZERO, CommandError, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 ENDS = ("LEFT", "RIGHT")
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from retinue.node.limits import StepLimits
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import printable
 from retinue.resp.commands.table import READ, WRITE, command, container
 from retinue.resp.execution.draft import Aborted, Atomic, Draft
@@ -13,9 +13,6 @@ from retinue.resp.keys import Pattern, ReplyTask
 from retinue.resp.protocol.replies import CommandError, array, bulk, integer, reply_too_large
 from retinue.resp.pubsub import CHANNEL_LIMIT_BYTES, EARLIER_WRITE_FAILED, MESSAGE_OVERHEAD_BYTES
 from retinue.resp.replication import sentinel
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @command("publish", 3, WRITE, in_scripts=True)
@@ -65,9 +62,8 @@ def pubsub_channels(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError(
             f"ERR unknown subcommand or wrong number of arguments for '{printable(arguments[1])}'. Try PUBSUB HELP."
         )
-    client.start_task(
-        _matching(client.limits, list(client.server.pubsub.channels), Pattern(arguments[2] if arguments[2:] else b"*"))
-    )
+    pattern = Pattern(arguments[2] if arguments[2:] else b"*")
+    client.start_task(_matching(client.limits, list(client.server.pubsub.channels), pattern))
 
 
 def _matching(limits: StepLimits, channels: list[bytes], pattern: Pattern) -> ReplyTask:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from retinue.resp import info
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_between, integer_of, printable, word_of
 from retinue.resp.commands.table import COMMANDS, READ, command
 from retinue.resp.protocol.replies import (
@@ -22,9 +22,6 @@ from retinue.resp.protocol.replies import (
 )
 from retinue.resp.replication import sentinel
 from retinue.resp.replication.psync import MAX_FULL_SYNCS
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @command("wait", 3, READ, in_multi=False)

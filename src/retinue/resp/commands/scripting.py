@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import integer_of, word_of
 from retinue.resp.commands.table import READ, WRITE, command, container, counted_keys
 from retinue.resp.execution.draft import Atomic
 from retinue.resp.protocol.replies import OK, CommandError, array, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @command("eval_ro evalsha_ro", -3, READ, movable_keys=counted_keys(2), reads_keyspace=True)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from retinue.core.collection import ZSET
 from retinue.core.datatypes import Set, SortedSet, algebra
 from retinue.core.datatypes.algebra import Aggregate, Operand, Scores, add_scores
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import NO_KEYS, at_least, editing, finish, listing, reading, set_head
 from retinue.resp.commands.sorted_sets import member_listing
@@ -16,9 +17,6 @@ from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask, View
 from retinue.resp.protocol.floats import parse_score
 from retinue.resp.protocol.replies import CommandError, StepTooLarge, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 _AGGREGATES: dict[str, Aggregate] = {"SUM": add_scores, "MIN": min, "MAX": max}
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING
 
 from retinue.core.datatypes import Set
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.elements import (
     all_of,
     array_head,
@@ -22,9 +22,6 @@ from retinue.resp.commands.table import TWO_KEYS
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.replies import NULLS, ONE, ZERO, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 @editing("sadd", -3)

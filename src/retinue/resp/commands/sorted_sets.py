@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from retinue.core.datatypes import Scored, SortedSet
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, word_of
 from retinue.resp.commands.elements import (
     MultiPop,
@@ -28,9 +28,6 @@ from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import parse_score, score_reply
 from retinue.resp.protocol.replies import NO_LIST, NULLS, CommandError, array, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 ENDS = ("MIN", "MAX")
 

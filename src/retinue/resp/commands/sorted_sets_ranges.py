@@ -6,12 +6,13 @@ from bisect import bisect_right
 from collections.abc import Callable
 from functools import partial
 from itertools import accumulate
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from retinue.core.datatypes import SortedSet
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.writes.pop_receipts import MIN_JOB_BYTES
 from retinue.node.writes.taken_jobs import TAKEN_AT_ONCE
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
 from retinue.resp.commands.elements import editing, reading, run_editor, slice_of
 from retinue.resp.commands.sorted_sets import member_listing
@@ -21,9 +22,6 @@ from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import parse_bound
 from retinue.resp.protocol.replies import CommandError, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 Finder = Callable[[SortedSet], range]
 """Finds the ranks of the members within a range."""

@@ -5,18 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from retinue.core.datatypes import Stream
 from retinue.core.streams import MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
 from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask, View
 from retinue.resp.protocol.replies import NO_LIST, NULLS, ZERO, CommandError, bulk, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 APPROXIMATE_TRIM = 1000
 """With `~` and without `LIMIT`, a command removes at most so many entries."""

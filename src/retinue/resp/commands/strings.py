@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING
 
 from retinue.core.entries import Change, Encoding, Kind
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, TOO_LONG, integer_of, limited, options_of, word_of
 from retinue.resp.commands.expiry import EXPIRY_OPTIONS, timestamp_of, with_expiry
 from retinue.resp.commands.keyspace import is_long, start_read
@@ -15,10 +15,6 @@ from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.execution.writes import Changes, KeySteps, StoredValue, check_batch
 from retinue.resp.keys import MgetReply, get_many
 from retinue.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, bulk, error, integer
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
-
 
 _PUT, _RAW = int(Kind.PUT), int(Encoding.RAW)  # Each access to an enum member costs a lookup.
 
@@ -149,18 +145,16 @@ def _pairs(client: ClientState, arguments: list[bytes]) -> dict[str, bytes]:
 def setnx(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """SETNX key value: sets the value of a key that has none."""
     after = StoredValue(limited(client, arguments[2]))
-    return KeySteps(
-        [client.view.name_to_write(arguments[1])], lambda stored: (ONE, after) if stored is None else (ZERO, stored)
-    )
+    key = client.view.name_to_write(arguments[1])
+    return KeySteps([key], lambda stored: (ONE, after) if stored is None else (ZERO, stored))
 
 
 @command("getset", 3, WRITE, ONE_KEY, returns_value=True)
 def getset(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """GETSET key value: sets a value and returns the one before."""
     after = StoredValue(limited(client, arguments[2]))
-    return KeySteps(
-        [client.view.name_to_write(arguments[1])], lambda stored: (_old(client, stored), after), needs_string=True
-    )
+    key = client.view.name_to_write(arguments[1])
+    return KeySteps([key], lambda stored: (_old(client, stored), after), needs_string=True)
 
 
 @command("getdel", 2, WRITE, ONE_KEY, returns_value=True)

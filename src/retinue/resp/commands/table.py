@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, INTEGER, printable, word_of
 from retinue.resp.execution.draft import Atomic
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.execution.writes import Changes, FlushAll, KeySteps
 from retinue.resp.protocol.replies import CommandError, array, status
 from retinue.tokens import Role
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
-
 
 PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from retinue.node.limits import LONG_BYTES
+from retinue.resp.client_state import ClientState
 from retinue.resp.commands.table import ALL_KEYS, PUBLIC, READ, command
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.protocol.replies import OK, CommandError
-
-if TYPE_CHECKING:
-    from retinue.resp.client_state import ClientState
 
 
 # MULTI, EXEC and DISCARD are allowed without authentication; otherwise the commands after a refused MULTI would run
