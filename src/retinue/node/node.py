@@ -183,8 +183,6 @@ class Node:
         """The fast path of a counter, such as a lone `INCR`."""
         self.submit = self.executor.submit
         """Run a command after the earlier ones of its lane."""
-        self.resume_lane = self.executor.queue.resume
-        """Let the remaining commands of a paused lane run."""
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
         self.is_syncing = self.is_unsettled = self.driver.is_syncing
@@ -307,6 +305,10 @@ class Node:
         if options.get("fingerprint") is None:
             options["fingerprint"] = change.fingerprint()
         return await self.write((change,), condition=condition, solo_class=Renewal, **options)
+
+    def resume_lane(self, lane: Lane) -> None:
+        """Let the remaining commands of a paused lane run."""
+        self.executor.queue.resume(lane)
 
     def submit_flush(
         self, lane: Lane, finish: Finish, database: Database | None, rest: Iterator[str] | None = None
