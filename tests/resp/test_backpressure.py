@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.entries import Change, Kind
+from retinue.node.limits import MIN_REPLY_BYTES
 from retinue.node.work import WINDOW_ITEMS
 from retinue.node.writes.commands import Lane
 from retinue.resp.connections.fast_path import leading_sets
@@ -152,46 +153,19 @@ def test_the_replies_of_pipelined_writes_wait_until_the_client_reads(start_leade
     assert all(conn.reply() == b"$1000000\r\n%b\r\n" % LARGE for _ in range(40))
 
 
-def outgrow_the_estimate(host, served, end, commands):
-    """Submit 80 rounds of commands while `large` is absent, and let them find a value. The client does not read."""
+def test_writes_are_refused_if_their_replies_outgrow_the_estimate_by_far(host, start_leader, connect):
+    served = start_leader(entry_limit_bytes="8MiB")
+    [conn], [reader] = clients(served, connect, 1)
 
     async def grow_the_value_meanwhile():
         served.node.submit_alone(Lane(), (Change(Kind.PUT, "large", LARGE),), lambda result: None)
-        end.data_received(b"".join(encoded(*command.split()) for command in commands) * 80)
+        reader.data_received(encoded("GETEX", "large") * 80 + encoded("GETDEL", "large"))
 
     host.run(grow_the_value_meanwhile())
-    wait_until(lambda: end.write_paused and not served.node.executor.queue.pending)
-
-
-@pytest.mark.parametrize(
-    "commands",
-    [
-        ["INCR n", "GETEX large"],
-        ["INCR n", "GET large"],
-        ["MULTI", "INCR n", "GET large", "EXEC"],
-        ["INCR n", "EVAL return(redis.call('get',KEYS[1])) 1 large"],
-    ],
-    ids=" ".join,
-)
-def test_commands_wait_for_the_client_if_their_replies_outgrow_the_estimate(host, start_leader, connect, commands):
-    served = start_leader(entry_limit_bytes="8MiB")
-    [conn], [end] = clients(served, connect, 1)
-    outgrow_the_estimate(host, served, end, commands)
-    assert end.buffered_bytes < 6_000_000
-    for count in range(1, 81):
-        assert b"".join(conn.reply() for _ in commands).endswith(b":%d\r\n$1000000\r\n%b\r\n" % (count, LARGE))
-    wait_until(lambda: served.resp.scheduler.in_flight == 0 == served.node.executor.queue.pending)
-
-
-def test_a_paused_lane_keeps_no_other_client_waiting_and_ends_with_its_client(host, start_leader, connect):
-    served = start_leader(max_pending_writes=100)
-    [conn, other], [end, _] = clients(served, connect, 2)
-    outgrow_the_estimate(host, served, end, ["INCR n", "GETEX large"])
-    assert end.lane.commands
-    other.send(encoded("INCR", "n") * 300)
-    assert all(other.reply().startswith(b":") for _ in range(300))
-    conn.close()
-    wait_until(lambda: not end.lane.commands and served.node.executor.queue.pending == 0)
+    replies = [conn.reply()[:5] for _ in range(81)]
+    assert replies.count(b"$1000") == MIN_REPLY_BYTES // len(LARGE) + 1
+    assert replies[-1] == b"-BUSY"
+    assert conn("STRLEN", "large") == b":1000000"
 
 
 @given(st.lists(st.sampled_from([b"v", b"*", b"\r\n*", encoded("SET", "a", "b")]), max_size=6), st.data())

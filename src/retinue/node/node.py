@@ -306,9 +306,9 @@ class Node:
             options["fingerprint"] = change.fingerprint()
         return await self.write((change,), condition=condition, solo_class=Renewal, **options)
 
-    def resume_lane(self, lane: Lane) -> None:
-        """Let the remaining commands of a paused lane run."""
-        self.executor.queue.resume(lane)
+    def withdraw_later_commands(self, lane: Lane) -> None:
+        """Take back all commands of a lane but the first. They get no result."""
+        self.executor.queue.withdraw_later_commands(lane)
 
     def submit_flush(
         self, lane: Lane, finish: Finish, database: Database | None, rest: Iterator[str] | None = None

@@ -54,7 +54,7 @@ class Command(Protocol):
         """Return the writes, and keep the reply for `finish`. May be called again; only the last call counts."""
 
     def finish(self, result: Result) -> None:
-        """Send the reply if the outcome is `COMMITTED`, else an error. Called exactly once."""
+        """Send the reply if the outcome is `COMMITTED`, else an error. Called once, unless it is withdrawn."""
 
 
 class Update(Command, Protocol):
@@ -255,8 +255,6 @@ class Lane:
     commands: deque[Command | SoloWrite] = field(default_factory=deque)
     is_active: bool = False
     """The lane is in the executor's queue, or waits for the result of its entry."""
-    is_paused: bool = False
-    """The client must take its replies before further commands run. It submits none until `WriteQueue.resume`."""
     is_internal: bool = False
     """The lane has an `InternalCommand`, and no client."""
     deadline: float = 0.0

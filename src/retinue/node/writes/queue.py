@@ -59,12 +59,11 @@ class WriteQueue:
         if not lane.is_active:
             self._enqueue(lane)
 
-    def resume(self, lane: Lane) -> None:
-        """Let the remaining commands of a paused lane run."""
-        lane.is_paused = False
-        if lane.commands and not lane.is_active:
-            self.pending += len(lane.commands)
-            self._enqueue(lane)
+    def withdraw_later_commands(self, lane: Lane) -> None:
+        """Take back all commands of a lane but the first. They get no result."""
+        while len(lane.commands) > 1:
+            lane.commands.pop()
+            self.pending -= 1
 
     def _enqueue(self, lane: Lane) -> None:
         first = lane.commands[0]
@@ -182,9 +181,7 @@ class WriteQueue:
             except Exception:
                 log.exception(_UNDELIVERED)
         lane.is_active = False
-        if lane.is_paused:  # A client that does not read must not use up `max_pending_writes`.
-            self.pending -= len(lane.commands)
-        elif lane.commands:
+        if lane.commands:
             self._enqueue(lane)
 
     def refuse(self, reason: Reason, until_ms: float) -> None:
@@ -214,7 +211,6 @@ class WriteQueue:
         """Refuse all commands of a lane that has left the queue."""
         commands = list(lane.commands)
         lane.commands.clear()
-        lane.is_paused = False
         self.host.on_refused(len(commands))
         self._finish_without_entry(lane, commands, result)
 

@@ -114,8 +114,6 @@ class StepRunner:
             if waiters.ready and not is_woken and (keys := self._serve_waiters(state, leadership, min_free_bytes)):
                 lane.waiter_keys = keys if commands else ()  # Else each further push might defer another waiter.
                 break
-            if lane.is_paused:
-                break
         if not ran:
             self._queue.hold(lane)
         elif self.needs_entry(state):

@@ -151,7 +151,6 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.closed = True
         self.state = QUEUED
         del self.on_set  # Break the reference cycle, so that the connection is freed without the GC.
-        self.node.resume_lane(self.lane)
         self._unblock()
         if self.psync_replica is not None:
             self.psync_replica.end()
@@ -357,9 +356,6 @@ class RespConnection(ClientState, asyncio.Protocol):
             slots.popleft()
         if out:
             self._send()
-        if self.lane.is_paused and self._has_sent_replies():
-            self.reply_budget.held_bytes = sum(len(slot.reply) for slot in slots if slot.reply)
-            self.node.resume_lane(self.lane)
         if not slots:
             self.reply_budget.reset()
         if self.turns_in_flight:
@@ -372,10 +368,6 @@ class RespConnection(ClientState, asyncio.Protocol):
             requests.in_flight_bytes = requests.parser.buffered_bytes
             if not (out or requests.unparsed):
                 self._close_or_idle()
-
-    def _has_sent_replies(self) -> bool:
-        """Whether the socket has taken the replies of all commands that have left the lane."""
-        return not self.write_paused and sum(slot.reply is None for slot in self.slots) <= len(self.lane.commands)
 
     def _close_or_idle(self) -> None:
         """Every request has its reply: close the connection if that is due, or open the fast paths if possible."""

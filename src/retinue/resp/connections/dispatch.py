@@ -33,7 +33,7 @@ log = logging.getLogger("retinue.resp.connection")
 
 SHORT_READ_ARGUMENTS = 16
 LOOKAHEAD = 8
-"""A read joins the lane only if it is that short, and a write may follow within so many requests."""
+"""A read joins the lane only if it has few arguments, and a write may follow within `LOOKAHEAD` requests."""
 
 _WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
 
@@ -130,6 +130,8 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
         return False
     # A lane that begins with `PUBLISH` may need no entry, but a read of the open batch would tie it to one.
     if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
+        return False
+    if connection.transaction.buffered_bytes:  # A rewind could not restore the watched keys.
         return False
     is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
     if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):

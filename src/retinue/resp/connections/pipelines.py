@@ -29,7 +29,9 @@ def take_turn(connection: RespConnection, ends_s: float) -> None:
         while backlog and dispatch.start(connection, backlog[0]):
             connection.scheduler.turn_ends_s = ends_s
             if backlog:  # Closing the connection empties the backlog.
-                backlog.popleft()
+                request = backlog.popleft()
+                if connection.slots and not connection.closing:
+                    connection.slots[-1].request = request
         if connection.closing or parser.error:
             requests.unparsed = NO_INPUT
         if backlog or not requests.unparsed or not _take_chunk(connection, ends_s):

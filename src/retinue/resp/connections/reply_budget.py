@@ -2,7 +2,7 @@
 
 Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
 is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the values have grown
-meanwhile, the lane pauses whenever its replies exceed the budget, until the client has taken them.
+meanwhile, a read or a transaction rewinds the pipeline (`rewind.py`), and other writes are refused above `reply_bytes`.
 """
 
 from __future__ import annotations
@@ -107,6 +107,5 @@ def charge_reply(connection: RespConnection, reply: bytes, message_bytes: int = 
     if connection.transport.is_closing():
         return b""
     connection.reply_budget.held_bytes += len(reply)
-    connection.lane.is_paused = connection.reply_budget.held_bytes >= BUDGET_BYTES and len(connection.lane.commands) > 1
     connection.server.track_buffered(len(reply) + message_bytes)
     return reply

@@ -190,10 +190,9 @@ class Scheduler:
                 return
 
     def release(self, connection: RespConnection) -> None:
-        """Take the finished writes of a connection out of the window; all of them if it is closed or does not read."""
+        """Take the finished writes of a connection out of the window; all of them if it is closed."""
         started = connection.turns_in_flight
-        releases_all = connection.closed or (connection.lane.is_paused and connection.write_paused)
-        while started and (started[0][0].reply is not None or releases_all):
+        while started and (started[0][0].reply is not None or connection.closed):
             slot, items = started.popleft()
             self.in_flight -= items
             if slot.reply and not slot.reply.startswith(b"-") and not connection.has_failed_write:

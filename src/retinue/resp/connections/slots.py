@@ -25,7 +25,9 @@ _COMMITTED = Outcome.COMMITTED
 class Slot:
     """The position of one reply among a connection's replies."""
 
-    __slots__ = ("connection", "reply")
+    __slots__ = ("connection", "reply", "request")
+    request: list[bytes]
+    """Set if the request was started in a turn; see `rewind.py`."""
 
     def __init__(self, connection: RespConnection, reply: bytes | None = None) -> None:
         self.connection = connection
@@ -39,6 +41,10 @@ class Slot:
         if version > connection.written_version:
             connection.written_version = version
         connection.schedule_flush()
+
+    def withdraw(self) -> None:
+        """Give up the reply, because the request will start again."""
+        self.reply = b""
 
     def resolve(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
         """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""

@@ -12,6 +12,7 @@ from retinue.node.work import ITEM_S
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
 from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.resp.execution.writes import sum_of
@@ -30,6 +31,7 @@ class AtomicCommand(Slot):
 
     __slots__ = ("_commit_reply", "_has_writes", "_is_unfinished", "_messages", "_work", "keys", "needs_confirmation")
     reads = True
+    may_rewind = False
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
         self.connection = connection
@@ -56,6 +58,8 @@ class AtomicCommand(Slot):
                 self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
                 return ()
             reply = charge_reply(connection, reply, draft.message_bytes)
+            if self.may_rewind:
+                rewind_if_over_budget(self)
         self._commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
         return writes
 
@@ -106,6 +110,7 @@ class PipelinedRead(AtomicCommand):
     """A read between two writes of a pipeline. It sees the batch, but does not fail with it."""
 
     __slots__ = ("_committed_rows",)
+    may_rewind = True
 
     def __init__(self, connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
         keys = list(map(connection.view.name_of, command.keys_in(arguments)))
@@ -124,10 +129,15 @@ class PipelinedRead(AtomicCommand):
         if result.outcome is Outcome.COMMITTED:
             self.fill(self._commit_reply)
             return
+        if self.reply is not None:  # An earlier read of the refused lane has rewound the pipeline.
+            return
         # The node may show an entry of unknown outcome by now, and with it the writes that follow this read.
         node, is_unknown = self.connection.node, result.outcome is Outcome.UNKNOWN
         draft = _EarlierView(self.connection, self._committed_rows) if is_unknown else Draft(self.connection)
         reply, _ = draft.run(self._work)
+        reply = charge_reply(self.connection, reply)
+        if not self._committed_rows:  # This read has not run, so neither have the commands behind it.
+            rewind_if_over_budget(self)
         if node.is_syncing():
             node.when_synced(partial(self.fill, reply))
         else:

@@ -96,6 +96,10 @@ class BlockedCommand(DeferredSlot):
         if self._waiter is not None:
             self._waiter.give_up()
 
+    def withdraw(self) -> None:
+        """End the command before its first attempt."""
+        self.end(None)
+
     def end(self, result: Result | None) -> None:
         """Reply. A node that stops leading closes the connection instead: workers reconnect, but exit on an error."""
         client = self.connection

@@ -133,6 +133,7 @@ class ExecCommand(AtomicCommand):
     """The EXEC of a transaction that writes."""
 
     __slots__ = ("transaction",)
+    may_rewind = True
 
     def __init__(self, connection: RespConnection, transaction: TransactionState) -> None:
         super().__init__(connection, Atomic(transaction.keys(connection.view), transaction.run))
@@ -143,6 +144,6 @@ class ExecCommand(AtomicCommand):
         self.transaction.unwatch()
         if result.outcome is Outcome.COMMITTED:
             self.transaction.keep_database(self.connection)
-        else:
+        elif self.reply is None:  # A withdrawn transaction will start again.
             self.transaction.note_refusal()
         super().finish(result)
