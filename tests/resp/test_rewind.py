@@ -1,14 +1,15 @@
 """A pipeline whose reads or transactions have larger replies than estimated waits for its client, and loses nothing."""
 
+import math
 import time
 
 import pytest
 
 from retinue.core.entries import Change, Kind
-from retinue.node.writes.commands import Lane, SoloWrite
+from retinue.core.events import Reason
+from retinue.node.writes.commands import Lane
 from tests.resp.serving import encoded
 from tests.resp.test_backpressure import LARGE, clients
-from tests.serving import Cluster
 from tests.waiting import wait_until
 
 ROUNDS = 30
@@ -20,11 +21,11 @@ def pipeline(commands):
     return b"".join(encoded(*command.split()) for command in commands)
 
 
-def outgrow_the_estimate(host, served, end, commands):
+def outgrow_the_estimate(host, served, end, commands, on_commit=lambda result: None):
     """Submit commands while `large` is absent, and let them find a value. The client does not read."""
 
     async def grow_the_value_meanwhile():
-        served.node.submit_alone(Lane(), (Change(Kind.PUT, "large", LARGE),), lambda result: None)
+        served.node.submit_alone(Lane(), (Change(Kind.PUT, "large", LARGE),), on_commit)
         end.data_received(pipeline(commands))
 
     host.run(grow_the_value_meanwhile())
@@ -72,22 +73,23 @@ def test_a_watch_outlasts_the_wait(host, start_leader, connect):
     assert [conn.reply() for _ in commands][-1] == b"*-1\r\n"
 
 
-def test_the_reads_of_a_refused_lane_wait_for_the_client(host, connect):
-    cluster = Cluster(host, {"write_quorum": 1}, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=2000)
-    try:
-        served = cluster.leader
-        [conn], [end] = clients(served, connect, 1)
+def test_the_reads_of_a_refused_lane_wait_for_the_client(host, start_leader, connect):
+    served = start_leader()
+    [conn], [end] = clients(served, connect, 1)
 
-        async def write_a_key_that_stays_undecided():
-            now_ms, changes = served.node.driver.now_ms, [Change(Kind.PUT, "undecided", b"1")]
-            served.node.submit(Lane(), SoloWrite(changes, lambda result: None, now_ms, now_ms + 60_000, acks=2))
+    def let_the_deadlines_pass(result):
+        served.node.executor.refuse(Reason.EXPIRED, math.inf)
 
-        with cluster.holding_back(cluster.followers[0]):
-            host.run(write_a_key_that_stays_undecided())
-            outgrow_the_estimate(host, served, end, ["INCR undecided", *READ * ROUNDS])
-        assert conn.reply().startswith(b"-BUSY")
-        found = [conn.reply() for _ in READ * ROUNDS]
-        assert found[1::2] == [LARGE_REPLY] * ROUNDS
-        assert conn("INCRBY", "n", 0) == b":%d" % sum(reply.startswith(b":") for reply in found)
-    finally:
-        cluster.stop()
+    outgrow_the_estimate(host, served, end, ["PERSIST large", *READ * ROUNDS], let_the_deadlines_pass)
+    assert conn.reply().startswith(b"-BUSY")
+    found = [conn.reply() for _ in READ * ROUNDS]
+    assert found[1::2] == [LARGE_REPLY] * ROUNDS
+    assert conn("INCRBY", "n", 0) == b":%d" % sum(reply.startswith(b":") for reply in found)
+
+
+def test_plain_writes_behind_a_large_reply_run_though_the_client_does_not_read(start_leader, connect):
+    served = start_leader()
+    conn, other = connect(served), connect(served)
+    assert other("SET", "large", LARGE) == b"+OK"
+    conn.send(pipeline(["MULTI", "INCR n", "MGET" + " large" * 12, "EXEC", "SET done 1", *TRANSACTION]))
+    wait_until(lambda: other("EXISTS", "done") == b":1")

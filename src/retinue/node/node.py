@@ -306,9 +306,9 @@ class Node:
             options["fingerprint"] = change.fingerprint()
         return await self.write((change,), condition=condition, solo_class=Renewal, **options)
 
-    def withdraw_later_commands(self, lane: Lane) -> None:
-        """Take back all commands of a lane but the first. They get no result."""
-        self.executor.queue.withdraw_later_commands(lane)
+    def withdraw(self, lane: Lane, count: int) -> None:
+        """Take back the last commands of a lane, unless it was refused. They get no result."""
+        self.executor.queue.withdraw(lane, count)
 
     def submit_flush(
         self, lane: Lane, finish: Finish, database: Database | None, rest: Iterator[str] | None = None

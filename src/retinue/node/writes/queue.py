@@ -23,7 +23,7 @@ _UNDELIVERED = "a result could not be delivered"
 
 
 class WriteQueue:
-    """Holds each write from its arrival until the core takes it, and gives it exactly one result."""
+    """Holds each write from its arrival until the core takes it, and gives it one result unless it is withdrawn."""
 
     batch_class = Batch
 
@@ -59,9 +59,9 @@ class WriteQueue:
         if not lane.is_active:
             self._enqueue(lane)
 
-    def withdraw_later_commands(self, lane: Lane) -> None:
-        """Take back all commands of a lane but the first. They get no result."""
-        while len(lane.commands) > 1:
+    def withdraw(self, lane: Lane, count: int) -> None:
+        """Take back the last commands of a lane, unless it was refused. They get no result."""
+        for _ in range(min(count, len(lane.commands))):
             lane.commands.pop()
             self.pending -= 1
 

@@ -1,9 +1,11 @@
-"""Rewinding a pipeline: the requests behind a read or a transaction go back to the backlog, and start again later.
+"""Rewinding a pipeline: requests that have started but not run go back to the backlog, and start again later.
 
-They joined the lane on an estimate of the replies (`reply_budget.py`), which another client's write can make far too
-low. They must not wait in the lane until the client reads: they would occupy the write window, and their TTLs would
-run out. None of them has run, so there is little to undo. Behind such a command no key is watched. The statistics
-count each start of a command.
+Reads and transactions join the lane on an estimate of their replies (`reply_budget.py`), which another client's write
+can make far too low. The rest of the pipeline must not wait in the lane until the client reads: it would occupy the
+write window, and its TTLs would run out.
+
+A rewind goes back to the next read or `MULTI`, where no transaction is open and no key is watched. The plain writes
+before that point run, since their client may never read. The statistics count each start of a command.
 """
 
 from __future__ import annotations
@@ -12,20 +14,28 @@ from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.connections.slots import Slot
 
 
-def rewind_if_over_budget(last: Slot) -> None:
-    """Take back the requests behind `last`. It is the first command of its lane, or the whole lane was refused."""
-    connection = last.connection
+def rewind_if_over_budget(current: Slot) -> None:
+    """Rewind the pipeline behind `current`, which is the first command of its lane, or one of a refused lane."""
+    connection, slots = current.connection, current.connection.slots
     if connection.closed or connection.reply_budget.held_bytes < BUDGET_BYTES:
         return
+    later = list(slots)[slots.index(current) + 1 :]
+    first = next((index for index, slot in enumerate(later) if _is_read_or_multi(slot)), None)
+    if first is None:
+        return
+    rewound = [slots.pop() for _ in later[first:]]
+    connection.node.withdraw(connection.lane, sum(slot.reply is None for slot in rewound))
     messages = []
-    while connection.slots[-1] is not last:
-        slot = connection.slots.pop()
+    for slot in rewound:
         if hasattr(slot, "request"):
             connection.requests.backlog.appendleft(slot.request)
             slot.withdraw()
         else:
             messages.append(slot)
-    connection.slots.extend(reversed(messages))
-    connection.node.withdraw_later_commands(connection.lane)
+    slots.extend(reversed(messages))
     connection.discard()
     connection.has_barrier = True
+
+
+def _is_read_or_multi(slot: Slot) -> bool:
+    return hasattr(slot, "request") and (slot.may_rewind or slot.request[0].lower() == b"multi")

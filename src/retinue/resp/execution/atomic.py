@@ -31,7 +31,6 @@ class AtomicCommand(Slot):
 
     __slots__ = ("_commit_reply", "_has_writes", "_is_unfinished", "_messages", "_work", "keys", "needs_confirmation")
     reads = True
-    may_rewind = False
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
         self.connection = connection
@@ -54,11 +53,12 @@ class AtomicCommand(Slot):
         self._is_unfinished = draft.is_unfinished
         state.work = (draft.checked_s - draft.begun_s) / ITEM_S
         if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
-            if connection.reply_budget.held_bytes > draft.limits.reply_bytes:
+            may_rewind = self.may_rewind and not connection.has_failed_write  # A refusal cannot be undone.
+            if connection.reply_budget.held_bytes > draft.limits.reply_bytes and not may_rewind:
                 self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
                 return ()
             reply = charge_reply(connection, reply, draft.message_bytes)
-            if self.may_rewind:
+            if may_rewind:
                 rewind_if_over_budget(self)
         self._commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
         return writes

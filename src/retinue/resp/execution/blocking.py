@@ -98,7 +98,8 @@ class BlockedCommand(DeferredSlot):
 
     def withdraw(self) -> None:
         """End the command before its first attempt."""
-        self.end(None)
+        if self._waiter is not None:
+            self._waiter.end(None)
 
     def end(self, result: Result | None) -> None:
         """Reply. A node that stops leading closes the connection instead: workers reconnect, but exit on an error."""
