@@ -136,7 +136,7 @@ def test_a_read_does_not_tie_a_message_to_the_open_batch(host, connect):
 def test_hkeys_and_hvals_agree_on_the_order_of_the_fields(start_leader, connect, read):
     commands = ["HSET h a A b B", "HDEL h a", "HSET h a A", *read, "SET x 1", "HVALS h"]
     *_, fields, _, values = replies(connect(start_leader()), commands)
-    assert fields.upper().endswith(values)
+    assert fields.upper() == (b"*2\r\n:1\r\n" if "EXEC" in read else b"") + values
 
 
 def count_until_disconnected(url, name, acknowledged):
