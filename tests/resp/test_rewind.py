@@ -2,8 +2,10 @@
 
 import math
 import time
+from contextlib import suppress
 
 import pytest
+import redis
 
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Reason
@@ -12,7 +14,7 @@ from tests.resp.serving import encoded
 from tests.resp.test_backpressure import LARGE, clients
 from tests.waiting import wait_until
 
-ROUNDS = 30
+ROUNDS, MANY_ROUNDS = 30, 300
 READ, TRANSACTION = ["INCR n", "GET large"], ["MULTI", "INCR n", "GET large", "EXEC"]
 LARGE_REPLY = b"$1000000\r\n%b\r\n" % LARGE
 
@@ -93,3 +95,47 @@ def test_plain_writes_behind_a_large_reply_run_though_the_client_does_not_read(s
     assert other("SET", "large", LARGE) == b"+OK"
     conn.send(pipeline(["MULTI", "INCR n", "MGET" + " large" * 12, "EXEC", "SET done 1", *TRANSACTION]))
     wait_until(lambda: other("EXISTS", "done") == b":1")
+
+
+def outgrow_on_real_nodes(cluster, conn):
+    """Queue transactions behind the uncommitted write of their value, and let them find it. `conn` does not read."""
+    url = cluster.redis_url
+    with redis.from_url(url) as other, redis.from_url(url, single_connection_client=True) as writer:
+        for follower in cluster.followers:
+            follower.hold_back()
+        writer.connection.send_command("SET", "large", LARGE)
+        wait_until(lambda: any(client["cmd"] == "set" for client in other.client_list()))
+        conn.send_packed_command([pipeline(TRANSACTION * MANY_ROUNDS)])
+        wait_until(lambda: any(client["cmd"] in ("multi", "exec") for client in other.client_list()))
+        for follower in cluster.followers:
+            follower.release()
+        wait_until(lambda: other.exists("n"))
+
+
+def read_transaction(conn):
+    *_, (count, value) = [conn.read_response() for _ in TRANSACTION]
+    assert value == LARGE
+    return count
+
+
+@pytest.mark.retinue(tls=True, require_token=True, write_timeout_ms=60_000, entry_limit_bytes="8MiB")
+def test_real_nodes_reply_to_the_whole_pipeline(retinue_cluster):
+    with redis.from_url(retinue_cluster.redis_url, single_connection_client=True) as client:
+        outgrow_on_real_nodes(retinue_cluster, client.connection)
+        assert [read_transaction(client.connection) for _ in range(MANY_ROUNDS)] == [*range(1, MANY_ROUNDS + 1)]
+        assert client.incrby("n", 0) == MANY_ROUNDS
+
+
+@pytest.mark.retinue(tls=True, require_token=True, write_timeout_ms=60_000)
+def test_a_killed_leader_loses_no_acknowledged_transaction_and_leaves_the_rewound_ones_undone(retinue_cluster):
+    with redis.from_url(retinue_cluster.redis_url, single_connection_client=True) as client:
+        outgrow_on_real_nodes(retinue_cluster, client.connection)
+        counts = [read_transaction(client.connection) for _ in range(10)]
+        retinue_cluster.leader.kill()
+        with suppress(redis.ConnectionError):
+            while True:
+                counts.append(read_transaction(client.connection))
+    assert counts == [*range(1, len(counts) + 1)]
+    retinue_cluster.wait_for_leader()
+    with redis.from_url(retinue_cluster.redis_url) as client:
+        assert len(counts) <= client.incrby("n", 0) < len(counts) + 30  # The sockets may have held some replies.
