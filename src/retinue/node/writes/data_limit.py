@@ -21,7 +21,7 @@ from retinue.node.writes.batch import Batch, PatchContent, content_bytes
 from retinue.node.writes.commands import SoloWrite, Writes
 
 NEAR_FRACTION, NEAR_BYTES = 1 / 32, 8 << 20
-"""Writes are charged exactly within this fraction of the limit, and at least within more than one step can add."""
+"""Writes are charged exactly when the room left is below `NEAR_FRACTION` of the limit, or below `NEAR_BYTES`."""
 
 TTL_FRACTION = 1 / 8
 """A write that adds only TTLs may exceed the limit by this fraction: it is a way to free memory."""

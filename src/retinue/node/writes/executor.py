@@ -11,8 +11,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 - *No dirty reads.* A command reads the batch that it joins, else committed state. It waits while another entry with a
   write of its keys is uncommitted, because that write may be dropped. A flush counts as a write of every key.
 - *One entry per lane.* A connection has writes in at most one entry in flight, because versions commit in any order.
-- *Held keys.* A command that waits holds its keys: later writes of these keys queue behind it, blind ones only until
-  the first waiting command has run. Writes of other keys pass.
+- *Held keys.* A command that waits holds its keys: later writes of these keys queue behind it. A blind write, which
+  reads nothing, waits only until the first waiting command has run. Writes of other keys pass.
 - *Log, then reply.* Every write is logged, also one that the same entry overwrites. A reply waits for the entry, unless
   the command has neither written nor read the batch.
 - *Separate delays.* With simulated delays, commands share an entry only if they share a lane or read a key of it.

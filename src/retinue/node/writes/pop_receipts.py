@@ -98,14 +98,14 @@ class PopReceipts(InternalCommand):
         return pop_receipt, (POP_RECEIPTS_NAME, patch_content(patch, INTERNAL_EXPIRES_MS))
 
     def hold(self, client: object, pop_receipt: bytes) -> None:
-        """The reply is on its way to the client."""
+        """Keep a pop receipt for a while, since the reply is on its way to the client."""
         self._held[client] = _Held(pop_receipt, self._host.now_ms)
 
     def drop(self, client: object, next_keys: Sequence[str] = ()) -> None:
-        """The client has had time to take care of its last elements, and may be about to pop from `next_keys`."""
+        """Queue the removal of the client's pop receipt. The client may be about to pop from `next_keys`."""
         if (held := self._held.pop(client, None)) is not None:
             self.due[held.pop_receipt] = False
-            if any(map(self._replica.read_local, next_keys)):  # Go ahead of the next pop, which may fill its entry.
+            if any(map(self._replica.read_local, next_keys)):  # Remove it first: the next pop may fill a whole entry.
                 self.submit()
 
     def give_back(self, pop_receipt: bytes) -> None:

@@ -63,7 +63,7 @@ class Reserve:
         return self.taken_jobs.add(jobs)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int) -> bool:
-        """Charge the writes of a command that reads, which the limit has refused. False unless they are a worker's."""
+        """Charge writes that the data limit has refused, for a command that reads. False unless they are a worker's."""
         reserve_bytes = self._room_for(lane, writes, size_bytes)
         return reserve_bytes > 0 and self.data_limit.admit(writes, size_bytes, reserve_bytes)
 

@@ -24,7 +24,7 @@ from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.queue import InternalCommand, WriteQueue
 
 SAVE_FRACTION, DELETE_FRACTION = 1 / 2, 5 / 8
-"""The list is written once `DataLimit.spare_bytes` is below the first fraction of the limit, until it is above both."""
+"""The list is written once `spare_bytes` is below `SAVE_FRACTION` of the limit, and deleted above `DELETE_FRACTION`."""
 
 SAVED_IDS = 20_000
 

@@ -16,7 +16,7 @@ from retinue.node.writes.job_libraries import chain_ids
 from retinue.node.writes.saved_jobs import RECORD, SavedJobs
 
 REMEMBERED_JOBS, TAKEN_AT_ONCE = 20_000, 200_000
-"""A leader remembers so many jobs, and so many more that one step has taken, as a scheduler does."""
+"""A leader remembers `REMEMBERED_JOBS` jobs, plus up to `TAKEN_AT_ONCE` that a scheduler has taken in one step."""
 
 
 class TakenJobs:

@@ -51,7 +51,7 @@ class CommandSpec(msgspec.Struct, frozen=True):
     in_scripts: bool = False
     """Whether a script may call it. `command` assumes so if it has keys."""
     reads_keyspace: bool = False
-    """Whether it reads keys; if it needs no `WRITE`, clients may send it to a replica. Assumed like `in_scripts`."""
+    """Whether it reads keys (assumed if it has keys). Unless it needs `WRITE`, clients may send it to a replica."""
     returns_value: bool = False
     """Whether it is a write whose reply is the value of its key; see `reply_budget.py`."""
     movable_keys: KeyFinder | None = None
@@ -59,7 +59,7 @@ class CommandSpec(msgspec.Struct, frozen=True):
     may_write: bool = False
     """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
     amplifies: bool = False
-    """Whether it is a write that may store more than its request has. Assumed if it has a source and a destination."""
+    """Whether it may store more than its request has. Assumed for `TWO_KEYS`, `movable_keys`, and "store" commands."""
 
     def allow(self, role: Role) -> None:
         """Raise `CommandError` if a client with this role may not use the command."""

@@ -4,7 +4,7 @@ Reads and transactions join the lane on an estimate of their replies (`reply_bud
 can make far too low. The rest of the pipeline must not wait in the lane until the client reads: it would occupy the
 write window, and its TTLs would run out.
 
-A rewind goes back to the next read or `MULTI`, where no transaction is open and no key is watched. The plain writes
+A rewind goes back to the next read or `MULTI`, where no transaction is open and no key is watched. The other writes
 before that point run, since their client may never read. The statistics count each start of a command.
 """
 

@@ -32,7 +32,7 @@ log = logging.getLogger("retinue.resp.scheduler")
 BUDGET_S = 0.005
 TURN_S = 0.002
 REFILL_BELOW_S = 0.004
-"""A refill costs a loop iteration, which a budget that is nearly full does not need."""
+"""The time budget is refilled only below this level, because a refill costs a loop iteration."""
 
 SHORT_BYTES = 1024
 SHORT_TURNS = 16

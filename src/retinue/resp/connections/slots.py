@@ -77,6 +77,6 @@ class Slot:
 
 
 class DeferredSlot(Slot):
-    """The slot of a command that writes nothing and may take any time, such as `WAIT` or `KEYS`."""
+    """The slot of a command that may take any time, such as `WAIT`. Only the subclass of blocking commands writes."""
 
     __slots__ = ()

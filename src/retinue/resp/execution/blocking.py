@@ -72,7 +72,7 @@ class BlockedCommand(DeferredSlot):
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether the client is gone. Redis also takes the end of its input for that."""
+        """Whether the client is gone. As in Redis, a client that has ended its input counts as gone."""
         return self.connection.input_closed or self.connection.transport.is_closing()
 
     def attempt(self, state: State) -> Found | None:

@@ -13,15 +13,15 @@ local TRUSTED_STEP = 500
 local POLL_KIB, POLL_S = 8192, 0.001 -- a poll is due if this much may have been read, and this time has passed
 local LONG_KIB = S.LONG_BYTES / 1024 -- with a string this long, a poll announces the step
 local SLOW_KIB, ANNOUNCED_SLOW_KIB = 8192, 65536 -- with one this long, every instruction is followed by a check
-local SLACK_KIB = 512 -- garbage that is not worth a collection
-local COLLECTION_SHARE = 0.1 -- of the time, for collections that the memory cap does not need
+local SLACK_KIB = 512 -- garbage that is not worth a GC cycle
+local GC_SHARE = 0.1 -- of the time, for GC cycles that the memory cap does not need
 
 local aborted -- the cap that the script went past
 local read_kib, peak_kib = 0, 0
 local heap, live, collect_at, ceiling -- KiB
 local poll_at_s, collect_at_s = 0, 0
 local longest, step -- KiB of the longest string that may exist; instructions between two checks
-local confirmed -- `longest` without the growth since the last collection, which may be that of a table
+local confirmed -- `longest` without the growth since the last GC cycle, which may be that of a table
 local trusted = false
 local hook
 
@@ -39,7 +39,7 @@ end
 
 local function set_hook() sethook(hook, "", trusted and TRUSTED_STEP or step) end
 
-local function next_collection() return heap + max(SLACK_KIB, min(heap, (ceiling - heap) / 4)) end
+local function next_gc_kib() return heap + max(SLACK_KIB, min(heap, (ceiling - heap) / 4)) end
 
 -- Returns the KiB that were freed.
 local function free_garbage()
@@ -50,7 +50,7 @@ local function free_garbage()
   return before - heap
 end
 
--- `..` builds its result in a buffer, of which each collection leaves a quarter. So a second collection frees 3/16 of
+-- `..` builds its result in a buffer, of which each GC cycle leaves a quarter. So a second GC cycle frees 3/16 of
 -- the longest such string, which shows whether it was a string that made the heap grow.
 local function collect()
   sethook(hook, "", TRUSTED_STEP) -- so that it does not fire in between
@@ -60,8 +60,8 @@ local function collect()
     confirmed = max(confirmed, min(longest, free_garbage() * 16 / 3))
     set_longest(confirmed)
   end
-  live, collect_at = heap, next_collection()
-  collect_at_s = begun_s + (now_s() - begun_s) / COLLECTION_SHARE
+  live, collect_at = heap, next_gc_kib()
+  collect_at_s = begun_s + (now_s() - begun_s) / GC_SHARE
   set_hook()
 end
 
@@ -131,7 +131,7 @@ end
 
 S.after_run = {} -- functions that drop what a library still holds of a script's data
 
-local resting -- KiB after the last collection between two scripts
+local resting -- KiB after the last GC cycle between two scripts
 
 -- Called on the script's coroutine. No constant or argument of the script is longer than `bytes`.
 function S.begin(bytes)
@@ -139,7 +139,7 @@ function S.begin(bytes)
   set_longest(longest)
   arm()
   heap = gcinfo()
-  live, collect_at = heap, next_collection()
+  live, collect_at = heap, next_gc_kib()
   S.distrust(bytes)
 end
 
