@@ -1,4 +1,4 @@
-"""A pipeline whose reads or transactions have larger replies than estimated waits for its client, and loses nothing."""
+"""A pipeline whose replies are larger than estimated waits for its client, and loses nothing."""
 
 import math
 import time
@@ -95,6 +95,81 @@ def test_plain_writes_behind_a_large_reply_run_though_the_client_does_not_read(s
     assert other("SET", "large", LARGE) == b"+OK"
     conn.send(pipeline(["MULTI", "INCR n", "MGET" + " large" * 12, "EXEC", "SET done 1", *TRANSACTION]))
     wait_until(lambda: other("EXISTS", "done") == b":1")
+
+
+ELEMENT = bytes(5000)
+POP, POPPED = "LPOP jobs 100", b"*100\r\n" + b"$5000\r\n%b\r\n" % ELEMENT * 100
+
+
+def with_jobs(served, connect, pops):
+    [conn], [end] = clients(served, connect, 1)
+    for _ in range(pops):
+        conn("RPUSH", "jobs", *[ELEMENT] * 100)
+    return conn, end
+
+
+@pytest.mark.parametrize("between", [["LLEN jobs"], ["MULTI", "INCR n", "EXEC"]], ids=["read", "transaction"])
+@pytest.mark.parametrize("first", ["PING", "SETRANGE full 5000000 x"], ids=["after no error", "after a refusal"])
+def test_large_pops_between_short_replies_wait_for_the_client(start_leader, connect, first, between):
+    conn, end = with_jobs(start_leader(max_data_bytes="32MiB"), connect, 60)
+    conn.send(pipeline([first, "PING", *[POP, *between] * 60]))
+    wait_until(lambda: end.write_paused and not end.lane.commands)
+    assert end.buffered_bytes < 6_000_000
+    assert [conn.line()[:4] for _ in range(2)] == [b"+PON" if first == "PING" else b"-OOM", b"+PON"]
+    for _ in range(60):
+        popped, *others = [conn.reply() for _ in (POP, *between)]
+        assert popped == POPPED
+        assert not others[-1].startswith(b"-")
+
+
+def test_the_pops_before_and_behind_a_read_do_not_share_the_limit_on_replies(start_leader, connect):
+    served = start_leader(entry_limit_bytes="8MiB")
+    pops = served.node.limits.reply_bytes * 2 // 3 // len(POPPED)
+    conn, _ = with_jobs(served, connect, 2 * pops)
+    commands = [*[POP] * pops, "LLEN jobs", *[POP] * pops]
+    conn.send(pipeline(commands))
+    assert sum(conn.reply() == POPPED for _ in commands) == 2 * pops
+
+
+def test_a_large_pop_keeps_the_watch_of_a_transaction_behind_it(start_leader, connect):
+    conn, _ = with_jobs(start_leader(), connect, 3)
+    assert conn("WATCH", "jobs") == b"+OK"
+    commands = ["LPOP jobs 300", "MULTI", "INCR n", "EXEC"]
+    conn.send(pipeline(commands))
+    assert [conn.reply() for _ in commands][-1] == b"*-1\r\n"
+
+
+def test_a_write_that_is_rewound_from_a_refused_lane_has_not_failed(host, start_leader, connect):
+    served = start_leader()
+    [conn], [end] = clients(served, connect, 1)
+    commands = ["INCR n", "GET large", "GET large", "GET large", "INCR n", "PUBLISH channel message"]
+    refused = []
+
+    def let_the_deadlines_pass(result):
+        refused.extend(end.lane.commands)
+        served.node.executor.refuse(Reason.EXPIRED, math.inf)
+
+    async def refuse_the_lane_at_its_first_read():
+        served.node.submit_alone(Lane(), (Change(Kind.PUT, "large", LARGE),), lambda result: None)
+        end.data_received(pipeline(commands))
+        served.node.submit_alone(Lane(), (Change(Kind.PUT, "other", LARGE),), let_the_deadlines_pass)
+
+    host.run(refuse_the_lane_at_its_first_read())
+    assert [conn.reply() for _ in commands] == [b":1\r\n", *[LARGE_REPLY] * 3, b":2\r\n", b":0\r\n"]
+    assert len(refused) == len(commands) - 1
+
+
+def test_a_write_behind_a_read_is_not_refused_for_overload(host, start_leader, connect):
+    served = start_leader(max_pending_writes=10)
+    [conn], [end] = clients(served, connect, 1)
+
+    async def fill_the_queue_meanwhile():
+        for number in range(9):
+            served.node.submit_alone(Lane(), (Change(Kind.PUT, f"k{number}", b"v"),), lambda result: None)
+        end.data_received(pipeline(["INCR n", "GET n", "INCR n"]))
+
+    host.run(fill_the_queue_meanwhile())
+    assert [conn.reply() for _ in range(3)] == [b":1\r\n", b"$1\r\n1\r\n", b":2\r\n"]
 
 
 def outgrow_on_real_nodes(cluster, conn):

@@ -53,7 +53,8 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     except CommandError as refused:
         _refuse(connection, arguments[0], str(refused))
         return True
-    if connection.slots and connection.has_barrier:
+    is_watching = transaction.buffered_bytes and not transaction.begun  # A rewind could not restore the watched keys.
+    if connection.slots and (connection.has_barrier or (is_watching and command.role is not WRITE)):
         return False
     try:
         if command.role is WRITE or (transaction.writes and command.name == "exec"):
@@ -131,8 +132,6 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     # A lane that begins with `PUBLISH` may need no entry, but a read of the open batch would tie it to one.
     if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
         return False
-    if connection.transaction.buffered_bytes:  # A rewind could not restore the watched keys.
-        return False
     is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
     if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):
         return False
@@ -142,6 +141,7 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     if not all(_is_free_to_read(connection, key) for key in read.keys):
         return False
     budget.reserve(0, reply_bytes)
+    budget.can_rewind = True
     scheduler.allowance -= len(read.keys) + reply_bytes // BYTES_PER_ITEM
     connection.add_slot(read, is_barrier=False)
     connection.node.submit(connection.lane, read, is_limited=False)
@@ -175,7 +175,7 @@ def _admit_write(connection: RespConnection, command: CommandSpec, arguments: li
     else:
         items, size_bytes = 1 if len(arguments) < 4 else len(command.keys_in(arguments)), sum(map(len, arguments))
         budget.values_may_grow |= command.amplifies
-    if connection.slots and not budget.has_room_for(reply_bytes):
+    if connection.slots and (not budget.has_room_for(reply_bytes) or (budget.can_rewind and scheduler.allowance <= 0)):
         return False
     if scheduler.allowance <= 0:
         if not scheduler.is_stalled:
@@ -210,6 +210,7 @@ def _submit(connection: RespConnection, work: Work) -> None:
         command = PutCommand(connection, work)
     elif type(work) is TransactionState:
         command, is_barrier = ExecCommand(connection, work), work.concerns_client
+        connection.reply_budget.can_rewind = len(connection.slots) > 0
     elif type(work) is Repeated:
         command, is_barrier = RepeatedCommand(connection, work), True
     elif type(work) is Blocking:
@@ -224,4 +225,4 @@ def _submit(connection: RespConnection, work: Work) -> None:
         node.submit_flush(connection.lane, slot.resolve, work.database)
         return
     connection.add_slot(command, is_barrier=is_barrier)
-    node.submit(connection.lane, command)
+    node.submit(connection.lane, command, is_limited=not connection.reply_budget.can_rewind)

@@ -1,8 +1,8 @@
 """Memory for the replies of commands in a lane: writes such as `GETEX`, transactions, and reads between writes.
 
 Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
-is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the values have grown
-meanwhile, a read or a transaction rewinds the pipeline (`rewind.py`), and other writes are refused above `reply_bytes`.
+is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the replies outgrow
+that, the pipeline is rewound to its next read or transaction (`rewind.py`). Writes are refused above `reply_bytes`.
 """
 
 from __future__ import annotations
@@ -42,16 +42,18 @@ TOO_MANY_REPLIES = error(
 class ReplyBudget:
     """The replies of the commands in one connection's lane, since it last had none in flight."""
 
-    __slots__ = ("_expected_bytes", "_largest_write_bytes", "_written_bytes", "held_bytes", "values_may_grow")
+    __slots__ = ("_expected_bytes", "_largest_bytes", "_written_bytes", "can_rewind", "held_bytes", "values_may_grow")
 
     def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
         """No write is in flight."""
-        self.held_bytes = self._expected_bytes = self._largest_write_bytes = self._written_bytes = 0
+        self.held_bytes = self._expected_bytes = self._largest_bytes = self._written_bytes = 0
         self.values_may_grow = False
         """A write in flight may store more than its request has, as `COPY` does."""
+        self.can_rewind = False
+        """A read or a transaction is behind other commands. Later writes wait instead of being refused for overload."""
 
     def estimate(self, view: View, raw_key: bytes) -> int:
         """The size of a key's value when the next write runs: the current one, or that of a write in flight.
@@ -63,9 +65,9 @@ class ReplyBudget:
         except CommandError:  # The command will reply with this error.
             row = None
         if row is None:
-            return self._largest_write_bytes
+            return self._largest_bytes
         size_bytes = row.size_bytes // row.collection.count if isinstance(row, CollectionRow) else len(row.value)
-        return max(size_bytes, self._largest_write_bytes)
+        return max(size_bytes, self._largest_bytes)
 
     def bound(self, client: ClientState, command: CommandSpec, arguments: list[bytes], queued_bytes: int = 0) -> int:
         """The size of a reply at most, after the writes in flight and a transaction. `BUDGET_BYTES` if unknown."""
@@ -90,8 +92,8 @@ class ReplyBudget:
         """Account for a command that is submitted."""
         self._expected_bytes += reply_bytes
         self._written_bytes += write_bytes
-        if write_bytes > self._largest_write_bytes:
-            self._largest_write_bytes = write_bytes
+        if write_bytes > self._largest_bytes:
+            self._largest_bytes = write_bytes
 
 
 def returns_value(command: CommandSpec, arguments: list[bytes]) -> bool:

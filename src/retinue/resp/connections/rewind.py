@@ -1,8 +1,8 @@
 """Rewinding a pipeline: requests that have started but not run go back to the backlog, and start again later.
 
-Reads and transactions join the lane on an estimate of their replies (`reply_budget.py`), which another client's write
-can make far too low. The rest of the pipeline must not wait in the lane until the client reads: it would occupy the
-write window, and its TTLs would run out.
+Commands join the lane on an estimate of their replies (`reply_budget.py`). It can be far too low, for a pop with a
+count or after another client's write. The rest of the pipeline must not wait in the lane until the client reads: it
+would occupy the write window, and its TTLs would run out.
 
 A rewind goes back to the next read or `MULTI`, where no transaction is open and no key is watched. The other writes
 before that point run, since their client may never read. The statistics count each start of a command.
@@ -16,26 +16,24 @@ from retinue.resp.connections.slots import Slot
 
 def rewind_if_over_budget(current: Slot) -> None:
     """Rewind the pipeline behind `current`, which is the first command of its lane, or one of a refused lane."""
-    connection, slots = current.connection, current.connection.slots
-    if connection.closed or connection.reply_budget.held_bytes < BUDGET_BYTES:
+    connection, slots, budget = current.connection, current.connection.slots, current.connection.reply_budget
+    if connection.closed or not budget.can_rewind or budget.held_bytes < BUDGET_BYTES:
         return
+    budget.can_rewind = False
     later = list(slots)[slots.index(current) + 1 :]
     first = next((index for index, slot in enumerate(later) if _is_read_or_multi(slot)), None)
     if first is None:
         return
     rewound = [slots.pop() for _ in later[first:]]
     connection.node.withdraw(connection.lane, sum(slot.reply is None for slot in rewound))
-    messages = []
     for slot in rewound:
         if hasattr(slot, "request"):
             connection.requests.backlog.appendleft(slot.request)
             slot.withdraw()
-        else:
-            messages.append(slot)
-    slots.extend(reversed(messages))
+    slots.extend(slot for slot in later[first:] if not hasattr(slot, "request"))  # Messages to a subscriber stay.
     connection.discard()
     connection.has_barrier = True
 
 
 def _is_read_or_multi(slot: Slot) -> bool:
-    return hasattr(slot, "request") and (slot.may_rewind or slot.request[0].lower() == b"multi")
+    return hasattr(slot, "request") and (slot.is_rewind_point or slot.request[0].lower() == b"multi")

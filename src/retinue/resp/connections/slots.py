@@ -28,7 +28,7 @@ class Slot:
     __slots__ = ("connection", "reply", "request")
     request: list[bytes]
     """Set if the request was started in a turn; see `rewind.py`."""
-    may_rewind = False
+    is_rewind_point = False
     """Whether this is a read or a transaction in the lane."""
 
     def __init__(self, connection: RespConnection, reply: bytes | None = None) -> None:
@@ -51,7 +51,7 @@ class Slot:
     def resolve(self, result: Result, reply: bytes = OK, count: int = 1) -> None:
         """Finish a write: with `reply` if it has committed, else with its error. `count` commands share this slot."""
         if result.outcome is not _COMMITTED:
-            self.connection.has_failed_write = True
+            self.connection.has_failed_write |= self.reply is None  # A withdrawn write will start again.
             if result.reason in (Reason.TIMEOUT, Reason.EXPIRED, Reason.UNCONFIRMED):
                 self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)

@@ -53,13 +53,11 @@ class AtomicCommand(Slot):
         self._is_unfinished = draft.is_unfinished
         state.work = (draft.checked_s - draft.begun_s) / ITEM_S
         if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
-            may_rewind = self.may_rewind and not connection.has_failed_write  # A refusal cannot be undone.
-            if connection.reply_budget.held_bytes > draft.limits.reply_bytes and not may_rewind:
+            if connection.reply_budget.held_bytes > draft.limits.reply_bytes and not self.is_rewind_point:
                 self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
                 return ()
             reply = charge_reply(connection, reply, draft.message_bytes)
-            if may_rewind:
-                rewind_if_over_budget(self)
+            rewind_if_over_budget(self)
         self._commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
         return writes
 
@@ -110,7 +108,7 @@ class PipelinedRead(AtomicCommand):
     """A read between two writes of a pipeline. It sees the batch, but does not fail with it."""
 
     __slots__ = ("_committed_rows",)
-    may_rewind = True
+    is_rewind_point = True
 
     def __init__(self, connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
         keys = list(map(connection.view.name_of, command.keys_in(arguments)))

@@ -14,6 +14,7 @@ from retinue.core.names import Database
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
 from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
 from retinue.resp.protocol.replies import WRONG_TYPE, CommandError, error, integer
 
@@ -141,6 +142,7 @@ class StepsCommand(Slot):
                     self.commit_reply = TOO_MANY_REPLIES
                     return ()
                 self.commit_reply = charge_reply(self.connection, self.commit_reply)
+                rewind_if_over_budget(self)
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
