@@ -15,6 +15,7 @@ from retinue.node.limits import MIN_REPLY_BYTES
 from retinue.node.work import WINDOW_ITEMS
 from retinue.node.writes.commands import Lane
 from retinue.resp.connections.fast_path import leading_sets
+from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.protocol.parser import first_chunk
 from tests.resp.serving import encoded
 from tests.serving import Cluster
@@ -163,7 +164,7 @@ def test_writes_are_refused_if_their_replies_outgrow_the_estimate_by_far(host, s
 
     host.run(grow_the_value_meanwhile())
     replies = [conn.reply()[:5] for _ in range(81)]
-    assert replies.count(b"$1000") == MIN_REPLY_BYTES // len(LARGE) + 1
+    assert replies.count(b"$1000") == (BUDGET_BYTES + MIN_REPLY_BYTES) // len(LARGE) + 1
     assert replies[-1] == b"-BUSY"
     assert conn("STRLEN", "large") == b":1000000"
 

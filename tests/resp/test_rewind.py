@@ -131,6 +131,39 @@ def test_the_pops_before_and_behind_a_read_do_not_share_the_limit_on_replies(sta
     assert sum(conn.reply() == POPPED for _ in commands) == 2 * pops
 
 
+def test_a_reply_within_the_budget_takes_nothing_from_the_limit_of_the_pops_behind_a_read(start_leader, connect):
+    served = start_leader(entry_limit_bytes="8MiB")
+    pops = served.node.limits.reply_bytes // len(POPPED) + 1
+    conn, _ = with_jobs(served, connect, 2 + pops)
+    commands = [POP, POP, "LLEN jobs", *[POP] * pops]
+    conn.send(pipeline(commands))
+    assert sum(conn.reply() == POPPED for _ in commands) == 2 + pops
+
+
+def test_a_pipeline_is_rewound_only_once_and_the_next_one_shares_entries_again(start_leader, connect):
+    served = start_leader()
+    conn, _ = with_jobs(served, connect, 60)
+    conn.send(pipeline([POP, "LLEN jobs"] * 60))
+    assert [conn.reply() for _ in range(120)][-1] == b":0\r\n"
+    assert served.resp.calls["lpop"] < 2 * 60
+    since = served.last_version
+    conn.send(pipeline(["INCR n", "GET n"] * 50))
+    assert [conn.reply() for _ in range(100)][-1] == b"$2\r\n50\r\n"
+    assert served.last_version - since <= 2
+
+
+def test_a_transaction_behind_pending_writes_waits_for_them_on_a_stalled_node(host, start_leader, connect):
+    served = start_leader(max_pending_writes=1)
+    [conn], [end] = clients(served, connect, 1)
+
+    async def stall_and_send():
+        served.resp.scheduler.note_timeout()
+        end.data_received(pipeline(["INCR n", "MULTI", "INCR n", "EXEC"]))
+
+    host.run(stall_and_send())
+    assert [conn.reply() for _ in range(4)][-1] == b"*1\r\n:2\r\n"
+
+
 def test_a_large_pop_keeps_the_watch_of_a_transaction_behind_it(start_leader, connect):
     conn, _ = with_jobs(start_leader(), connect, 3)
     assert conn("WATCH", "jobs") == b"+OK"

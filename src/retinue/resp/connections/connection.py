@@ -371,7 +371,7 @@ class RespConnection(ClientState, asyncio.Protocol):
 
     def _close_or_idle(self) -> None:
         """Every request has its reply: close the connection if that is due, or open the fast paths if possible."""
-        self.has_failed_write = False
+        self.has_failed_write = self.requests.is_rewound = False
         if self.requests.parser.error:
             self.out.append(error(f"ERR {self.requests.parser.error}"))
             self.closing = True

@@ -53,8 +53,8 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     except CommandError as refused:
         _refuse(connection, arguments[0], str(refused))
         return True
-    is_watching = transaction.buffered_bytes and not transaction.begun  # A rewind could not restore the watched keys.
-    if connection.slots and (connection.has_barrier or (is_watching and command.role is not WRITE)):
+    avoids_rewind = (transaction.buffered_bytes or connection.requests.is_rewound) and not transaction.begun
+    if connection.slots and (connection.has_barrier or (avoids_rewind and command.role is not WRITE)):
         return False
     try:
         if command.role is WRITE or (transaction.writes and command.name == "exec"):
@@ -175,7 +175,8 @@ def _admit_write(connection: RespConnection, command: CommandSpec, arguments: li
     else:
         items, size_bytes = 1 if len(arguments) < 4 else len(command.keys_in(arguments)), sum(map(len, arguments))
         budget.values_may_grow |= command.amplifies
-    if connection.slots and (not budget.has_room_for(reply_bytes) or (budget.can_rewind and scheduler.allowance <= 0)):
+    must_wait = scheduler.allowance <= 0 and (budget.can_rewind or transaction.begun)  # No rewind undoes a refusal.
+    if connection.slots and (must_wait or not budget.has_room_for(reply_bytes)):
         return False
     if scheduler.allowance <= 0:
         if not scheduler.is_stalled:

@@ -2,7 +2,7 @@
 
 Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
 is estimated beforehand, and a connection submits no more commands than `BUDGET_BYTES` covers. If the replies outgrow
-that, the pipeline is rewound to its next read or transaction (`rewind.py`). Writes are refused above `reply_bytes`.
+that, the pipeline is rewound (`rewind.py`). Writes that run all the same are refused after a further `reply_bytes`.
 """
 
 from __future__ import annotations

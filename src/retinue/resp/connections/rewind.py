@@ -4,8 +4,8 @@ Commands join the lane on an estimate of their replies (`reply_budget.py`). It c
 count or after another client's write. The rest of the pipeline must not wait in the lane until the client reads: it
 would occupy the write window, and its TTLs would run out.
 
-A rewind goes back to the next read or `MULTI`, where no transaction is open and no key is watched. The other writes
-before that point run, since their client may never read. The statistics count each start of a command.
+A rewind goes back to the next read or `MULTI`. The writes before it run, since their client may never read. While keys
+are watched, which no rewind could restore, and after a rewind, a read or `MULTI` waits for the earlier replies instead.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ def rewind_if_over_budget(current: Slot) -> None:
             slot.withdraw()
     slots.extend(slot for slot in later[first:] if not hasattr(slot, "request"))  # Messages to a subscriber stay.
     connection.discard()
-    connection.has_barrier = True
+    connection.has_barrier = connection.requests.is_rewound = True
 
 
 def _is_read_or_multi(slot: Slot) -> bool:
-    return hasattr(slot, "request") and (slot.is_rewind_point or slot.request[0].lower() == b"multi")
+    return hasattr(slot, "request") and (slot.is_rewindable or slot.request[0].lower() == b"multi")

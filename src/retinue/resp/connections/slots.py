@@ -28,7 +28,7 @@ class Slot:
     __slots__ = ("connection", "reply", "request")
     request: list[bytes]
     """Set if the request was started in a turn; see `rewind.py`."""
-    is_rewind_point = False
+    is_rewindable = False
     """Whether this is a read or a transaction in the lane."""
 
     def __init__(self, connection: RespConnection, reply: bytes | None = None) -> None:

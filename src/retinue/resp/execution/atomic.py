@@ -11,7 +11,7 @@ from retinue.core.events import Outcome, Result
 from retinue.node.work import ITEM_S
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Writes
-from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.reply_budget import BUDGET_BYTES, SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.draft import Atomic, Draft, Repeated
@@ -53,7 +53,7 @@ class AtomicCommand(Slot):
         self._is_unfinished = draft.is_unfinished
         state.work = (draft.checked_s - draft.begun_s) / ITEM_S
         if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
-            if connection.reply_budget.held_bytes > draft.limits.reply_bytes and not self.is_rewind_point:
+            if connection.reply_budget.held_bytes > BUDGET_BYTES + draft.limits.reply_bytes and not self.is_rewindable:
                 self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
                 return ()
             reply = charge_reply(connection, reply, draft.message_bytes)
@@ -108,7 +108,7 @@ class PipelinedRead(AtomicCommand):
     """A read between two writes of a pipeline. It sees the batch, but does not fail with it."""
 
     __slots__ = ("_committed_rows",)
-    is_rewind_point = True
+    is_rewindable = True
 
     def __init__(self, connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
         keys = list(map(connection.view.name_of, command.keys_in(arguments)))

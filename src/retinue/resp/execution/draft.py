@@ -142,9 +142,8 @@ class Draft(View):
         if key in self._changed:
             row = self._row(key)
             return None if row is None or 0 < row.expires_ms <= self._now_ms else row
-        if self._state is None:
-            return alive(self._replica, key, super()._row(key), self._now_ms)
-        return self._state.get(key)
+        row = self._row(key) if self._state is None else self._state.stored(key)
+        return row if row is None or not row.expires_ms else alive(self._replica, key, row, self._now_ms)
 
     def get(self, key: str) -> StoredValue | None:
         """The stored value of a key."""

@@ -133,7 +133,7 @@ class ExecCommand(AtomicCommand):
     """The EXEC of a transaction that writes."""
 
     __slots__ = ("transaction",)
-    is_rewind_point = True
+    is_rewindable = True
 
     def __init__(self, connection: RespConnection, transaction: TransactionState) -> None:
         super().__init__(connection, Atomic(transaction.keys(connection.view), transaction.run))

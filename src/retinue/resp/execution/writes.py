@@ -13,7 +13,7 @@ from retinue.core.events import Result
 from retinue.core.names import Database
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
-from retinue.resp.connections.reply_budget import SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
+from retinue.resp.connections.reply_budget import BUDGET_BYTES, SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
 from retinue.resp.protocol.replies import WRONG_TYPE, CommandError, error, integer
@@ -138,7 +138,7 @@ class StepsCommand(Slot):
             before = None if row is None else stored_value_of(row)
             self.commit_reply, after = self._step(before)
             if len(self.commit_reply) > SMALL_REPLY_BYTES:
-                if self.connection.reply_budget.held_bytes > self.connection.node.limits.reply_bytes:
+                if self.connection.reply_budget.held_bytes > BUDGET_BYTES + self.connection.limits.reply_bytes:
                     self.commit_reply = TOO_MANY_REPLIES
                     return ()
                 self.commit_reply = charge_reply(self.connection, self.commit_reply)
