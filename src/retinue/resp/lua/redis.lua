@@ -61,7 +61,7 @@ function redis.error_reply(...)
   local text = ...
   if select("#", ...) ~= 1 or type(text) ~= "string" then return failure("wrong number or type of arguments") end
   if byte(text) == MINUS then text = sub(text, 2) end
-  local last = #text
+  local last = (find(text, "\0", 1, true) or #text + 1) - 1 -- as in Redis, the text ends at a NUL
   while last > 0 and find(sub(text, last, last), "[\r\n]") do last = last - 1 end
   text = sub(text, 1, last)
   return find(text, " ", 1, true) and { err = text } or failure(text)
