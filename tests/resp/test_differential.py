@@ -11,7 +11,7 @@ import shlex
 import socket
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -39,6 +39,7 @@ from tests.waiting import wait_until
 
 STEPS = 30
 DEFAULT_SEEDS = range(45)
+RARE_SEEDS = (1679, 1911, 2696, 3976)  # `XREAD` with `+`, a score in `ZSCAN`, and a NUL in `redis.error_reply`
 LONG_SEEDS = [range(45, 90), *(range(first, first + 500) for first in range(1000, 5000, 500))]
 CLOCK_TOLERANCE_S = 100
 
@@ -63,6 +64,7 @@ DIFFERENCES = {
     "collections": ["HSET k f v; HEXPIRE k 9 FIELDS 1 f", "XGROUP CREATE k g $ MKSTREAM", "SORT k"],
     "scores": ["ZINCRBY k 7.04166e20 a"],
     "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
+    "`XREAD`": ["XADD k 1 f v; XADD k 2 f v; XDEL k 2; XREAD STREAMS k +"],
     "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return struct.size([[b]])' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
     "keyspace notifications": ["CONFIG SET notify-keyspace-events ''"],
@@ -137,6 +139,18 @@ def with_shortest_scores(reply: Reply) -> Reply:
     return reply
 
 
+def agree_on_streams(request: Request, ours: Reply, theirs: Reply) -> bool:
+    """Whether two replies to XREAD are equal, but for a last entry (`+`) that Valkey misses behind a deleted one."""
+    words = request[[word.lower() for word in request].index(b"streams") + 1 :]
+    keys_of_last = [b"=" + key for key, after in zip(words, words[len(words) // 2 :], strict=False) if after == b"+"]
+    our_streams, their_streams = (
+        list(zip(content[::2], content[1::2], strict=True)) if kind == b"%" else [tuple(pair) for _, pair in content]
+        for kind, content in (ours, theirs)
+    )
+    missed = set(keys_of_last) - {key for (_, key), _ in their_streams}
+    return their_streams == [(key, found) for key, found in our_streams if key[1] not in missed or len(found[1]) != 1]
+
+
 def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
     """Whether two replies are equal, but for what Redis leaves undefined and for `DIFFERENCES`."""
     name = command_of(request)
@@ -151,10 +165,13 @@ def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
             return ours[1][0] == theirs[1][0] and agree([b"keys"], ours[1][1], theirs[1][1])
         return sorted(ours[1]) == sorted(theirs[1])
     if name.decode("latin-1") in UNORDERED | RANDOM and ours[0] != b"-":
-        return normalized(request, ours) == normalized(request, theirs)
+        accepted = [theirs, with_shortest_scores(theirs)] if name == b"zscan" else [theirs]
+        return normalized(request, ours) in [normalized(request, each) for each in accepted]
+    if name == b"xread" and b"+" in request and isinstance(ours[1], list) and isinstance(theirs[1], list):
+        return agree_on_streams(request, ours, theirs)
     if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":
         return b"-1" not in (ours[1], theirs[1])
-    if name.startswith((b"z", b"bz")) and ours == with_shortest_scores(theirs):
+    if name.startswith((b"z", b"bz", b"eval")) and ours == with_shortest_scores(theirs):
         return True
     return in_valkeys_words(ours) == in_valkeys_words(theirs)
 
@@ -228,10 +245,12 @@ def cluster(host: Host) -> Iterator[Cluster]:
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    "seeds", [DEFAULT_SEEDS, *[pytest.param(seeds, marks=pytest.mark.long) for seeds in LONG_SEEDS]], ids=str
+    "seeds",
+    [DEFAULT_SEEDS, RARE_SEEDS, *[pytest.param(seeds, marks=pytest.mark.long) for seeds in LONG_SEEDS]],
+    ids=str,
 )
 def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
-    cluster: Cluster, valkey_port: int, seeds: range
+    cluster: Cluster, valkey_port: int, seeds: Iterable[int]
 ) -> None:
     failures = []
     for seed in seeds:
