@@ -139,19 +139,20 @@ def with_shortest_scores(reply: Reply) -> Reply:
     return reply
 
 
-def agree_on_streams(request: Request, ours: Reply, theirs: Reply) -> bool:
-    """Whether two replies to XREAD are equal, but for a last entry (`+`) that Valkey misses behind a deleted one."""
+def agree_on_streams(request: Request, ours: Reply, theirs: Reply, xdels: list[Request]) -> bool:
+    """Whether two replies to XREAD are equal, but for a last entry (`+`) that Valkey misses after one of `xdels`."""
     words = request[[word.lower() for word in request].index(b"streams") + 1 :]
-    keys_of_last = [b"=" + key for key, after in zip(words, words[len(words) // 2 :], strict=False) if after == b"+"]
+    keys_of_last = [key for key, after in zip(words, words[len(words) // 2 :], strict=False) if after == b"+"]
     our_streams, their_streams = (
         list(zip(content[::2], content[1::2], strict=True)) if kind == b"%" else [tuple(pair) for _, pair in content]
         for kind, content in (ours, theirs)
     )
-    missed = set(keys_of_last) - {key for (_, key), _ in their_streams}
+    missed = {b"=" + key for key in keys_of_last if any(key in xdel for xdel in xdels)}
+    missed -= {key for (_, key), _ in their_streams}
     return their_streams == [(key, found) for key, found in our_streams if key[1] not in missed or len(found[1]) != 1]
 
 
-def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
+def agree(request: Request, ours: Reply, theirs: Reply, xdels: list[Request] | None = None) -> bool:
     """Whether two replies are equal, but for what Redis leaves undefined and for `DIFFERENCES`."""
     name = command_of(request)
     if ours == theirs or ours[0] != theirs[0]:
@@ -167,11 +168,12 @@ def agree(request: Request, ours: Reply, theirs: Reply) -> bool:
     if name.decode("latin-1") in UNORDERED | RANDOM and ours[0] != b"-":
         accepted = [theirs, with_shortest_scores(theirs)] if name == b"zscan" else [theirs]
         return normalized(request, ours) in [normalized(request, each) for each in accepted]
-    if name == b"xread" and b"+" in request and isinstance(ours[1], list) and isinstance(theirs[1], list):
-        return agree_on_streams(request, ours, theirs)
+    if name == b"xread" and xdels and isinstance(ours[1], list) and isinstance(theirs[1], list):
+        return agree_on_streams(request, ours, theirs, xdels)
     if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":
         return b"-1" not in (ours[1], theirs[1])
-    if name.startswith((b"z", b"bz", b"eval")) and ours == with_shortest_scores(theirs):
+    is_zset_script = name.startswith(b"eval") and any(word.startswith(b"zset") for word in request)
+    if (name.startswith((b"z", b"bz")) or is_zset_script) and ours == with_shortest_scores(theirs):
         return True
     return in_valkeys_words(ours) == in_valkeys_words(theirs)
 
@@ -194,8 +196,13 @@ CLEAR = Round(0, [[b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]])
 DUMP = [b"GET", b"PEXPIRETIME", b"HGETALL", b"SMEMBERS", b"ZRANGE 0 -1 WITHSCORES", b"LRANGE 0 -1", b"XRANGE - +"]
 
 
-def disagreements(turn: Round, ours: list[Reply], theirs: list[Reply], queued: list[Request]) -> Iterator[str]:
-    """Compare the replies of a round. `queued` is the transaction of its connection so far."""
+def disagreements(
+    turn: Round, ours: list[Reply], theirs: list[Reply], queued: list[Request], xdels: list[Request]
+) -> Iterator[str]:
+    """Compare the replies of a round. `queued` is the transaction of its connection so far.
+
+    `xdels` collects the requests of the sequence that have deleted an entry of a stream.
+    """
     for request, our, their in zip(turn.requests, ours, theirs, strict=True):
         compared = [(request, our, their)]
         if request == [b"MULTI"]:
@@ -204,9 +211,11 @@ def disagreements(turn: Round, ours: list[Reply], theirs: list[Reply], queued: l
             queued.append(request)
         elif request == [b"EXEC"] and isinstance(our[1], list) and isinstance(their[1], list):
             compared = list(zip(queued, our[1], their[1], strict=True))
-        for each in compared:
-            if not agree(*each):
-                yield "{!r:.1500}\n  retinue: {!r:.500}\n  Valkey:  {!r:.500}".format(*each)
+        for command, our_reply, their_reply in compared:
+            if command_of(command) == b"xdel" and their_reply[0] == b":" and their_reply[1] != b"0":
+                xdels.append(command)
+            if not agree(command, our_reply, their_reply, xdels):
+                yield f"{command!r:.1500}\n  retinue: {our_reply!r:.500}\n  Valkey:  {their_reply!r:.500}"
 
 
 def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: list[int]) -> list[str]:
@@ -214,8 +223,9 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
     with ExitStack() as stack:
         ours, theirs = Server(stack, cluster.leader.resp.port, protocols), Server(stack, valkey_port, protocols)
         queued: list[list[Request]] = [[] for _ in protocols]
+        xdels: list[Request] = []
         for turn in [CLEAR, *rounds]:
-            if found := list(disagreements(turn, ours.send(turn), theirs.send(turn), queued[turn.connection])):
+            if found := list(disagreements(turn, ours.send(turn), theirs.send(turn), queued[turn.connection], xdels)):
                 return found
             time.sleep(turn.pause_ms / 1000)
         dump = Round(0, [])
@@ -225,7 +235,7 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
             dump.requests.extend(listing + reads)
         nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]
         expected = theirs.send(dump)
-        return [found for node in nodes for found in disagreements(dump, node.send(dump), expected, [])]
+        return [found for node in nodes for found in disagreements(dump, node.send(dump), expected, [], [])]
 
 
 @pytest.fixture(scope="module")
