@@ -28,6 +28,7 @@ from retinue.cli import (
     members,
     move,
     output,
+    proxy,
     recover,
     salvage,
     tls,
@@ -49,7 +50,7 @@ HEADINGS = {
     "Try it on this machine": ("start", "stop", "restart", "nodes", "logs", "up", "dashboard"),
     "Read and write keys": ("put", "get", "delete", "scan", "watch"),
     "Run it on several machines": ("init", "join", "invite", "leave", "serve", "member", "token", "rotate", "ca"),
-    "Operate it": ("status", "doctor", "config", "promote", "verify", "settings", "version"),
+    "Operate it": ("status", "doctor", "config", "promote", "verify", "proxy", "settings", "version"),
     "Back up and repair": ("backup", "restore", "salvage", "resync", "move", "recover"),
     "Learn and measure": ("check", "lab", "simulate", "bench"),
 }
@@ -76,7 +77,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"retinue {__version__}")
     parser.add_argument("--completion", choices=SHELLS, help="print the completion script of a shell")
     subcommands = parser.add_subparsers(title="subcommands", metavar="SUBCOMMAND", dest="subcommand")
-    for group in (local, up, dashboard):
+    for group in (local, up, dashboard, proxy):
         group.register(subcommands)
     for subparser in subcommands.choices.values():
         subparser.set_defaults(needs_posix=True)

@@ -32,7 +32,12 @@ with U+FFFF and is longer than `TEXT_KEY_BYTES`, so all of those are free for th
 """
 
 INTERNAL_EXPIRES_MS = 1
-"""The expiry time of those collections."""
+"""The expiry time of all internal rows."""
+
+INTERNAL_PREFIX = "\x7f!7c1e9b4f/"
+"""The beginning of all other internal names: strings, of which there can be many. It is as unlikely as a mark."""
+
+RECORDS_PREFIX, MESSAGES_PREFIX, SCRIPTS_PREFIX, HORIZONS_NAME = (f"{INTERNAL_PREFIX}{kind}/" for kind in "rmsh")
 
 DATABASES_FLAG = "feature/databases"
 """The key of the metadata whose value is the mark. It is committed before the first marked name, and never changes."""
@@ -46,6 +51,11 @@ PREFIX_LENGTH = MARK_LENGTH + 2
 
 seems_marked = re.compile(MARK_START + r"[\w-]{10}[0-9a-f][:=]", re.ASCII).match
 """Whether a name has the form of a marked one, with any mark."""
+
+
+def is_internal(name: str) -> bool:
+    """Whether this is the name of one of the node's own rows, which no client may see."""
+    return name in INTERNAL_NAMES or name[:MARK_LENGTH] == INTERNAL_PREFIX
 
 
 def new_mark(random_bytes: Callable[[int], bytes]) -> str:
@@ -81,7 +91,7 @@ class Database:
             text = key.decode()
         except UnicodeDecodeError:
             text = ""
-        if not text or len(key) > TEXT_KEY_BYTES or text in INTERNAL_NAMES:
+        if not text or len(key) > TEXT_KEY_BYTES or text in INTERNAL_NAMES or text[:MARK_LENGTH] == INTERNAL_PREFIX:
             return self.binary_prefix + key.decode("latin-1")
         return (self.text_prefix if text[0] == MARK_START and text.startswith(self.mark) else self.prefix) + text
 
@@ -93,14 +103,17 @@ class Database:
         """The text key with this name, if the database can have one."""
         if name.startswith(self.mark):
             return name[PREFIX_LENGTH:] if name.startswith(self.text_prefix) else None
-        return None if self.number or name in INTERNAL_NAMES else name
+        return None if self.number or is_internal(name) else name
 
     def among(self, names: Iterable[str]) -> list[str]:
         """The names that belong to this database."""
         mark, own = self.mark, self.text_prefix[:-1]
         if self.number:
             return [name for name in names if name.startswith(own)]
-        return [name for name in names if name.startswith(own) or not (name.startswith(mark) or name in INTERNAL_NAMES)]
+        other = mark, INTERNAL_PREFIX
+        return [
+            each for each in names if each.startswith(own) or not (each.startswith(other) or each in INTERNAL_NAMES)
+        ]
 
     def count(self, total: int, by_prefix: Mapping[str, int]) -> int:
         """Its share of `total` names, given how many begin with each prefix."""

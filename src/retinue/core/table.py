@@ -28,7 +28,15 @@ from zlib_ng.zlib_ng import crc32
 from retinue.core.collection import HASH, LIST
 from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
 from retinue.core.garbage import Garbage
-from retinue.core.names import INTERNAL_NAMES, MARK_START, PREFIX_LENGTH, Database
+from retinue.core.names import (
+    INTERNAL_NAMES,
+    INTERNAL_PREFIX,
+    MARK_LENGTH,
+    MARK_START,
+    PREFIX_LENGTH,
+    Database,
+    is_internal,
+)
 from retinue.core.sorted_keys import SortedKeys, shrink
 from retinue.core.ttl_index import TtlIndex
 
@@ -114,6 +122,9 @@ class Table(_Rows):
         """The number of names that may be marked, by their prefix. The table need not know the mark."""
         self.prefix_ttl_counts: dict[str, int] = {}
         """The same for those with a TTL."""
+        self.internal_strings: set[str] = set()
+        """The names that begin with `INTERNAL_PREFIX`."""
+        self._internal_string_bytes = 0
         self.ttl_index: TtlIndex | None = None
         """If set, each write keeps it up to date."""
         self._count = 0
@@ -128,12 +139,13 @@ class Table(_Rows):
 
     @property
     def data_bytes(self) -> int:
-        """The memory that the keys and values take, about."""
-        return self.size_bytes + KEY_OVERHEAD_BYTES * self._count + TTL_OVERHEAD_BYTES * self.ttl_count
+        """The memory that the keys and values take, about. Internal strings have their own limits."""
+        overhead_bytes = KEY_OVERHEAD_BYTES * self._count + TTL_OVERHEAD_BYTES * self.ttl_count
+        return self.size_bytes + overhead_bytes - self._internal_string_bytes
 
     @property
     def internal_count(self) -> int:
-        """The number of the node's own rows, which `len` leaves out."""
+        """The number of the node's own collections, which `len` leaves out."""
         return sum([name in self for name in INTERNAL_NAMES])
 
     @property
@@ -153,7 +165,8 @@ class Table(_Rows):
         return Row(version, epoch, row[_HEAD_BYTES:])
 
     def __len__(self) -> int:
-        return self._count - (self.internal_count if self.collection_count else 0)
+        string_count = len(self.internal_strings) if self.internal_strings else 0
+        return self._count - string_count - (self.internal_count if self.collection_count else 0)
 
     def __iter__(self) -> Iterator[str]:
         return chain.from_iterable(self.key_pages())
@@ -240,13 +253,17 @@ class Table(_Rows):
                 keys = self.sorted_keys("", after)
             else:
                 keys = chain([start] if start in self else (), self.sorted_keys("", start))
-            yield from filterfalse(INTERNAL_NAMES.__contains__, keys if end is None else takewhile(end.__gt__, keys))
+            yield from filterfalse(is_internal, keys if end is None else takewhile(end.__gt__, keys))
 
     def keys_of(self, database: Database, prefix: bytes = b"") -> Iterator[str]:
         """The names of a database, at least those of keys with `prefix`. Without the index, this passes over all."""
         if self.is_sorted:
             return self.keys_in(database.ranges(prefix))
         return chain.from_iterable(map(database.among, self.key_pages() if self.count_of(database) else ()))
+
+    def internal_rows(self, prefix: str) -> dict[str, Row]:
+        """The internal strings of one kind, in no order."""
+        return {name: self[name] for name in self.internal_strings if name.startswith(prefix)}
 
     def count_of(self, database: Database) -> int:
         """The number of keys in a database."""
@@ -337,6 +354,8 @@ class Table(_Rows):
             self._count += 1
             if key[:1] == MARK_START:
                 _count_prefix(self.prefix_counts, key, 1)
+                if key[:MARK_LENGTH] == INTERNAL_PREFIX:
+                    self.internal_strings.add(key)
             self.size_bytes += len(key)
             if self._order is not None:
                 self._order.add(key)
@@ -348,7 +367,9 @@ class Table(_Rows):
             self.size_bytes += len(stored) - _HEAD_BYTES
         else:
             self.size_bytes += len(stored.value)
-            if stored.expires_ms and key not in INTERNAL_NAMES:
+            if key in self.internal_strings:
+                self._internal_string_bytes += KEY_OVERHEAD_BYTES + len(key) + len(stored.value)
+            elif stored.expires_ms and key not in INTERNAL_NAMES:
                 self.ttl_count += 1
                 if key[:1] == MARK_START:
                     _count_prefix(self.prefix_ttl_counts, key, 1)
@@ -359,13 +380,15 @@ class Table(_Rows):
         old = rows.pop(key, None)
         if old is not None:
             self._count -= 1
-            if key[:1] == MARK_START:
-                _count_prefix(self.prefix_counts, key, -1)
             self.size_bytes -= len(key)
             if isinstance(old, Row):
                 self._forget(key, old)
             else:
                 self.size_bytes -= len(old) - _HEAD_BYTES
+            if key[:1] == MARK_START:
+                _count_prefix(self.prefix_counts, key, -1)
+                if key in self.internal_strings:
+                    self.internal_strings.remove(key)
             if not len(rows) & 15:  # Checking at every delete would cost a tenth of it.
                 shrink(rows)
             if self._order is not None:
@@ -378,7 +401,9 @@ class Table(_Rows):
             self.size_bytes -= old.size_bytes
             self.collection_count -= 1
             self.list_count -= old.encoding == LIST
-        if old.expires_ms and key not in INTERNAL_NAMES:
+        if key in self.internal_strings:
+            self._internal_string_bytes -= KEY_OVERHEAD_BYTES + len(key) + len(old.value)
+        elif old.expires_ms and key not in INTERNAL_NAMES:
             self.ttl_count -= 1
             if key[:1] == MARK_START:
                 _count_prefix(self.prefix_ttl_counts, key, -1)
@@ -458,7 +483,7 @@ class TableSnapshot(_Rows):
 
     def override(self, key: str, row: Row | None) -> None:
         """Show this row for `key` instead, such as one that is not trusted yet."""
-        if key not in INTERNAL_NAMES:
+        if not is_internal(key):
             self._count += (row is not None) - (self.find(key) is not None)
         self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = None if row is None else _detached(row)
         self._deleted.add(key)

@@ -17,7 +17,7 @@ import msgspec
 from retinue.client.databases import DATABASE_PATH
 from retinue.core.entries import Encoding
 from retinue.core.events import Condition
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import is_internal
 from retinue.errors import BadRequest, InvalidValue, Overloaded, RequestTimeout, TooLarge, UnsupportedMediaType
 from retinue.http.etags import TAG_LIST, parse_tags
 from retinue.http.values import parse_json, stored_from_json
@@ -316,7 +316,7 @@ def checked_key(key: object) -> str:
         raise InvalidValue("The key contains a lone surrogate: send valid Unicode.") from None
     if not 1 <= size_bytes <= KEY_LIMIT_BYTES:
         raise BadRequest(f"The key has {size_bytes} bytes: use one of 1 to {KEY_LIMIT_BYTES} bytes.")
-    if key in INTERNAL_NAMES:
+    if is_internal(key):
         raise InvalidValue(f"Key {key!r} is reserved: use another one.")
     return key
 

@@ -41,7 +41,7 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 11)
+PROTOCOLS = Protocols(6, 12)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
@@ -66,6 +66,9 @@ LONG_STEPS_PROTOCOL = DATABASES_PROTOCOL = 10
 
 TAKEN_JOBS_PROTOCOL = 11
 """The version from which a node hides the internal list of taken jobs from its clients."""
+
+CIRCUITS_PROTOCOL = 12
+"""The version from which a node hides internal strings: the records of circuits, logged messages, and scripts."""
 
 NONCE_BYTES = 32
 

@@ -14,7 +14,7 @@ from zlib_ng.zlib_ng import crc32
 from retinue.core.collection import HASH
 from retinue.core.entries import Change, Entry, Row
 from retinue.core.leader import Leadership
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import is_internal
 from retinue.live.events import CELLS
 
 COLUMNS = 16
@@ -72,7 +72,7 @@ class Canvas:
             keys |= dict.fromkeys(reversed([*entry.contents()]))
             if len(keys) >= CELLS:
                 break
-        for key in reversed([key for key in keys if key not in INTERNAL_NAMES][:CELLS]):
+        for key in reversed([key for key in keys if not is_internal(key)][:CELLS]):
             cell = recent.pop(key, None)
             if cell is None:
                 cell = len(recent) if len(recent) < CELLS else recent.pop(next(iter(recent)))

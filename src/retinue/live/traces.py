@@ -15,7 +15,7 @@ from retinue.core.entries import Change, Kind
 from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.core.messages import Ack
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import is_internal
 from retinue.links.delays import DrawnDelays
 from retinue.live.canvas import Canvas, shade_at
 from retinue.live.events import Latencies, Tally, WriteEvent
@@ -97,7 +97,7 @@ class Traces:
     def on_write(self, write: Write, since_ms: float, *, traced: bool) -> None:
         """Record a write that arrived at `since_ms` and enters the core. `traced`: its client requests a trace."""
         self._started[write.call_id] = since_ms
-        if write.change.kind != Kind.PUT or write.change.key in INTERNAL_NAMES:
+        if write.change.kind != Kind.PUT or is_internal(write.change.key):
             return
         if traced and self._mine_budget > 0:
             self._mine_budget -= 1

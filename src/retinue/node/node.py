@@ -185,6 +185,7 @@ class Node:
         """Run a command after the earlier ones of its lane."""
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
+        self.circuits, self.messages = self.executor.circuits, self.executor.messages
         self.is_syncing = self.is_unsettled = self.driver.is_syncing
         """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 

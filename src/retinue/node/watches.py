@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from retinue.core.collection import HASH
 from retinue.core.entries import ROW_BYTES, Entry, Row
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import is_internal
 from retinue.errors import Compacted, NotServing, StorageError, StoreDamaged
 from retinue.node.driver.driver import Driver
 from retinue.node.turns import Turns
@@ -64,7 +64,7 @@ class _Written(NamedTuple):
 
 def _changes(entry: Entry) -> list[tuple[str, Row]]:
     """The writes of an entry as watchers see them: of a key with a patch only the last one, which has them all."""
-    writes = [write for write in entry.writes() if write[0] not in INTERNAL_NAMES]
+    writes = [write for write in entry.writes() if not is_internal(write[0])]
     patched = {key for key, row in writes if row.encoding >= HASH}
     if not patched:
         return writes

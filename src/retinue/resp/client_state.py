@@ -191,6 +191,10 @@ class ClientState(ABC):
         """Make the client a PSYNC replica, and start its full sync."""
 
     @abstractmethod
+    def open_circuit(self, circuit_id: bytes, number: int) -> None:
+        """Make the connection a link of a proxy's circuit, and reply."""
+
+    @abstractmethod
     def end(self) -> None:
         """Close gracefully: reply to the requests in flight, and start no more."""
 

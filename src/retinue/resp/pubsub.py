@@ -1,6 +1,7 @@
 """Subscriptions, and the delivery of messages to them.
 
-`PUBLISH` writes no log entry. It runs in its connection's lane, and leaves its message in its draft.
+`PUBLISH` runs in its connection's lane, and leaves its message in its draft. It writes no log entry, unless a proxy is
+in use (`node/writes/messages.py`).
 The message goes to those who are subscribed once that work has committed, so a client that subscribes and then reads a
 key misses neither the write nor its message. The publisher gets its reply after them, which is the backpressure.
 
@@ -11,10 +12,12 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from retinue.node.tasks import Pause, TaskQueue
+from retinue.node.writes.messages import Message
 from retinue.resp.connections.slots import DeferredSlot
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern, ReplyTask
 from retinue.resp.protocol.replies import LOADING, NULLS, CommandError, bulk, integer, push, read_only
@@ -22,6 +25,7 @@ from retinue.resp.replication import sentinel
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
+    from retinue.resp.connections.circuits import CircuitConnection
     from retinue.resp.connections.connection import RespConnection
     from retinue.resp.server import RespServer
 
@@ -49,8 +53,6 @@ EARLIER_WRITE_FAILED = (
 )
 _FOLLOWER = "Only the leader delivers messages: on other nodes, subscribe only to Sentinel's events."
 
-Message = tuple[bytes, bytes]
-"""A channel and a payload."""
 Task = Generator[Pause, None, None]
 
 
@@ -83,8 +85,11 @@ class PubSub:
         self._compiled: dict[bytes, Pattern] = {}
         self._size_bytes = self._wildcard_bytes = self._sent_bytes = 0
         self._tasks = TaskQueue()
+        self._undelivered: deque[int] = deque()
+        """The versions of logged messages whose delivery has not ended."""
 
-    def _start(self, task: Task) -> None:
+    def start(self, task: Task) -> None:
+        """Run a task after all earlier deliveries and changes of subscriptions."""
         self._server.node.tasks.run(self._tasks.in_order(task))
 
     # --- publishing ---
@@ -96,33 +101,49 @@ class PubSub:
 
     def publish(self, messages: Sequence[Message], then: Callable[[], None] = lambda: None) -> None:
         """Deliver messages, after all earlier ones, and call `then`."""
-        self._start(self._deliver(messages, then))
+        self.start(self._deliver(messages, then))
 
-    def _deliver(self, messages: Sequence[Message], then: Callable[[], None]) -> Task:
+    def _deliver(self, messages: Sequence[Message], then: Callable[[], None], version: int = 0) -> Task:
+        """A circuit gets its share at once, so that its cursor is never within a version."""
+        shares: dict[CircuitConnection, list[bytes]] = {}
         for channel, payload in messages:
             items = [bulk(channel), bulk(payload)]
             if channel in self.channels:
-                yield from self._fan_out(channel, False, [bulk(b"message"), *items])
+                yield from self._fan_out(channel, False, [bulk(b"message"), *items], shares)
             for name, pattern in list(self._compiled.items()):
                 if pattern.matches(channel):
-                    yield from self._fan_out(name, True, [bulk(b"pmessage"), bulk(name), *items])
+                    yield from self._fan_out(name, True, [bulk(b"pmessage"), bulk(name), *items], shares)
                 yield None
             yield None
+        for connection, share in shares.items():
+            if not (connection.is_resuming or connection.transport.is_closing()):
+                connection.cursor = version or connection.cursor
+                self._send(connection, b"".join(share))
+            if self._sent_bytes > _SENDS_BYTES:
+                yield self._until_flushed()
         then()
 
-    def _fan_out(self, name: bytes, is_pattern: bool, items: list[bytes]) -> Task:
+    def _fan_out(
+        self, name: bytes, is_pattern: bool, items: list[bytes], shares: dict[CircuitConnection, list[bytes]]
+    ) -> Task:
         encoded: dict[int, bytes] = {}
         for connection in list(self._index(is_pattern).get(name, ())):
             # The connection may have been reset or closed meanwhile.
             if name in connection.subscriptions.of(is_pattern) and not connection.transport.is_closing():
                 if connection.protocol not in encoded:
                     encoded[connection.protocol] = push(connection.protocol, items)
-                self._send(connection, encoded[connection.protocol])
+                if connection.proxied is None:
+                    self._send(connection, encoded[connection.protocol])
+                else:
+                    shares.setdefault(connection.proxied, []).append(encoded[connection.protocol])
             if self._sent_bytes > _SENDS_BYTES:
-                self._sent_bytes = 0
-                flushed = self._server.loop.create_future()
-                self._server.loop.call_soon(flushed.set_result, None)
-                yield flushed
+                yield self._until_flushed()
+
+    def _until_flushed(self) -> Pause:
+        self._sent_bytes = 0
+        flushed = self._server.loop.create_future()
+        self._server.loop.call_soon(flushed.set_result, None)
+        return flushed
 
     def _send(self, connection: RespConnection, message: bytes) -> None:
         """Send a message after the pending replies; but a client that is only blocked gets it at once, as in Redis."""
@@ -142,17 +163,58 @@ class PubSub:
         self._sent_bytes += len(message) + _SEND_OVERHEAD_BYTES
         self._server.track_buffered(len(message))
 
+    # --- logged messages ---
+
+    @property
+    def cursor(self) -> int:
+        """The version up to which all logged messages are delivered."""
+        return self._undelivered[0] - 1 if self._undelivered else self._server.node.messages.cursor
+
+    def follow_log(self) -> None:
+        """Messages are about to be logged: deliver them as soon as they are trusted."""
+        self._server.node.add_step_listener(self._after_step)
+
+    def _after_step(self) -> None:
+        node = self._server.node
+        if node.is_syncing():
+            node.messages.note_versions()
+        else:
+            self.deliver_logged()
+        if not node.messages.pending:
+            node.remove_step_listener(self._after_step)
+
+    def deliver_logged(self) -> None:
+        """Deliver the logged messages that have become trusted."""
+        for version, messages in self._server.node.messages.collect():
+            self._undelivered.append(version)
+            self.start(self._deliver(messages, partial(self._undelivered.remove, version), version))
+
+    def missed(
+        self, client: ClientState, after: int, channels: Container[bytes], patterns: Iterable[bytes]
+    ) -> Generator[Pause, None, bytes | None]:
+        """What some of a client's subscriptions would have got since a cursor; `None` if some of it was not kept."""
+        found, compiled = [], {name: self._compiled[name] for name in patterns}
+        for channel, payload in self._server.node.messages.between(after, self.cursor):
+            heads = [[b"message"]] if channel in channels else []
+            heads += [[b"pmessage", name] for name, pattern in compiled.items() if pattern.matches(channel)]
+            for head in heads:
+                if payload is None:
+                    return None
+                found.append(push(client.protocol, [*map(bulk, (*head, channel, payload))]))
+            yield None
+        return b"".join(found)
+
     # --- subscribing ---
 
     def subscribe(self, client: ClientState, names: list[bytes], *, is_pattern: bool) -> None:
         """Subscribe a client to all of these channels or patterns, or to none, and reply."""
         slot = client.defer_reply()
-        self._start(slot.fill_from(self._subscribe(slot.connection, names, is_pattern)))
+        self.start(slot.fill_from(self._subscribe(slot.connection, names, is_pattern)))
 
     def unsubscribe(self, client: ClientState, names: list[bytes], *, is_pattern: bool) -> None:
         """End these subscriptions, or all of that kind, and reply."""
         slot = client.defer_reply()
-        self._start(slot.fill_from(self._unsubscribe(slot.connection, names, is_pattern)))
+        self.start(slot.fill_from(self._unsubscribe(slot.connection, names, is_pattern)))
 
     def drop(self, client: RespConnection) -> None:
         """End all subscriptions of a client, without a reply."""
@@ -160,7 +222,7 @@ class PubSub:
             client.subscriptions = Subscriptions()
             removal = self._remove_all(client, own)
             if len(own) > _FEW_SUBSCRIPTIONS:
-                self._start(removal)
+                self.start(removal)
             else:
                 deque(removal, maxlen=0)
 
@@ -185,6 +247,8 @@ class PubSub:
             yield None
         if client.subscriptions.needing_leader and not self._server.sentinel_events.is_leading:
             client.end()  # The leadership has ended meanwhile.
+        elif client.proxied is not None:
+            replies.append((yield from client.proxied.subscribed(new, is_pattern)))
         return b"".join(replies)
 
     def _check_leader(self) -> None:
@@ -221,6 +285,8 @@ class PubSub:
             if name in own.of(is_pattern):
                 own.needing_leader -= own.of(is_pattern).pop(name)
                 self._remove(client, name, is_pattern)
+                if client.proxied is not None:
+                    client.proxied.unsubscribed(name, is_pattern)
             replies.append(_confirmation(client, word, bulk(name)))
             yield None
         return b"".join(replies) or _confirmation(client, word, NULLS[client.protocol])

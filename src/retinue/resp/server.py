@@ -16,13 +16,14 @@ from prometheus_client.registry import Collector
 from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
+from retinue.resp.connections.circuits import CircuitConnection
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.connections.keepalives import Keepalives
 from retinue.resp.connections.requests import Spools
 from retinue.resp.connections.scheduler import Scheduler
 from retinue.resp.execution.scripts import Scripts
 from retinue.resp.keys import View
-from retinue.resp.protocol.replies import CommandError, error
+from retinue.resp.protocol.replies import OK, CommandError, error
 from retinue.resp.pubsub import PubSub
 from retinue.resp.replication.sentinel import SentinelEvents
 from retinue.tls.layer import TlsPort
@@ -66,6 +67,15 @@ NO_TOKENS = (
 )
 
 
+def detect_dead_clients(listener: asyncio.Server) -> None:
+    """Turn on TCP keepalives. Connections inherit them."""
+    for listening in listener.sockets:
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in _TCP_OPTIONS.items():
+            if hasattr(socket, name):
+                listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
 class RespServer(Collector):
     """Serves the Redis clients of `node`, in the node's event loop.
 
@@ -77,7 +87,7 @@ class RespServer(Collector):
         self.settings = settings
         self.views = [View(node, database) for database in node.names.databases]
         self.view = self.views[0]
-        self.scripts = Scripts(find_for_script, node.limits)
+        self.scripts = Scripts(find_for_script, node)
         self.scheduler = Scheduler(self)
         self.spools = Spools(node.limits)
         self.pubsub = PubSub(self)
@@ -126,12 +136,7 @@ class RespServer(Collector):
                 raise SettingsError(f"{message}. Choose another one.") from None
             log.warning("%s; this node continues without the Redis protocol. Set resp_port to another port.", message)
             return False
-        for listening in self._server.sockets:
-            # Connections inherit these.
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for name, value in _TCP_OPTIONS.items():
-                if hasattr(socket, name):
-                    listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        detect_dead_clients(self._server)
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
         self.node.add_step_listener(self.sentinel_events.poll)
@@ -140,6 +145,11 @@ class RespServer(Collector):
         self.node.set_long_step_listener(self._keepalives.send)
         self._sweep()
         return True
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether `stop` has begun."""
+        return self._all_closed is not None
 
     def abort_connections(self) -> None:
         """Close all connections at once, without a reply."""
@@ -178,6 +188,15 @@ class RespServer(Collector):
         self.accepted += 1
         return True
 
+    def open_circuit(self, connection: RespConnection, circuit_id: bytes, number: int) -> None:
+        """Give the socket of a connection that has ended to the link of a circuit, and reply."""
+        link = CircuitConnection(self, connection.id, circuit_id, number)
+        link.transport, link.address = connection.transport, connection.address
+        link.local_address = connection.local_address
+        self.connections[link.id] = link
+        link.transport.set_protocol(link)
+        link.transport.write(OK)
+
     def forget(self, connection: RespConnection) -> None:
         """Unregister a closed connection."""
         self.connections.pop(connection.id, None)
@@ -199,6 +218,7 @@ class RespServer(Collector):
                 self._close(connection, "has not authenticated")
             elif connection.token:
                 self._check_token(connection)
+        self.scripts.replicate()
         processed = self.commands_processed
         self.commands_per_s, self._seen_commands = (processed - self._seen_commands) / SWEEP_INTERVAL_S, processed
 
@@ -222,7 +242,7 @@ class RespServer(Collector):
 
     def _close(self, connection: RespConnection, reason: str) -> None:
         log.warning("the Redis client at %s %s: closed", connection.address, reason)
-        connection.transport.abort()
+        connection.abort()
 
     def track_buffered(self, count: int) -> None:
         """Account for `count` more buffered bytes. Above the total limit, close the clients that buffer the most."""

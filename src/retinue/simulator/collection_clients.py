@@ -88,6 +88,7 @@ class _BlockingPop:
     """A pop from the first of its keys that has elements."""
 
     waiter: Waiter
+    commit_reply = b""
 
     def __init__(self, ledger: CollectionLedger, others: dict[_BlockingPop, int], then: Callable[[], None]) -> None:
         self.ledger, self.others, self.then = ledger, others, then

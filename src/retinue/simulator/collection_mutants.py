@@ -16,7 +16,7 @@ from retinue.core.table import Table, TableSnapshot
 from retinue.core.transfer import LeadershipTransfer
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import Batch, PatchContent, State
-from retinue.node.writes.commands import Lane
+from retinue.node.writes.commands import Lane, LaneOwner
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.waiters import Waiter, Waiters
 from retinue.simulator.faults import draw_collections, draw_waiting
@@ -91,7 +91,7 @@ class _NoCollectionsFlag(Admission):
 
 @mutant("the entry of a blocking pop stores its element in a pop receipt", draw_collections)
 class _NoReceipt(PopReceipts):
-    def issue(self, state: State, popped: Popped) -> tuple[bytes, tuple[str, Content]]:
+    def issue(self, state: State, popped: Popped, owner: LaneOwner | None = None) -> tuple[bytes, tuple[str, Content]]:
         return super().issue(state, msgspec.structs.replace(popped, elements=[]))
 
 

@@ -19,7 +19,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.collection import HASH, TYPE_NAMES
 from retinue.core.entries import Entry, Number, RichValue, Row, Slice, content_of, make_row
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import INTERNAL_NAMES, INTERNAL_PREFIX
 
 FORMAT = 4
 """Version of the layout; `migration` converts the files of earlier releases."""
@@ -66,6 +66,7 @@ TABLES = (
 
 _TYPE_CASES = " ".join(f"WHEN {number} THEN '{name}'" for number, name in enumerate(TYPE_NAMES) if number >= HASH)
 _INTERNAL = ", ".join(f"'{name}'" for name in sorted(INTERNAL_NAMES))
+_OWN_PREFIX = f"'{INTERNAL_PREFIX}*'"
 _INTERNAL_PATHS = ", ".join(f"""'$."{name}"'""" for name in sorted(INTERNAL_NAMES))
 
 # A value in JSON is a string, null for a deleted key, or an object: {"text" or "base64", "encoding", "expires_ms"}. A
@@ -79,14 +80,15 @@ SELECT version, 0, epoch,
   key, CASE WHEN kind = 5 AND value != '' THEN json_remove(value, {_INTERNAL_PATHS})
     WHEN encoding < {HASH} THEN value END,
   encoding, expires_ms, request_id, 0
-FROM entries WHERE kind != 3 AND key NOT IN ({_INTERNAL})
+FROM entries WHERE kind != 3 AND key NOT IN ({_INTERNAL}) AND key NOT GLOB {_OWN_PREFIX}
 UNION ALL
 SELECT version, new.id, epoch, iif(new.type = 'null', 'delete', 'put'), new.key,
   CASE WHEN new.type != 'object' THEN new.value WHEN ifnull(json_extract(new.value, '$.encoding'), 0) < {HASH}
     THEN coalesce(json_extract(new.value, '$.text'), json_extract(new.value, '$.base64'), '') END,
   iif(new.type = 'object', ifnull(json_extract(new.value, '$.encoding'), 0), 0),
   iif(new.type = 'object', ifnull(json_extract(new.value, '$.expires_ms'), 0), 0), request_id, 1
-FROM entries, json_each(iif(kind = 3, entries.value, '{{}}')) AS new WHERE new.key NOT IN ({_INTERNAL})""",  # noqa: S608
+FROM entries, json_each(iif(kind = 3, entries.value, '{{}}')) AS new
+WHERE new.key NOT IN ({_INTERNAL}) AND new.key NOT GLOB {_OWN_PREFIX}""",  # noqa: S608
     "log": f"""CREATE VIEW log(version, epoch, kind, key, value, expires_ms, request_id, part, parts, encoding) AS
 SELECT version, epoch, kind, key, value, expires_ms, request_id,
   row_number() OVER (PARTITION BY version ORDER BY place) - 1, sum(in_batch) OVER (PARTITION BY version),

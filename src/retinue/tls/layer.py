@@ -224,6 +224,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._tls.write(data)
         return self._outgoing.read()
 
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        """Give all further events to another protocol."""
+        self._protocol = cast(asyncio.Protocol, protocol)
+
     def can_write_eof(self) -> bool:
         """Whether `write_eof` works: after the handshake."""
         return self._is_established

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from retinue.backup.salvage.history import Checkpoint, History
 from retinue.core.collection import HASH, STREAM, decode_patch
 from retinue.core.entries import CollectionRow, Entry, Kind, Row, patched_row
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import is_internal
 from retinue.core.streams import LAST_ID
 from retinue.storage.rows import slices_of
 
@@ -56,9 +56,9 @@ class Replay:
                 self.may_lack_keys = True
         for key in [key for key in self.in_doubt if _is_remnant(self.rows.get(key))]:
             del self.rows[key]
-        for name in INTERNAL_NAMES:
-            self.rows.pop(name, None)
-        self.in_doubt -= INTERNAL_NAMES
+        for name in [*filter(is_internal, self.rows)]:
+            del self.rows[name]
+        self.in_doubt -= {*filter(is_internal, self.in_doubt)}
 
     def _keep_only(self, keys: set[str]) -> None:
         self.rows = {key: row for key, row in self.rows.items() if key in keys}

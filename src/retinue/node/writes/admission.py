@@ -19,6 +19,7 @@ from retinue.node.writes.queue import WriteQueue
 from retinue.node.writes.reserve import Reserve
 from retinue.node.writes.saved_jobs import DELETE_FRACTION, SavedJobs
 from retinue.node.writes.taken_jobs import TakenJobs
+from retinue.settings import ENTRY_BYTES_MAX
 
 
 class Admission:
@@ -88,6 +89,8 @@ class Admission:
             return None
         limit_bytes = self.limits.entry_bytes
         is_too_large = JSON_BYTES_PER_BYTE * size_bytes > limit_bytes and encoded_bytes(writes) > limit_bytes
+        if lane.circuit is not None and size_bytes * 4 // 3 > ENTRY_BYTES_MAX:  # Beside its record, it is in base64.
+            is_too_large = True
         if not is_too_large and self._data_limit.admit(writes, size_bytes):
             return None
         if not is_too_large and command.reads and self.reserve.admit(lane, writes, size_bytes):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
@@ -20,6 +20,7 @@ from retinue.core.entries import (
     make_row,
 )
 from retinue.core.events import Result, Write
+from retinue.core.names import INTERNAL_EXPIRES_MS
 from retinue.core.replica import Replica
 from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.node.ttl import alive
@@ -43,6 +44,11 @@ class PatchContent(RichValue, frozen=True, kw_only=True):
 def patch_content(patch: Patch, expires_ms: int) -> PatchContent | None:
     """The content that a patch gives its key. A collection without elements is deleted."""
     return PatchContent("", b"", patch.base.type, expires_ms, patch=patch) if patch.collection.count else None
+
+
+def internal_content(value: bytes) -> RichValue:
+    """The content of an internal string."""
+    return RichValue("", value, 0, INTERNAL_EXPIRES_MS)
 
 
 def content_bytes(content: Content) -> int:
@@ -155,6 +161,9 @@ class State(msgspec.Struct):
     has_read_batch: bool = False
     has_written: bool = False
     """After a write, or a read of the batch, the replies are valid only if the batch commits."""
+    internal_writes: Sequence[tuple[str, Content]] = ()
+    messages: Sequence[tuple[bytes, bytes]] = ()
+    """A command sets these to have them logged with its writes, unless it is refused. No limit on data counts them."""
 
     def get(self, key: str) -> Row | None:
         """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""

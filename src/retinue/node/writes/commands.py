@@ -14,7 +14,7 @@ from retinue.core.collection import Patch
 from retinue.core.entries import Change, CollectionRow, Content, Kind, encode_batch, merge_changes
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.core.log import Log
-from retinue.core.names import Database
+from retinue.core.names import INTERNAL_PREFIX, Database
 from retinue.core.table import Table
 from retinue.node.limits import ITEM_BYTES, LONG_BYTES
 from retinue.node.work import LONG_ITEMS
@@ -76,8 +76,8 @@ class FailedCommand:
     reads = needs_confirmation = False
 
     def __init__(self, command: Command, reason: Reason = Reason.INTERNAL_ERROR) -> None:
-        self._command = command
-        self._reason = reason
+        self.command = command
+        self.reason = reason
 
     def run(self, state: State) -> Writes:
         """Write nothing."""
@@ -85,7 +85,7 @@ class FailedCommand:
 
     def finish(self, result: Result) -> None:
         """Report why nothing was written."""
-        self._command.finish(Result(Outcome.NOT_WRITTEN, self._reason))
+        self.command.finish(Result(Outcome.NOT_WRITTEN, self.reason))
 
 
 class SoloWrite(Batch):
@@ -193,7 +193,7 @@ class Flush(SoloWrite):
         if self.rest is not None:
             self._delete_part(self.rest)
             return
-        rows, database, pending = log.rows, self.database, [*chain(log.versions_of, *unproposed)]
+        rows, database, pending = log.rows, self.database, _without_internal(chain(log.versions_of, *unproposed))
         if database is None or not (database.number or log.names.is_committed):
             self.list_keys(rows, pending)
             return
@@ -226,9 +226,13 @@ class Flush(SoloWrite):
 
     def list_keys(self, *sources: Table | Sequence[str]) -> None:
         """Make a flush entry. It lists these keys, unless they are too many."""
-        keys = dict.fromkeys(chain(*sources)) if sum(map(len, sources)) <= LISTED_KEYS else None
+        keys = dict.fromkeys(_without_internal(chain(*sources))) if sum(map(len, sources)) <= LISTED_KEYS else None
         is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
         self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys) if is_listed else b""))
+
+
+def _without_internal(names: Iterable[str]) -> list[str]:
+    return [name for name in names if not name.startswith(INTERNAL_PREFIX)]
 
 
 def _delete_bytes(name: str) -> int:
@@ -248,6 +252,24 @@ def _unmet(condition: Condition, current: int) -> Reason | None:
     return None
 
 
+class LaneOwner(Protocol):
+    """What the executor needs of a circuit; see `circuits.py`."""
+
+    id: bytes
+    position: int
+    pop_receipt: bytes
+
+    @property
+    def is_live(self) -> bool:
+        """Whether its commands may run."""
+
+    def record(self, ran: Sequence[Command], state: State) -> Writes:
+        """The write that must join the entry of these commands."""
+
+    def note_failure(self, commands: Sequence[object], result: Result) -> None:
+        """These commands are about to get a result other than `COMMITTED`."""
+
+
 @dataclass(slots=True, eq=False)
 class Lane:
     """The queue of one connection's commands that have not run yet."""
@@ -257,6 +279,8 @@ class Lane:
     """The lane is in the executor's queue, or waits for the result of its entry."""
     is_internal: bool = False
     """The lane has an `InternalCommand`, and no client."""
+    circuit: LaneOwner | None = None
+    """Set if the connection comes from a proxy."""
     deadline: float = 0.0
     """The first command is refused if it has not run by then."""
     mark: str = ""

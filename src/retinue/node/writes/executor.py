@@ -21,6 +21,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 - *Commit order.* No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 - *Flag first.* No patch or marked name gets a version before its flag is trusted. Its command requests it, and waits.
 - *Confirmed no-ops.* A write that changes nothing has no entry, and waits for a confirmation (`confirmations.py`).
+
+`circuits.py` has further rules for the connections of a proxy.
 """
 
 from __future__ import annotations
@@ -33,10 +35,12 @@ from retinue.core.replica import Replica
 from retinue.node.limits import StepLimits
 from retinue.node.requests import Requests
 from retinue.node.writes.admission import Admission
+from retinue.node.writes.circuits import Circuits
 from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.fast_paths import FastPaths
 from retinue.node.writes.host import Host
+from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
 from retinue.node.writes.step import StepRunner
@@ -53,6 +57,8 @@ class Executor:
     runner_class = StepRunner
     pop_receipts_class = PopReceipts
     waiters_class = Waiters
+    messages_class = MessageLog
+    circuits_class = Circuits
 
     def __init__(self, host: Host, replica: Replica, requests: Requests, timeout_ms: float, limits: StepLimits) -> None:
         self.host, self.replica, self.limits = host, replica, limits
@@ -66,7 +72,9 @@ class Executor:
         self.admission = self.admission_class(queue, limits, self.data_limit, self.pop_receipts)
         conflicts = self.conflicts_class(queue)
         self.fast_paths = FastPaths(queue, conflicts, self.data_limit, self.watched_keys)
-        self._runner = self.runner_class(queue, conflicts, self.admission, self.waiters, self.watched_keys)
+        self.messages = messages = self.messages_class(queue)
+        self.circuits = self.circuits_class(queue, self.pop_receipts, messages)
+        self._runner = self.runner_class(queue, conflicts, self.admission, self.waiters, self.watched_keys, messages)
 
     @property
     def has_work(self) -> bool:
@@ -94,6 +102,8 @@ class Executor:
         self.pop_receipts.tick()
         if self.waiters:
             self.waiters.tick()
+        if self.circuits.attached or self.replica.log.rows.internal_strings:
+            self.circuits.tick()
         self.admission.refresh()
         self.admission.saved_jobs.tick()
         if self.queue.pending:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Sequence
 
 from retinue.core.entries import ROW_BYTES
 from retinue.core.events import Outcome, Result
-from retinue.core.names import INTERNAL_NAMES
+from retinue.core.names import is_internal
 from retinue.core.table import Table
 from retinue.core.ttl_index import TtlIndex
 from retinue.node.limits import JSON_BYTES_PER_BYTE
@@ -125,7 +125,7 @@ def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) 
     """Index those of these keys whose values expire after `after_ms`."""
     for key in keys:
         row = table.find(key)
-        if row is not None and row.expires_ms > after_ms and key not in INTERNAL_NAMES:
+        if row is not None and row.expires_ms > after_ms and not is_internal(key):
             index.add(key, row.expires_ms)
 
 

@@ -8,13 +8,16 @@ refused, the job is given back too. A drop is not worth an entry of its own: it 
 
 Before a planned transfer or stop the pop receipts are *drained*: no pop takes anything, and each pop receipt is dropped
 `DRAIN_HOLD_MS` after its reply. So the next leader finds none.
+
+The pop receipt of a circuit (`circuits.py`) names it as its *owner*. If the circuit loses its link or its leader, the
+pop receipt is an *orphan*: the circuit has `orphan_ms` to come back and say whether its client has got the reply.
 """
 
 from __future__ import annotations
 
 import itertools
 import struct
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -26,11 +29,12 @@ from retinue.core.events import Outcome, Result
 from retinue.core.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME
 from retinue.node.limits import WORKER_BYTES, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
-from retinue.node.writes.commands import Flush, Writes
+from retinue.node.writes.commands import Flush, LaneOwner, Writes
 from retinue.node.writes.queue import InternalCommand, WriteQueue
 
 HOLD_MS = 5000.0
 DRAIN_HOLD_MS = 500.0
+ORPHAN_MS = 10_000.0
 
 COMMAND_POP_RECEIPTS = 1000
 """One command drops or gives back at most so many pop receipts."""
@@ -39,6 +43,7 @@ MIN_JOB_BYTES = 64
 """A shorter element, such as an id, may be part of a value that is not its record."""
 
 _ID = struct.Struct(">QQ")  # the last version before the pop, and a counter
+_POSITION = struct.Struct(">Q")  # A circuit's pop receipt goes on with the position of the pop, and the circuit's id.
 
 
 class Popped(msgspec.Struct, frozen=True, array_like=True):
@@ -67,6 +72,7 @@ class PopReceipts(InternalCommand):
         super().__init__(queue)
         self.hold_ms = HOLD_MS
         """How long a pop receipt outlasts its reply. With 0, pops get none."""
+        self.orphan_ms = ORPHAN_MS
         self.is_stopping = False
         self.keys = [POP_RECEIPTS_NAME]
         self._numbers = itertools.count()
@@ -76,6 +82,8 @@ class PopReceipts(InternalCommand):
         self.due: dict[bytes, bool] = {}
         """Pop receipts to remove, and whether to give their elements back."""
         self._removed: list[bytes] = []
+        self._orphans: dict[bytes, float] = {}
+        """Each orphan with the time since which it is one."""
 
     @property
     def is_draining(self) -> bool:
@@ -86,14 +94,16 @@ class PopReceipts(InternalCommand):
     @property
     def is_busy(self) -> bool:
         """Whether `tick` has something to do."""
-        return bool(self._held or self.due)
+        return bool(self._held or self.due or self._orphans)
 
     # --- the life of a pop receipt ---
 
-    def issue(self, state: State, popped: Popped) -> tuple[bytes, tuple[str, Content]]:
+    def issue(self, state: State, popped: Popped, owner: LaneOwner | None = None) -> tuple[bytes, tuple[str, Content]]:
         """A new pop receipt, and the write that stores it."""
         self._follow_leadership()
         pop_receipt, patch = _ID.pack(self._replica.log.last, next(self._numbers)), _pop_receipts_in(state)
+        if owner is not None:
+            pop_receipt += _POSITION.pack(owner.position) + owner.id
         patch.put(pop_receipt, msgspec.msgpack.encode(popped))
         return pop_receipt, (POP_RECEIPTS_NAME, patch_content(patch, INTERNAL_EXPIRES_MS))
 
@@ -159,6 +169,11 @@ class PopReceipts(InternalCommand):
             before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - hold_ms
             for client in list(itertools.takewhile(lambda each: self._held[each].replied_ms <= before_ms, self._held)):
                 self.drop(client)
+        if self._orphans:
+            before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - self.orphan_ms
+            for pop_receipt in [each for each, since_ms in self._orphans.items() if since_ms <= before_ms]:
+                del self._orphans[pop_receipt]
+                self.due[pop_receipt] = True
         if self.due:
             self.submit()
 
@@ -167,27 +182,51 @@ class PopReceipts(InternalCommand):
         replica = self._replica
         epoch = replica.epoch if replica.serving else 0
         if epoch != self._epoch or not epoch:
-            self._epoch, self._held = epoch, {}
-            self.due = dict.fromkeys(self.inherited(), True) if epoch else {}
+            self._epoch, self._held, self.due, self._orphans = epoch, {}, {}, {}
+            for pop_receipt in self.inherited() if epoch else ():
+                if len(pop_receipt) == _ID.size:
+                    self.due[pop_receipt] = True
+                else:
+                    self._orphans[pop_receipt] = self._host.now_ms
+
+    # --- owners ---
+
+    def orphan(self, owner: bytes, unacknowledged: bytes) -> None:
+        """A circuit has lost its link. It may have a pop receipt whose reply the proxy has not acknowledged."""
+        held = self._held.pop(owner, None)
+        for pop_receipt in filter(None, (unacknowledged, held and held.pop_receipt)):
+            self._orphans[pop_receipt] = self._host.now_ms
+
+    def reclaim(self, owner: bytes, answered: int) -> None:
+        """A circuit is back. Hold the pop receipts of the requests before `answered` anew: its client has those."""
+        self._follow_leadership()
+        for pop_receipt, position in _owned(self._stored(), owner):
+            if position < answered and self.due.get(pop_receipt, True):
+                self._orphans.pop(pop_receipt, None)
+                self.due.pop(pop_receipt, None)
+                self.drop(owner)
+                self.hold(owner, pop_receipt)
+
+    def undo(self, state: State, owner: bytes, answered: int, keys: list[str]) -> Writes:
+        """The writes that give back what a circuit has popped from `answered` on. Their keys are added to `keys`."""
+        stored = _pop_receipts_in(state)
+        unanswered = [each for each, position in _owned(Hash(stored.collection), owner) if position >= answered]
+        return _remove(dict.fromkeys(unanswered, True), state, keys)[1]
+
+    def forget_removed(self) -> None:
+        """Wait no longer for the orphans that are gone."""
+        stored = self._stored()
+        self._orphans = {each: since_ms for each, since_ms in self._orphans.items() if each in stored}
 
     # --- the command ---
 
     def run(self, state: State) -> Writes:
-        """Remove pop receipts that are due, the latest first, so that elements return in their old order."""
+        """Remove the pop receipts that are due."""
         self._follow_leadership()
-        pop_receipts, size_bytes = _pop_receipts_in(state), 0
-        patches = {POP_RECEIPTS_NAME: (pop_receipts, INTERNAL_EXPIRES_MS)}
-        self._removed = []
-        for pop_receipt in sorted(self.due, reverse=True)[:COMMAND_POP_RECEIPTS]:
-            self._removed.append(pop_receipt)
-            if (stored := pop_receipts.put(pop_receipt, None)) is not None and self.due[pop_receipt]:
-                popped = _decode(stored)
-                if popped.key not in self.keys:  # The step notices new keys by their number, so no key may leave.
-                    self.keys = [*self.keys, popped.key]
-                _restore(popped, state, patches)
-                if (size_bytes := size_bytes + len(stored)) > PIPELINE_BYTES:
-                    break
-        return [(key, patch_content(patch, ends_ms)) for key, (patch, ends_ms) in patches.items() if patch.changes]
+        keys = [*self.keys]  # The step notices new keys by their number, so no key may leave.
+        self._removed, writes = _remove(self.due, state, keys)
+        self.keys = keys
+        return writes
 
     def finish(self, result: Result) -> None:
         """Go on with elements to give back, or with a backlog. After a failure, the next entry or tick tries again."""
@@ -205,6 +244,31 @@ def _pop_receipts_in(state: State) -> Patch:
     if isinstance(row, CollectionRow) and row.encoding == HASH:
         return Patch(row.collection)
     return Patch(Collection(HASH), is_fresh=True)
+
+
+def _owned(stored: Hash, owner: bytes) -> list[tuple[bytes, int]]:
+    """The pop receipts of a circuit, oldest first, each with the position of its pop."""
+    own = sorted(each for each, _ in stored.items() if each[_ID.size + _POSITION.size :] == owner)
+    return [(each, _POSITION.unpack_from(each, _ID.size)[0]) for each in own]
+
+
+def _remove(due: Mapping[bytes, bool], state: State, keys: list[str]) -> tuple[list[bytes], Writes]:
+    """Those of `due` that one command removes, and its writes. The keys that get elements back are added to `keys`.
+
+    The latest go first, so that elements return in their old order.
+    """
+    pop_receipts, size_bytes, removed = _pop_receipts_in(state), 0, []
+    patches = {POP_RECEIPTS_NAME: (pop_receipts, INTERNAL_EXPIRES_MS)}
+    for pop_receipt in sorted(due, reverse=True)[:COMMAND_POP_RECEIPTS]:
+        removed.append(pop_receipt)
+        if (stored := pop_receipts.put(pop_receipt, None)) is not None and due[pop_receipt]:
+            popped = _decode(stored)
+            if popped.key not in keys:
+                keys.append(popped.key)
+            _restore(popped, state, patches)
+            if (size_bytes := size_bytes + len(stored)) > PIPELINE_BYTES:
+                break
+    return removed, [(key, patch_content(patch, ends_ms)) for key, (patch, ends_ms) in patches.items() if patch.changes]
 
 
 def _restore(popped: Popped, state: State, patches: dict[str, tuple[Patch, int]]) -> None:

@@ -50,7 +50,10 @@ class WriteQueue:
         """Run a command after the earlier ones of its lane. `is_limited`: `max_pending_writes` may refuse it."""
         if self.pending >= self.max_pending and is_limited:
             self.host.on_refused(1)
-            command.finish(Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED))
+            result = Result(Outcome.NOT_WRITTEN, Reason.OVERLOADED)
+            if lane.circuit is not None:
+                lane.circuit.note_failure([command], result)
+            command.finish(result)
             return
         self.pending += 1
         if not lane.commands:
@@ -175,6 +178,8 @@ class WriteQueue:
 
     def _finish_lane(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
         """Deliver a result. Only now may the next commands of the lane run (*one entry per lane*)."""
+        if lane.circuit is not None and result.outcome is not Outcome.COMMITTED:
+            lane.circuit.note_failure(commands, result)
         for command in commands:
             try:
                 command.finish(result)

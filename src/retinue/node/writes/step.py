@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from retinue.core.entries import Kind
+from retinue.core.entries import ROW_BYTES, Kind
 from retinue.core.events import Outcome, Reason, Result
 from retinue.core.leader import Leadership
 from retinue.core.names import MARK_START, TAKEN_JOBS_NAME
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
+from retinue.node.limits import LONG_BYTES
 from retinue.node.work import LONG_ITEMS, STEP_ITEMS
 from retinue.node.writes.admission import Admission
-from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State
+from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State, content_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Writes
 from retinue.node.writes.confirmations import not_leading
 from retinue.node.writes.conflicts import KeyConflicts
+from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.queue import WriteQueue, log
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedIndex
@@ -31,8 +33,15 @@ class StepRunner:
     """Runs the lanes of the queue, within the budgets of a step."""
 
     def __init__(
-        self, queue: WriteQueue, conflicts: KeyConflicts, admission: Admission, waiters: Waiters, watched: WatchedIndex
+        self,
+        queue: WriteQueue,
+        conflicts: KeyConflicts,
+        admission: Admission,
+        waiters: Waiters,
+        watched: WatchedIndex,
+        messages: MessageLog,
     ) -> None:
+        self._messages = messages
         self._queue, self._host, self._replica = queue, queue.host, queue.replica
         self._conflicts, self._admission, self._watched = conflicts, admission, watched
         self._waiters, self._pop_receipts = waiters, waiters.pop_receipts
@@ -114,6 +123,8 @@ class StepRunner:
             if waiters.ready and not is_woken and (keys := self._serve_waiters(state, leadership, min_free_bytes)):
                 lane.waiter_keys = keys if commands else ()  # Else each further push might defer another waiter.
                 break
+        if lane.circuit is not None:
+            self._append_internal(lane.circuit.record(ran, state), state)
         if not ran:
             self._queue.hold(lane)
         elif self.needs_entry(state):
@@ -129,6 +140,8 @@ class StepRunner:
         command, conflicts, batch = lane.commands[0], self._conflicts, state.batch
         if isinstance(command, SoloWrite) or conflicts.must_wait(command.keys, command.reads, state, leadership):
             return None
+        if lane.circuit is not None and not lane.circuit.is_live:
+            return FailedCommand(command, Reason.NOT_LEADER)
         if lane.waiter_keys and conflicts.must_wait(lane.waiter_keys, True, state, leadership):
             return None
         if (known_keys := len(command.keys)) > LONG_ITEMS:
@@ -151,9 +164,20 @@ class StepRunner:
             # The ids of taken jobs share the entry of their pop. A large entry leaves them to the next tick.
             if TAKEN_JOBS_NAME in keys and free_bytes - batch.free_bytes <= self._admission.limits.entry_bytes // 2:
                 self._append(self._admission.saved_jobs.run(state), state)
+            if state.internal_writes or state.messages:
+                self._append_internal([*state.internal_writes, *self._messages.add(state.messages)], state)
         elif admitted is not None:
             state.has_refusal = True
+        state.internal_writes = state.messages = ()
         return admitted
+
+    def _append_internal(self, writes: Writes, state: State) -> None:
+        """Add internal strings to the batch. They need no admission, and nobody waits for them or watches them."""
+        for key, content in writes:
+            if (size_bytes := ROW_BYTES + len(key) + content_bytes(content)) > LONG_BYTES:
+                self._host.announce_long_step()
+            state.batch.write(key, content, size_bytes)
+            state.has_written, self._conflicts.owners[key] = True, state.batch
 
     def _append(self, writes: Writes, state: State) -> None:
         """Add writes to the batch, and notify the waiters and the transactions that watch their keys."""
@@ -230,7 +254,7 @@ class StepRunner:
         is_too_early = log.flushes or (flush.database is not None and (is_deleting or not leadership.recovered))
         if not self._host.members_speak(FLUSH_PROTOCOL):
             queue.reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
-        elif is_too_early or not self._pop_receipts.drop_before(flush):
+        elif is_too_early or self._messages.lacks_versions or not self._pop_receipts.drop_before(flush):
             queue.hold(lane)
         else:
             flush.prepare(log, [batch.written_keys() for batch in queue.batches()], self._host.announce_long_step)

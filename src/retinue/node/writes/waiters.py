@@ -18,7 +18,7 @@ from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.writes.batch import State
-from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.commands import Lane, LaneOwner, Writes
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.queue import WriteQueue
 
@@ -40,6 +40,10 @@ class Blocking(Protocol):
     """A command that may have to wait for elements."""
 
     @property
+    def commit_reply(self) -> bytes:
+        """The reply of the last attempt that found something."""
+
+    @property
     def is_abandoned(self) -> bool:
         """Whether its client would not get a reply."""
 
@@ -59,6 +63,7 @@ class Waiter:
         self.client = client
         self.keys = keys
         self.type = type_
+        self.circuit: LaneOwner | None = None
         self.after_id = 0
         """If set, a stream has nothing for this waiter until it has a higher id."""
         self.attempt: _Attempt | None = None
@@ -103,6 +108,11 @@ class _Attempt:
         self._waiter = waiter
         self._pop_receipt = b""
 
+    @property
+    def commit_reply(self) -> bytes | None:
+        """What a circuit records. A pop with a pop receipt has no record: it is undone, and runs again."""
+        return None if self._pop_receipt or self._waiter.attempt is not self else self._waiter.command.commit_reply
+
     def run(self, state: State) -> Writes:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         self._pop_receipt = b""
@@ -113,7 +123,7 @@ class _Attempt:
             return ()
         keys, writes = found.keys, found.writes
         if found.popped is not None and pop_receipts.hold_ms:
-            self._pop_receipt, write = pop_receipts.issue(state, found.popped)
+            self._pop_receipt, write = pop_receipts.issue(state, found.popped, waiter.circuit)
             keys, writes = [*keys, write[0]], [*writes, write]
         self.keys = list(dict.fromkeys([*self.keys, *keys]))
         return writes
@@ -123,7 +133,10 @@ class _Attempt:
         is_committed = result.outcome is Outcome.COMMITTED
         if waiter.attempt is self:
             if self._pop_receipt and waiter.waiters.is_delivered(waiter, result):
-                pop_receipts.hold(waiter.client, self._pop_receipt)
+                if waiter.circuit is None:
+                    pop_receipts.hold(waiter.client, self._pop_receipt)
+                else:
+                    waiter.circuit.pop_receipt = self._pop_receipt
             elif self._pop_receipt:
                 pop_receipts.give_back(self._pop_receipt)
                 if is_committed:  # A client that has only ended its input would still read a reply.
@@ -158,8 +171,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
+        client = client if lane.circuit is None else lane.circuit.id
         self.pop_receipts.drop(client, keys)
         waiter = Waiter(self, command, client, keys, type_)
+        waiter.circuit = lane.circuit
         self._queue.submit(lane, waiter.wake())
         return waiter
 
@@ -182,7 +197,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def is_delivered(self, waiter: Waiter, result: Result) -> bool:
         """Whether the client gets what its pop has taken."""
-        return result.outcome is Outcome.COMMITTED and not waiter.command.is_abandoned
+        is_cut = waiter.circuit is not None and not waiter.circuit.is_live
+        return result.outcome is Outcome.COMMITTED and not (waiter.command.is_abandoned or is_cut)
 
     def turns(self, state: State) -> Iterator[Lane]:
         """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
@@ -196,7 +212,9 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 if (row := state.get(key)) is None:
                     break
                 if waiter.may_find(row):
-                    yield (lane := self._queue.lane_for(waiter.wake()))
+                    lane = self._queue.lane_for(waiter.wake())
+                    lane.circuit = waiter.circuit
+                    yield lane
                     if lane.commands:
                         self.deferred[key] = deferred = _Deferred(lane, not self._wakes_all(waiter.type))
                         if deferred.passes_wake_on:
@@ -225,7 +243,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
         if replica.serving and (row := replica.read_local(key)) is not None:
             idle = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == row.encoding)
             for waiter in idle if self._wakes_all(row.encoding) else islice(idle, 1):
-                self._queue.submit(Lane(), waiter.wake(), is_limited=False)
+                self._queue.submit(Lane(circuit=waiter.circuit), waiter.wake(), is_limited=False)
 
     def tick(self) -> None:
         """End all waits if this node no longer leads, and go on after a transfer that has not happened.

@@ -21,6 +21,7 @@ from retinue.resp.commands import (  # noqa: F401
     introspection,
     keyspace,
     lists,
+    proxy,
     pubsub,
     replication,
     scripting,

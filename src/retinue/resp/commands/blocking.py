@@ -156,4 +156,5 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
 
     # A reader of several streams runs for each entry, as in Valkey: it fails if another key has changed its type.
     after_id = wanted.after[0][1] if len(wanted.after) == 1 else 0
-    return msgspec.structs.replace(blocking, read=partial(read_later, client.view, read), after_id=after_id)
+    later, resolved = partial(read_later, client.view, read), partial(wanted.resolve, arguments)
+    return msgspec.structs.replace(blocking, read=later, after_id=after_id, resolved=resolved)

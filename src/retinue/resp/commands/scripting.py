@@ -7,7 +7,7 @@ from functools import partial
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import integer_of, word_of
 from retinue.resp.commands.table import READ, WRITE, command, container, counted_keys
-from retinue.resp.execution.draft import Atomic
+from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.protocol.replies import OK, CommandError, array, bulk, integer
 
 
@@ -31,8 +31,10 @@ container("script")
 
 
 @command("script|load", 3, READ)
-def script_load(client: ClientState, arguments: list[bytes]) -> Atomic:
-    """SCRIPT LOAD script: keeps a script on this node for EVALSHA, and returns its SHA-1."""
+def script_load(client: ClientState, arguments: list[bytes]) -> Atomic | bytes | None:
+    """SCRIPT LOAD script: keeps a script for EVALSHA, and returns its SHA-1."""
+    if not isinstance(client.view, Draft):
+        return client.server.scripts.load_and_save(client, arguments[2])
     return Atomic([], lambda draft: bulk(client.server.scripts.load(arguments[2], draft)))
 
 
@@ -44,7 +46,7 @@ def script_exists(client: ClientState, arguments: list[bytes]) -> bytes:
 
 @command("script|flush", -2, READ)
 def script_flush(client: ClientState, arguments: list[bytes]) -> bytes:
-    """SCRIPT FLUSH [SYNC | ASYNC]: drops the scripts of this node."""
+    """SCRIPT FLUSH [SYNC | ASYNC]: drops all scripts. A follower keeps those that are replicated."""
     if client.role < WRITE:
         raise CommandError("NOPERM this user has no permissions to run the 'script|flush' command")
     if [word_of(raw) for raw in arguments[2:]] not in ([], ["SYNC"], ["ASYNC"]):

@@ -192,6 +192,11 @@ class StreamRead(NamedTuple):
     most: int
     block_ms: int | None
 
+    def resolve(self, arguments: list[bytes]) -> list[bytes]:
+        """The request of this read, with numbers for all ids."""
+        ids = [b"%d-%d" % (after >> SEQUENCE_BITS, after & MAX_SEQUENCE) for _, after in self.after]
+        return arguments[: -len(ids)] + ids
+
 
 def stream_keys(arguments: list[bytes]) -> list[bytes]:
     """The keys among the arguments of XREAD."""

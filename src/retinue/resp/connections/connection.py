@@ -33,6 +33,7 @@ from retinue.settings import join_address
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
+    from retinue.resp.connections.circuits import CircuitConnection
     from retinue.resp.server import RespServer
 
 OUTPUT_LIMIT_BYTES = 256 << 10
@@ -59,6 +60,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         "on_set",
         "out",
         "out_bytes",
+        "proxied",
         "read_paused_at_s",
         "reply_budget",
         "requests",
@@ -82,6 +84,8 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.requests = RequestBuffer(server, client_id)
         self.lane = Lane()
         """The connection's queue of commands in the executor."""
+        self.proxied: CircuitConnection | None = None
+        """The connection itself, if it comes from a proxy."""
         self.unchecked_bytes = 0
         """A write up to this size cannot be refused for its size or for the client's role."""
         self.on_set = MethodType(fast_path.finish_set, self)  # One callback serves all lone SETs.
@@ -283,6 +287,11 @@ class RespConnection(ClientState, asyncio.Protocol):
     def start_psync(self, *, with_offset: bool) -> None:
         """Make the client a PSYNC replica, and start its full sync."""
         self.psync_replica = PsyncReplica(self, with_offset=with_offset)
+
+    def open_circuit(self, circuit_id: bytes, number: int) -> None:
+        """Hand the socket over to the link of a circuit."""
+        self.connection_lost(None)
+        self.server.open_circuit(self, circuit_id, number)
 
     # --- replies ---
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import time
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -182,6 +183,9 @@ def _admit_write(connection: RespConnection, command: CommandSpec, arguments: li
         if not scheduler.is_stalled:
             scheduler.wait_for_window(connection)
             return False
+        if connection.proxied is not None:
+            connection.proxied.circuit.cut()
+            return False
         if transaction.begun:
             transaction.note_refusal()
             connection.discard()
@@ -197,6 +201,8 @@ def _submit(connection: RespConnection, work: Work) -> None:
     """Give a write to the executor, behind the earlier commands of this connection. Raises `CommandError`."""
     node, is_barrier = connection.node, False
     leadership = node.replica.leadership
+    if (proxied := connection.proxied) is not None and (work := proxied.prepare_write(work)) is None:
+        return
     if leadership is not None and not leadership.recovered and isinstance(work, (Atomic, KeySteps)):
         connection.has_failed_write = True
         raise CommandError(LOADING)
@@ -223,7 +229,16 @@ def _submit(connection: RespConnection, work: Work) -> None:
     else:
         assert isinstance(work, FlushAll), "a write command returns no reply"
         connection.add_slot(slot := Slot(connection), is_barrier=True)
-        node.submit_flush(connection.lane, slot.resolve, work.database)
+        connection.server.scripts.replicate()
+        node.submit_flush(connection.lane, partial(_finish_flush, slot), work.database)
         return
+    if proxied is not None:
+        proxied.circuit.positions[command] = proxied.circuit.position
     connection.add_slot(command, is_barrier=is_barrier)
     node.submit(connection.lane, command, is_limited=not connection.reply_budget.can_rewind)
+
+
+def _finish_flush(slot: Slot, result: Result) -> None:
+    """Reply, and save the scripts again: as in Redis, they outlast a flush."""
+    slot.resolve(result)
+    slot.connection.server.scripts.replicate()

@@ -10,14 +10,16 @@ from retinue.core.entries import Row
 from retinue.core.events import Outcome, Result
 from retinue.node.work import ITEM_S
 from retinue.node.writes.batch import State
+from retinue.node.writes.circuits import UNKNOWN_REPLY
 from retinue.node.writes.commands import Writes
+from retinue.node.writes.messages import Message
 from retinue.resp.connections.reply_budget import BUDGET_BYTES, SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.resp.execution.writes import sum_of
 from retinue.resp.protocol.replies import error, refusal
-from retinue.resp.pubsub import EARLIER_WRITE_FAILED, Message
+from retinue.resp.pubsub import EARLIER_WRITE_FAILED
 
 if TYPE_CHECKING:
     from retinue.resp.commands import CommandSpec
@@ -25,11 +27,14 @@ if TYPE_CHECKING:
 
 PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: send it again"
 
+_LOGGED: Sequence[Message] = [(b"", b"")]
+"""Stands for messages that are delivered from the log, whatever becomes of their command."""
+
 
 class AtomicCommand(Slot):
     """Atomic work as the executor runs it."""
 
-    __slots__ = ("_commit_reply", "_has_writes", "_is_unfinished", "_messages", "_work", "keys", "needs_confirmation")
+    __slots__ = ("_has_writes", "_is_unfinished", "_messages", "_work", "commit_reply", "keys", "needs_confirmation")
     reads = True
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
@@ -37,7 +42,7 @@ class AtomicCommand(Slot):
         self.reply = None
         self.keys = atomic.keys if len(atomic.keys) == 1 else list(dict.fromkeys(atomic.keys))
         self._work = atomic.work
-        self._commit_reply = b""
+        self.commit_reply = b""
         self._messages: Sequence[Message] = ()
         self._has_writes = self._is_unfinished = self.needs_confirmation = False
 
@@ -54,36 +59,52 @@ class AtomicCommand(Slot):
         state.work = (draft.checked_s - draft.begun_s) / ITEM_S
         if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
             if connection.reply_budget.held_bytes > BUDGET_BYTES + draft.limits.reply_bytes and not self.is_rewindable:
-                self._commit_reply, self._messages = TOO_MANY_REPLIES, ()
+                self.commit_reply, self._messages = TOO_MANY_REPLIES, ()
                 return ()
             reply = charge_reply(connection, reply, draft.message_bytes)
             rewind_if_over_budget(self)
-        self._commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
+        self.commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
+        state.internal_writes = draft.internal_writes
+        if draft.messages and connection.node.circuits.logs_messages:
+            state.messages, self._messages = draft.messages, _LOGGED
+            connection.server.pubsub.follow_log()
         return writes
 
     def finish(self, result: Result) -> None:
         """Deliver the messages, and reply."""
         if not self._messages or result.outcome is not Outcome.COMMITTED:
-            self.resolve(result, self._commit_reply)
+            self.resolve(result, self.commit_reply)
+        elif self._messages is _LOGGED:
+            self.connection.server.pubsub.deliver_logged()
+            self.connection.server.pubsub.publish((), partial(self.resolve, result, self.commit_reply))
         elif self.connection.has_failed_write:  # A write of the pipeline was refused while this one was in flight.
-            self.resolve(result, self._commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
+            self.resolve(result, self.commit_reply if self._has_writes else error(EARLIER_WRITE_FAILED))
         else:
-            self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self._commit_reply))
+            self.connection.server.pubsub.publish(self._messages, partial(self.resolve, result, self.commit_reply))
 
 
 class RepeatedCommand(AtomicCommand):
     """A `Repeated` removal. Its replies are summed, and later commands must wait for it."""
 
-    __slots__ = ("_replies",)
+    __slots__ = ("_part_reply", "_replies")
 
     def __init__(self, connection: RespConnection, repeated: Repeated) -> None:
         super().__init__(connection, repeated)
         self._replies: list[bytes] = []
 
+    def run(self, state: State) -> Writes:
+        """Remove a part. Only the last one knows the reply."""
+        writes = super().run(state)
+        self._part_reply = self.commit_reply
+        if self._is_unfinished or self._replies:
+            is_complete = not self._is_unfinished and self._part_reply[:1] == b":"
+            self.commit_reply = sum_of([*self._replies, self._part_reply]) if is_complete else UNKNOWN_REPLY
+        return writes
+
     def finish(self, result: Result) -> None:
         """Run again, or reply."""
         is_committed = result.outcome is Outcome.COMMITTED
-        reply = self._commit_reply if is_committed else refusal(self.connection.node, result)
+        reply = self._part_reply if is_committed else refusal(self.connection.node, result)
         if reply[:1] == b"-":
             self.connection.has_failed_write = True
             # The code of the error stays, because clients retry or fail over on it.
@@ -92,7 +113,7 @@ class RepeatedCommand(AtomicCommand):
             self._replies.append(reply)
             self.connection.node.submit(self.connection.lane, self, is_limited=False)
         else:
-            self.resolve(result, sum_of([*self._replies, reply]))
+            self.resolve(result, self.commit_reply)
 
 
 class _EarlierView(Draft):
@@ -125,7 +146,7 @@ class PipelinedRead(AtomicCommand):
     def finish(self, result: Result) -> None:
         """Reply. If the batch has not committed, read again without it."""
         if result.outcome is Outcome.COMMITTED:
-            self.fill(self._commit_reply)
+            self.fill(self.commit_reply)
             return
         if self.reply is not None:  # An earlier read of the refused lane has rewound the pipeline.
             return

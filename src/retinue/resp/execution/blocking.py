@@ -42,17 +42,19 @@ class Blocking(Atomic, frozen=True):
     after_id: int = 0
     is_pop: bool = False
     """See `Waiter` for `after_id` and `is_pop`."""
+    resolved: Callable[[], list[bytes]] | None = None
+    """Makes the request of an `XREAD` with the ids that `$` and `+` stand for now."""
 
 
 class BlockedCommand(DeferredSlot):
     """A blocking command that has begun."""
 
-    __slots__ = ("_attempt", "_commit_reply", "_popped", "_timer", "_waiter", "ends_s")
+    __slots__ = ("_attempt", "_popped", "_timer", "_waiter", "commit_reply", "ends_s")
 
     def __init__(self, connection: RespConnection, blocking: Blocking) -> None:
         super().__init__(connection)
         self._attempt = blocking.attempt
-        self._commit_reply = b""
+        self.commit_reply = b""
         self._popped: Popped | None = None
         self._waiter: Waiter | None = None
         timeout_s = blocking.timeout_s
@@ -80,8 +82,8 @@ class BlockedCommand(DeferredSlot):
         if self.connection.closing:
             return None
         draft = Draft(self.connection, state)
-        self._commit_reply, writes = draft.run(self._work)
-        if not self._commit_reply:
+        self.commit_reply, writes = draft.run(self._work)
+        if not self.commit_reply:
             return None
         if draft.taken and writes:
             draft.report_taken(self.connection.lane)
@@ -113,7 +115,7 @@ class BlockedCommand(DeferredSlot):
         elif result is None:
             self.fill(NO_LIST[client.protocol])
         else:
-            self.resolve(result, self._commit_reply)
+            self.resolve(result, self.commit_reply)
 
 
 class BlockedRead:

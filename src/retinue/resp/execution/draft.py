@@ -22,6 +22,7 @@ from retinue.node.ttl import alive
 from retinue.node.work import LONG_ITEMS
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.messages import Message
 from retinue.resp.execution.step_clock import LONG_S, StepClock
 from retinue.resp.execution.writes import (
     Changes,
@@ -34,7 +35,6 @@ from retinue.resp.execution.writes import (
 )
 from retinue.resp.keys import View
 from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error
-from retinue.resp.pubsub import Message
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -72,6 +72,8 @@ class Draft(View):
         self.messages: list[Message] = []
         """What is published if the work commits."""
         self.message_bytes = 0
+        self.internal_writes: Writes = ()
+        """The scripts to save with the work, even if it fails."""
         self.is_writable = state is not None
         self.changed_elements = 0
         self.taken: list[bytes] = []

@@ -1,6 +1,6 @@
 """Scripts: the cache of a node, and what a script may call. `lua/` has the sandbox.
 
-A script runs on a draft (`draft.py`), so only its writes are replicated.
+A script runs on a draft (`draft.py`), so only its writes are replicated. `saved_scripts.py` replicates its source.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import hashlib
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
-from retinue.node.limits import StepLimits
 from retinue.resp.execution.draft import Aborted, Draft
+from retinue.resp.execution.saved_scripts import SavedScripts, SaveScripts
 from retinue.resp.keys import Pattern
 from retinue.resp.protocol.replies import CommandError, StepTooLarge, array, bulk, error, read_only
 from retinue.tokens import Role
@@ -18,6 +18,8 @@ from retinue.tokens import Role
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from retinue.node.node import Node
+    from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
     from retinue.resp.lua import Sandbox
 
@@ -31,10 +33,11 @@ NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 
 
 class Scripts:
-    """The scripts that clients have sent to this node. Beyond `CACHE_BYTES`, the least recently used are dropped."""
+    """The scripts that clients have sent. Beyond `CACHE_BYTES`, the least recently used are dropped."""
 
-    def __init__(self, look_up: Callable[[list[bytes]], CommandSpec], limits: StepLimits) -> None:
-        self._look_up, self._limits = look_up, limits
+    def __init__(self, look_up: Callable[[list[bytes]], CommandSpec], node: Node) -> None:
+        self._look_up, self._node, self._limits = look_up, node, node.limits
+        self._saved = SavedScripts(node)
         self._sources: dict[bytes, bytes] = {}
         self._size_bytes = 0
 
@@ -45,12 +48,12 @@ class Scripts:
         return Sandbox(self._limits)
 
     def __contains__(self, sha: bytes) -> bool:
-        return sha.lower() in self._sources
+        return sha.lower() in self._sources or self._saved.find(sha.lower()) is not None
 
     def load(self, source: bytes, draft: Draft) -> bytes:
         """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
         draft.clock.has_script, draft.clock.is_for_reader = True, draft.client.role < Role.WRITE
-        sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+        sha = _sha_of(source)
         if sha not in self._sources:
             from retinue.resp.lua import ScriptAborted
 
@@ -58,15 +61,47 @@ class Scripts:
                 self._sandbox.check(source, draft.clock)
             except ScriptAborted as past_limit:
                 raise Aborted(str(past_limit)) from None
-            self._sources[sha] = source
-            self._size_bytes += len(source) + SCRIPT_OVERHEAD_BYTES
-            while self._size_bytes > CACHE_BYTES and len(self._sources) > 1:
-                self._size_bytes -= len(self._sources.pop(next(iter(self._sources)))) + SCRIPT_OVERHEAD_BYTES
+            self._add(sha, source)
+        if draft.is_writable:
+            self._save_with(draft, sha, source)
         return sha
+
+    def _add(self, sha: bytes, source: bytes) -> None:
+        self._sources[sha] = source
+        self._size_bytes += len(source) + SCRIPT_OVERHEAD_BYTES
+        while self._size_bytes > CACHE_BYTES and len(self._sources) > 1:
+            self._size_bytes -= len(self._sources.pop(next(iter(self._sources)))) + SCRIPT_OVERHEAD_BYTES
+            self._saved.is_outdated = True
+
+    def _save_with(self, draft: Draft, sha: bytes, source: bytes) -> None:
+        if writes := self._saved.writes_for(sha, source):
+            draft.internal_writes = [*{**dict(draft.internal_writes), **dict(writes)}.items()]
+
+    def load_and_save(self, client: ClientState, source: bytes) -> bytes | None:
+        """`SCRIPT LOAD` outside a transaction. If the script can be replicated, the reply waits for that."""
+        reply, _ = Draft(client).run(lambda draft: bulk(self.load(source, draft)))
+        writes = self._saved.writes_for(_sha_of(source), source)
+        if not writes or reply.startswith(b"-") or client.role < Role.WRITE:
+            return reply
+        slot = client.defer_reply()
+        self._node.submit(
+            slot.connection.lane, SaveScripts(lambda: writes, lambda _: slot.fill(reply)), is_limited=False
+        )
+        return None
+
+    def replicate(self) -> None:
+        """On the leader: take over the scripts of earlier leaders, and begin to save the changes of the cache."""
+        for sha, source in self._saved.inherit().items():
+            if sha not in self._sources:
+                self._add(sha, source)
+        self._saved.follow(self._sources)
 
     def flush(self) -> None:
         """Drop all scripts."""
-        self._sources, self._size_bytes = {}, 0
+        self._saved.inherit()
+        self._sources.clear()
+        self._size_bytes, self._saved.is_outdated = 0, True
+        self.replicate()
 
     def evaluate(
         self, script: bytes, keys: list[bytes], args: list[bytes], draft: Draft, *, is_sha: bool, is_read_only: bool
@@ -74,9 +109,12 @@ class Scripts:
         """Run a script, given by its source or SHA-1, and return its reply. Raises `CommandError` and `Aborted`."""
         draft.clock.has_script, draft.clock.is_for_reader = True, draft.client.role < Role.WRITE
         sha = script.lower() if is_sha else self.load(script, draft)
-        if sha not in self._sources:
+        if sha in self._sources:
+            source = self._sources[sha] = self._sources.pop(sha)
+        elif (saved := self._saved.find(sha)) is None:
             raise CommandError(NO_SCRIPT)
-        source = self._sources[sha] = self._sources.pop(sha)
+        else:
+            source = saved
         call = partial(self._call, draft, is_read_only or self._sandbox.is_read_only(source))
         protocol, database = draft.client.protocol, draft.database
         try:
@@ -110,6 +148,10 @@ class Scripts:
         reply = draft.reply(command, arguments)
         draft.check()
         return reply
+
+
+def _sha_of(source: bytes) -> bytes:
+    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
 def _keys(draft: Draft, pattern: Pattern) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Result
@@ -67,6 +68,25 @@ class TransactionState:
             if not self._mark and key.startswith(view.database.mark):
                 self._mark = view.database.mark
             self._node.watch_key(self._watched, key, view.row(raw_key))
+
+    @property
+    def is_watching(self) -> bool:
+        """Whether any key is watched."""
+        return bool(self._watched.versions)
+
+    def break_watch(self, view: View) -> None:
+        """Let the next EXEC do nothing: its keys were watched on another link, and may have changed since."""
+        self._node.watch_key(self._watched, view.name_of(b"\0"), None)
+        self._watched.is_dirty = True
+
+    def repeat_client_commands(self, connection: RespConnection, reply: bytes) -> None:
+        """The transaction has had this reply on another link. Do what it did to the client's state."""
+        self.unwatch()
+        has_run = reply.startswith(b"*") and reply not in NO_LIST.values()
+        for command, arguments in self.commands if has_run else ():
+            if command.name in ("auth", "hello", "select"):
+                with suppress(CommandError):
+                    command.run(connection, arguments)
 
     def unwatch(self) -> None:
         """Unwatch all keys."""
@@ -142,8 +162,9 @@ class ExecCommand(AtomicCommand):
     def finish(self, result: Result) -> None:
         """Unwatch the keys, and reply. A refusal may give a job back."""
         self.transaction.unwatch()
+        circuit = self.connection.lane.circuit
         if result.outcome is Outcome.COMMITTED:
             self.transaction.keep_database(self.connection)
-        elif self.reply is None:  # A withdrawn transaction will start again.
+        elif self.reply is None and (circuit is None or circuit.is_live):  # Otherwise it will start again.
             self.transaction.note_refusal()
         super().finish(result)

@@ -16,7 +16,7 @@ from retinue.node.writes.commands import LARGE_BYTES, Writes
 from retinue.resp.connections.reply_budget import BUDGET_BYTES, SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
-from retinue.resp.protocol.replies import WRONG_TYPE, CommandError, error, integer
+from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, error, integer
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -96,6 +96,7 @@ class PutCommand(Slot):
 
     __slots__ = ("_writes", "keys")
     reads = needs_confirmation = False
+    commit_reply = OK
 
     def __init__(self, connection: RespConnection, changes: Changes) -> None:
         self.connection = connection

@@ -10,7 +10,7 @@ from typing import Any
 
 from retinue.core.collection import CONTAINER_BYTES, HASH, LIST, SET, STREAM, ZSET, Collection, element_bytes
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import INTERNAL_NAMES, Names
+from retinue.core.names import Names, is_internal
 from retinue.core.streams import decode_words
 from retinue.resp.replication.translation import Translator
 
@@ -68,6 +68,8 @@ def rdb_chunks(rows: Iterable[tuple[str, Row]], names: Names, translator: Transl
 def _parts(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator | None) -> _Parts:
     selected = 0
     for key, row in rows:
+        if is_internal(key):
+            continue
         if (database := names.number_of(key)) != selected:
             selected = database
             yield _SELECT + _length(database), 0
@@ -75,7 +77,7 @@ def _parts(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator
         if not isinstance(row, CollectionRow):
             part = b"".join((_head(raw_key, _STRING, row.expires_ms), _length(len(row.value)), row.value))
             yield part, len(part)
-        elif key not in INTERNAL_NAMES:
+        else:
             encode = _stream if row.encoding == STREAM else _collection
             parts = encode(key, raw_key, row.collection.detached(), row.expires_ms, translator)
             del row  # The row would keep all later changes in memory, for as long as the replica takes.

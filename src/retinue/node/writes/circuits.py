@@ -1,0 +1,406 @@
+"""Circuits: the connections of a proxy's clients, which go on under the next leader (docs/proxy.md).
+
+A circuit has one *link* to a leader at a time, and numbers its requests by *position*. The proxy sends them in rounds,
+and sends again what has no reply. The rules here, each with a mutant in `simulator/circuit_mutants.py`:
+
+- *Records.* The entry of a circuit's writes also has its record: the replies to all writes of the round so far, also to
+  those that changed nothing. A write that is in the record is answered, not run.
+- *Prefix.* The first failure that a retry might cure cuts the link, and nothing more of it runs. A link is valid in one
+  epoch, and ends the older link of its circuit. So the effects of a circuit are a prefix of its requests.
+- *Fence.* A link that resumes a round reads the record in the executor, behind the entries in flight, and commits it
+  again. A replaced leader cannot do that.
+- *Owned pop receipts.* A blocking pop has a pop receipt instead of a record. The fence undoes it if its reply was lost.
+- *Horizons.* One row has the versions up to which records and messages may have been deleted. A circuit that needs an
+  older one is closed. A flush deletes that row too. While it exists, all messages are logged (`messages.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import islice, takewhile
+from typing import Protocol, cast
+
+import msgspec
+
+from retinue.core.entries import Row
+from retinue.core.events import Outcome, Reason, Result
+from retinue.core.names import HORIZONS_NAME, POP_RECEIPTS_NAME, RECORDS_PREFIX
+from retinue.links.handshake import CIRCUITS_PROTOCOL
+from retinue.node.writes.batch import State, internal_content
+from retinue.node.writes.commands import Command, FailedCommand, Lane, Writes
+from retinue.node.writes.messages import LOGGED_BYTES, Kept, MessageLog
+from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.queue import InternalCommand, WriteQueue
+
+KEEP_MS = 600_000.0
+"""How long a leader keeps the record of a circuit that has no link, and logs messages after the last circuit."""
+
+SMALL_RECORD_BYTES = 16 << 10
+"""A larger record is emptied as soon as the proxy has its replies."""
+
+CLEANUP_MS, CLEANUP_ROWS = 1000.0, 2000
+
+UNKNOWN_REPLY = b""
+"""In a record: the write has run, but its reply was too large to keep, or is not complete."""
+
+
+class Record(msgspec.Struct, array_like=True):
+    """Part of the store format."""
+
+    link: int
+    replies: dict[int, bytes]
+
+
+class Horizons(msgspec.Struct, array_like=True):
+    """Part of the store format."""
+
+    records: int
+    messages: int
+
+
+class Recordable(Protocol):
+    """A command in the lane of a circuit."""
+
+    @property
+    def commit_reply(self) -> bytes | None:
+        """After `run`: the reply if the entry commits; `None` if the command may simply run again."""
+
+
+class Link(Protocol):
+    """The connection of a circuit."""
+
+    def refusal(self, result: Result) -> bytes:
+        """The reply to a write that is refused."""
+
+    def cut(self) -> None:
+        """Close the connection without a further reply. The proxy will resume the circuit."""
+
+
+class Circuit:
+    """One link of a circuit, on the leader."""
+
+    def __init__(self, circuits: Circuits, link: Link, id_: bytes, number: int, epoch: int) -> None:
+        self.id, self.number, self.epoch = id_, number, epoch
+        self.name = RECORDS_PREFIX + id_.decode()
+        self.lane = Lane(circuit=self)
+        self.position = 0
+        """That of the last write that has started. A command that is not in `positions` has this one."""
+        self.positions: dict[object, int] = {}
+        self.replies: dict[int, bytes] = {}
+        """The record, by position."""
+        self.unreplayed: dict[int, bytes] = {}
+        """What the fence has found in the record, and this link has yet to answer."""
+        self.pop_receipt = b""
+        """That of a reply which the proxy has not acknowledged."""
+        self.has_written = False
+        """A write of this round may be in the log."""
+        self.has_record = self._has_ended = False
+        self._record_bytes = 0
+        self._circuits, self._link, self._replica = circuits, link, circuits.replica
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the commands of this link may run, and its replies be sent."""
+        return not self._has_ended and self._replica.serving and self._replica.epoch == self.epoch
+
+    # --- rounds ---
+
+    @property
+    def needs_acknowledgement(self) -> bool:
+        """Whether the proxy should acknowledge the replies without waiting for the next round."""
+        return bool(self.pop_receipt) or self._record_bytes > SMALL_RECORD_BYTES
+
+    def begin_round(self, first: int) -> None:
+        """The proxy has passed on all replies before this position."""
+        if self.pop_receipt:
+            self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
+        self.pop_receipt, self.positions = b"", {}
+        self.replies = {position: reply for position, reply in self.unreplayed.items() if position >= first}
+        self.has_written = bool(self.replies)
+
+    def acknowledge(self, answered: int) -> None:
+        """The proxy has passed on all replies of the round, and has no further one."""
+        self.begin_round(answered)
+        if self._record_bytes > SMALL_RECORD_BYTES:
+            self._circuits.queue.submit(self.lane, _Rewrite(self), is_limited=False)
+
+    def replay(self, position: int) -> bytes | None:
+        """Begin a write: its recorded reply, or `None` if it has to run. No write runs before a recorded one."""
+        self.position = position
+        return self.unreplayed.pop(position, UNKNOWN_REPLY) if self.unreplayed else None
+
+    def record(self, ran: Sequence[Command], state: State) -> Writes:
+        """Note the replies of commands that have run. Returns the record, if they have written."""
+        has_replies = False
+        for command in ran:
+            if not isinstance(command, FailedCommand):
+                reply = cast(Recordable, command).commit_reply
+            elif command.reason is Reason.NOT_LEADER:
+                break
+            else:
+                reply = self._link.refusal(Result(Outcome.NOT_WRITTEN, command.reason))
+                command = command.command
+            if reply is not None:
+                self.replies[self.positions.get(command, self.position)], has_replies = reply, True
+        self.has_written |= state.has_written
+        return self.write() if has_replies and state.has_written else ()
+
+    def write(self) -> Writes:
+        """The write of the record."""
+        replies = self.replies
+        if sum(map(len, replies.values())) > LOGGED_BYTES:
+            replies = dict.fromkeys(replies, UNKNOWN_REPLY)
+        value = msgspec.msgpack.encode(Record(self.number, replies))
+        self.has_record, self._record_bytes = True, len(value)
+        return [(self.name, internal_content(value))]
+
+    def note_failure(self, commands: Sequence[object], result: Result) -> None:
+        """Cut the link, unless the disk is full: no failover cures that, and the client should learn of it."""
+        if result.outcome is not Outcome.NOT_WRITTEN or result.reason is not Reason.DISK_LOW:
+            self.cut()
+            return
+        for command in commands:
+            command = command.command if isinstance(command, FailedCommand) else command
+            if command in self.positions:
+                self.replies[self.positions[command]] = self._link.refusal(result)
+            else:
+                self.replies.pop(self.position, None)
+
+    # --- the beginning and the end ---
+
+    def resume(self, answered: int, since: int | None, then: Callable[[bool], None]) -> None:
+        """Go on from a position, and tell `then` whether that is safe. It is not called if the link is cut.
+
+        `since` is set if writes from there on were sent before: they can have only versions above it.
+        """
+        self._circuits.pop_receipts.reclaim(self.id, answered)
+        if since is None:
+            then(True)
+        else:
+            self._circuits.queue.submit(self.lane, self.fence(answered, since, then), is_limited=False)
+
+    def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
+        """The command that finds out what has run."""
+        return Fence(self, self._circuits, answered, since, then)
+
+    def cut(self) -> None:
+        """End this link. The circuit may come back on another."""
+        if not self._has_ended:
+            if self.is_live:
+                self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
+            self._has_ended = True
+            self._circuits.detach(self, is_closed=False)
+            self._link.cut()
+
+    def close(self, answered: int) -> None:
+        """End the circuit: its client has left, with the replies before this position."""
+        if self.is_live:
+            if self.pop_receipt and self.position < answered:
+                self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
+            elif self.pop_receipt:
+                self._circuits.pop_receipts.give_back(self.pop_receipt)
+            self._has_ended = True
+            self._circuits.detach(self, is_closed=True)
+
+
+class _Rewrite:
+    """Writes the record as it is now."""
+
+    reads = needs_confirmation = False
+    commit_reply = None
+
+    def __init__(self, circuit: Circuit) -> None:
+        self.keys, self._circuit = [circuit.name], circuit
+
+    def run(self, state: State) -> Writes:
+        state.internal_writes = self._circuit.write()
+        return ()
+
+    def finish(self, result: Result) -> None:
+        pass
+
+
+class Fence:
+    """Reads the record of a circuit and commits it again, and gives back the pop whose reply was lost."""
+
+    reads = needs_confirmation = True
+    commit_reply = None
+
+    def __init__(
+        self, circuit: Circuit, circuits: Circuits, answered: int, since: int, then: Callable[[bool], None]
+    ) -> None:
+        self.keys = [circuit.name, HORIZONS_NAME, POP_RECEIPTS_NAME]
+        self._circuit, self._circuits, self._answered, self._since, self._then = (
+            circuit,
+            circuits,
+            answered,
+            since,
+            then,
+        )
+        self._is_safe = False
+
+    def run(self, state: State) -> Writes:
+        """Load the record. Without one, nothing has run, unless it may have been deleted."""
+        circuit, row = self._circuit, state.stored(self._circuit.name)
+        record = Record(0, {}) if row is None else msgspec.msgpack.decode(row.value, type=Record)
+        horizons = _horizons_in(state.stored(HORIZONS_NAME))
+        is_complete = row is not None or (horizons is not None and horizons.records <= self._since)
+        self._is_safe = is_complete and record.link < circuit.number and self._since <= self._circuits.replica.log.last
+        if not self._is_safe:
+            return ()
+        circuit.unreplayed = {each: reply for each, reply in record.replies.items() if each >= self._answered}
+        circuit.replies = dict(circuit.unreplayed)
+        self.keys = [*self.keys]
+        writes = self._circuits.pop_receipts.undo(state, circuit.id, self._answered, self.keys)
+        state.internal_writes = circuit.write()
+        return writes
+
+    def finish(self, result: Result) -> None:
+        """Report the outcome."""
+        if result.outcome is not Outcome.COMMITTED or not self._circuit.is_live:
+            self._circuit.cut()
+            return
+        self._circuits.pop_receipts.forget_removed()
+        self._then(self._is_safe)
+
+
+class Circuits(InternalCommand):
+    """The circuits of one node, and the command that writes the horizons and deletes what is behind them."""
+
+    circuit_class = Circuit
+
+    def __init__(self, queue: WriteQueue, pop_receipts: PopReceipts, messages: MessageLog) -> None:
+        super().__init__(queue)
+        self.queue, self.replica, self.pop_receipts, self._messages = queue, queue.replica, pop_receipts, messages
+        self.keys = [HORIZONS_NAME]
+        self.keep_ms = KEEP_MS
+        self.attached: dict[str, Circuit] = {}
+        """The links of authenticated clients, by the name of their record."""
+        self._detached: dict[str, float] = {}
+        """The records of circuits that may come back, each with the time since which it waits, oldest first."""
+        self._closed: dict[str, None] = {}
+        self._waiting: list[Callable[[], None]] = []
+        self._deleted: tuple[list[str], list[Kept]] = [], []
+        self._epoch, self._used_ms, self._cleaned_ms = 0, 0.0, 0.0
+
+    @property
+    def are_possible(self) -> bool:
+        """Whether internal strings may be written. A member that was never seen does not prevent it."""
+        return self._host.members_speak(CIRCUITS_PROTOCOL) is not False
+
+    @property
+    def logs_messages(self) -> bool:
+        """Whether a subscriber may resume, here or on a later leader."""
+        return bool(self.attached) or HORIZONS_NAME in self.replica.log.rows.internal_strings
+
+    @property
+    def has_horizons(self) -> bool:
+        """Whether a later leader could tell what has been deleted. No round should start before."""
+        return HORIZONS_NAME in self.replica.log.rows.internal_strings
+
+    def has_messages_after(self, cursor: int) -> bool:
+        """Whether all messages after this version are kept."""
+        horizons = _horizons_in(self.replica.log.rows.find(HORIZONS_NAME))
+        return horizons is not None and horizons.messages <= cursor <= self.replica.log.trusted
+
+    def open(self, link: Link, id_: bytes, number: int, epoch: int) -> Circuit:
+        """A link of a circuit. It concerns nobody else before `attach`."""
+        return self.circuit_class(self, link, id_, number, epoch)
+
+    def attach(self, circuit: Circuit) -> bool:
+        """Make a live link the only one of its circuit. False if there is a newer one."""
+        self._follow_leadership()
+        if (other := self.attached.get(circuit.name)) is not None:
+            if other.number >= circuit.number:
+                return other is circuit
+            other.cut()
+        self._detached.pop(circuit.name, None)
+        self.attached[circuit.name] = circuit
+        return True
+
+    def detach(self, circuit: Circuit, *, is_closed: bool) -> None:
+        """A link has ended. The record of a circuit that had other links stays: one of those may yet arrive."""
+        if self.attached.get(circuit.name) is circuit:
+            del self.attached[circuit.name]
+            self._used_ms = self._host.now_ms
+            if circuit.number > 1 or (circuit.has_record and not is_closed):
+                self._detached[circuit.name] = self._used_ms
+            elif circuit.has_record:
+                self._closed[circuit.name] = None
+
+    def write_horizons(self, then: Callable[[], None]) -> None:
+        """Call `then` after the next attempt to write the horizons."""
+        self._waiting.append(then)
+        self.submit()
+
+    def tick(self) -> None:
+        """Cut the links of an earlier epoch, and submit this command if it has something to write."""
+        self._follow_leadership()
+        if not self._epoch:
+            return
+        is_due = self._host.now_ms >= self._cleaned_ms + CLEANUP_MS
+        if is_due:
+            self._cleaned_ms = self._host.now_ms
+        has_garbage = is_due and (self._closed or self._forgotten() or self._messages.outdated(1) or self._is_unused)
+        if has_garbage or self._messages.is_full or (self.attached and not self.has_horizons):
+            self.submit()
+
+    @property
+    def _is_unused(self) -> bool:
+        return self.has_horizons and not self.attached and self._host.now_ms >= self._used_ms + self.keep_ms
+
+    def _forgotten(self) -> list[str]:
+        before_ms = self._host.now_ms - self.keep_ms
+        return [*islice(takewhile(lambda name: self._detached[name] <= before_ms, self._detached), CLEANUP_ROWS)]
+
+    def _follow_leadership(self) -> None:
+        replica = self.replica
+        if (epoch := replica.epoch if replica.serving else 0) != self._epoch:
+            self._epoch, self._used_ms = epoch, self._host.now_ms
+            for circuit in list(self.attached.values()):
+                circuit.cut()
+            records = sorted(replica.log.rows.internal_rows(RECORDS_PREFIX)) if epoch else ()
+            self._detached, self._closed = dict.fromkeys(records, self._used_ms), {}
+
+    # --- the command ---
+
+    def run(self, state: State) -> Writes:
+        """Delete records and messages, and move the horizons past them. No horizon must pass a closed circuit."""
+        self._follow_leadership()
+        forgotten, messages = self._forgotten(), self._messages.outdated(CLEANUP_ROWS)
+        records = [*forgotten, *islice(self._closed, CLEANUP_ROWS)]
+        self._deleted = records, messages
+        self.keys = list(dict.fromkeys([*self.keys, *records]))
+        writes: Writes = [(name, None) for name in (*records, *(each.name for each in messages))]
+        before, last = _horizons_in(state.stored(HORIZONS_NAME)), self.replica.log.last + len(self.queue.batches()) + 1
+        if self._is_unused or (before is None and not self.attached):
+            return writes if before is None else [*writes, (HORIZONS_NAME, None)]
+        # A row of the open batch has no version yet.
+        versions = [row.version or last for row in map(state.stored, forgotten) if row is not None]
+        horizons = before or Horizons(self.replica.log.last, self.replica.log.last)
+        horizons = Horizons(
+            max([horizons.records, *versions]), max([horizons.messages, *(m.version for m in messages)])
+        )
+        if horizons == before:
+            return writes
+        return [*writes, (HORIZONS_NAME, internal_content(msgspec.msgpack.encode(horizons)))]
+
+    def finish(self, result: Result) -> None:
+        """After a failure, a later tick tries again."""
+        self._is_submitted, self.keys = False, [HORIZONS_NAME]
+        (records, messages), self._deleted = self._deleted, ([], [])
+        if result.outcome is Outcome.COMMITTED:
+            self._messages.forget(messages)
+            for name in records:
+                self._closed.pop(name, None)
+            for name in set(records).intersection(self._forgotten()):
+                del self._detached[name]
+            if len(records) >= CLEANUP_ROWS or len(messages) >= CLEANUP_ROWS:
+                self.submit()
+        waiting, self._waiting = self._waiting, []
+        for then in waiting:
+            then()
+
+
+def _horizons_in(row: Row | None) -> Horizons | None:
+    return None if row is None else msgspec.msgpack.decode(row.value, type=Horizons)

@@ -1,0 +1,185 @@
+"""The proxy's half of a circuit: it sends one round at a time, and after a lost link what has no reply yet.
+
+It keeps all that a new link needs: the position, the cursor, the client's state as the leader has reported it, the
+subscriptions, and the requests of an open transaction.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from retinue.proxy.rounds import REQUEST_OVERHEAD_BYTES, Kind, Request, Rounds
+from retinue.resp.protocol import frames
+from retinue.resp.protocol.frames import Acknowledge, Closed, End, Replies, Resume, Round, frame, request
+
+
+class Ports(Protocol):
+    """The surroundings of a circuit."""
+
+    cursor: int
+    """The newest committed version that the proxy knows of. The circuit raises it."""
+
+    @property
+    def now_ms(self) -> float:
+        """A monotonic clock."""
+
+    def send_to_client(self, *chunks: bytes) -> None:
+        """Pass on replies and messages."""
+
+    def send_to_leader(self, data: bytes) -> None:
+        """Send on the current link."""
+
+    def close(self, reason: str) -> None:
+        """Close the client's connection, and the link. The reason is empty if the client has asked for it."""
+
+
+class Circuit:
+    """The requests and the state of one client."""
+
+    rounds_class = Rounds
+
+    def __init__(self, id_: bytes, ports: Ports) -> None:
+        self.id, self._ports = id_, ports
+        self.waiting = self.rounds_class()
+        self.round: list[Request] = []
+        """The requests of the current round that have no reply."""
+        self.answered = 0
+        """The position of the first of those."""
+        self.is_ready = False
+        """Whether it has a link on which rounds can be sent."""
+        self.has_begun = False
+        """Whether a leader may have got a request."""
+        self.subscriptions: dict[bytes, None] = {}
+        self._transaction: list[bytes] = []
+        self._state, self._cursor, self._links = b"", 0, 0
+        self._sent_ms = 0.0
+        self._since = 0
+        self._held_end, self._was_cut, self._has_left = 0, False, False
+        self._reader = frames.FrameReader(frames.TO_PROXY)
+        self._chunks: list[bytes] = []
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory that it holds, about."""
+        parts = [*self._transaction, *self.subscriptions, *self._chunks, *(each.encoded for each in self.round)]
+        return self.waiting.size_bytes + sum(map(len, parts)) + REQUEST_OVERHEAD_BYTES * len(parts)
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether the client waits for a reply."""
+        return bool(self.round or self.waiting.requests)
+
+    @property
+    def is_blocking(self) -> bool:
+        """Whether the next request to be answered may block."""
+        requests = self.round or self.waiting.requests
+        return bool(requests) and Kind.BLOCKS in requests[0].kind
+
+    # --- the client ---
+
+    def advance(self, *, continues: bool = False) -> None:
+        """Send the next round of `waiting`, if that is possible now."""
+        if self.is_ready and not self.round and self.waiting.requests:
+            self.round, self._since, self._sent_ms = self.waiting.take(), self._ports.cursor, self._ports.now_ms
+            self.has_begun = True
+            self._send_round(continues, 0.0)
+
+    def leave(self) -> None:
+        """The client has gone. Nothing more of it is sent."""
+        self._has_left = True
+        if self.is_ready:
+            self.is_ready = False
+            self._ports.send_to_leader(frame(End(self.answered)))
+
+    def _send_round(self, continues: bool, waited_ms: float) -> None:
+        held_since = self.round[0].cursor if self.answered < self._held_end else None
+        header = Round(self.answered, continues, waited_ms, held_since)
+        self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
+
+    # --- links ---
+
+    def opening(self, cluster_id: str, epoch: int) -> bytes:
+        """The request that begins a new link. Nothing may follow before its reply: it might arrive much later."""
+        self._links += 1
+        words = frames.VERSION, cluster_id, epoch, self.id.decode(), self._links, "RESUME" if self.has_begun else "NEW"
+        return request(b"PROXY", b"OPEN", *[str(word).encode() for word in words])
+
+    def opened(self) -> None:
+        """The leader has accepted the new link."""
+        self._reader, self._chunks = frames.FrameReader(frames.TO_PROXY), []
+        if not self.has_begun:
+            self._go_on()
+        elif self.round and Kind.UNRECORDED in self.round[0].kind:
+            self._ports.close(f"its {self.round[0].name.decode().upper()} has no reply, and cannot be sent twice")
+        else:
+            may_have_written = any(Kind.WRITES in each.kind for each in self.round)
+            header = Resume(self.answered, self._since if may_have_written else None, self._cursor, self._state)
+            self._ports.send_to_leader(frame(header, *self.subscriptions, *self._transaction))
+
+    def lose_link(self) -> None:
+        """The link is gone, or there is no leader for one."""
+        self.is_ready, self._was_cut, self._chunks = False, True, []
+
+    def _go_on(self) -> None:
+        self.is_ready = True
+        if self._was_cut:
+            self._held_end = self.answered + len(self.round) + len(self.waiting.requests)
+        if self.round:
+            self._send_round(False, self._ports.now_ms - self._sent_ms)
+        else:
+            self.advance()
+
+    # --- frames ---
+
+    def receive(self, data: bytes) -> None:
+        """Handle input from the current link. A frame counts whole or not at all. Raises `ValueError`."""
+        for header, chunk, is_last in self._reader.feed(data):
+            self._chunks.append(chunk)
+            if not is_last:
+                continue
+            chunks, self._chunks = self._chunks, []
+            if isinstance(header, Replies):
+                self._ports.send_to_client(*chunks)
+                if self._has_left:
+                    return
+                self._note(header)
+            elif isinstance(header, Closed):
+                self.is_ready = False
+                self._ports.send_to_client(*chunks)
+                self._ports.close(header.reason)
+                return
+            elif self.round:
+                self._ports.send_to_client(*chunks)
+
+    def _note(self, replies: Replies) -> None:
+        self._cursor = replies.cursor
+        self._ports.cursor = max(self._ports.cursor, replies.cursor)
+        if not self.is_ready:
+            self._go_on()
+            return
+        if replies.state is not None:
+            self._state = replies.state
+        for subscription, is_active in replies.subscriptions.items():
+            if is_active:
+                self.subscriptions[subscription] = None
+            else:
+                self.subscriptions.pop(subscription, None)
+        if (count := replies.answered - self.answered) > 0:
+            self._note_answered(count)
+            self.advance(continues=True)
+            if replies.needs_acknowledgement and not self.round:
+                self._ports.send_to_leader(frame(Acknowledge(self.answered)))
+        elif self.round:
+            if replies.is_unwritten:
+                self._since = replies.cursor
+            if replies.retry_as is not None:
+                self.round[0] = self.round[0]._replace(encoded=request(*replies.retry_as))
+
+    def _note_answered(self, count: int) -> None:
+        for each in self.round[:count]:
+            if each.is_in_transaction:
+                self._transaction.append(each.encoded)
+            elif self._transaction:
+                self._transaction = []
+        del self.round[:count]
+        self.answered += count

@@ -1,0 +1,212 @@
+"""Finding the leader: the node that serves in the highest epoch, by `GET /status` of all members.
+
+So the proxy leaves a leader that has become silent as soon as it has a successor. Its own token is used only here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from retinue.client.asynchronous import AsyncClient
+from retinue.client.exchange import NotSent, parse_address
+from retinue.client.trust import Trust, dialed_host
+from retinue.errors import RetinueError, SettingsError, Unauthorized
+
+log = logging.getLogger("retinue.proxy")
+
+SEARCH_POLL_S, LEADER_POLL_S, FOLLOWER_POLL_S, IDLE_POLL_S = 0.1, 0.25, 2.0, 5.0
+"""How often a node is polled: in a search, as the leader, as another node, and while the proxy has no clients."""
+
+SILENT_S, SEARCH_S = 0.75, 1.0
+"""A search lasts while the leader has been silent for `SILENT_S`, and for `SEARCH_S` after a link was lost."""
+
+TIMEOUT_S = 2.0
+
+
+class Access(Protocol):
+    """How to reach a cluster."""
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """Some of its nodes."""
+
+    @property
+    def token(self) -> str:
+        """A token with any role."""
+
+    @property
+    def ca(self) -> str | None:
+        """See `Trust`."""
+
+
+@dataclass(frozen=True)
+class Leader:
+    """A leadership, and where it serves the Redis protocol."""
+
+    cluster_id: str
+    epoch: int
+    url: str
+    host: str
+    port: int
+    tls: ssl.SSLContext | None
+    server_name: str
+
+
+@dataclass
+class _Node:
+    task: asyncio.Task[None]
+    wakeup: asyncio.Event = field(default_factory=asyncio.Event)
+    cluster_id: str = ""
+    """Empty while it does not respond."""
+    problem: str = ""
+
+
+class Discovery:
+    """Follows the leader and the members. `on_leader` is called for each new leadership.
+
+    `find_access` is called again when a node refuses the token, which may have been replaced in its file. With
+    `needs_tokens`, a leader that serves clients without a token is a `SettingsError`.
+    """
+
+    def __init__(self, find_access: Callable[[], Access], on_leader: Callable[[], None], *, needs_tokens: bool) -> None:
+        self.leader: Leader | None = None
+        """The last one that was found."""
+        self.cursor = 0
+        """The newest version that is known to be committed."""
+        self.has_clients = False
+        self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        """Gets the error with which the proxy has to end."""
+        self._find_access, self._on_leader, self._needs_tokens = find_access, on_leader, needs_tokens
+        self._access = find_access()
+        self._given = [parse_address(url).url for url in self._access.urls]
+        self._nodes: dict[str, _Node] = {}
+        self._heard_s = self._search_ends_s = self._access_found_s = 0.0
+        self._watch(self._given)
+
+    @property
+    def is_leader_responding(self) -> bool:
+        """Whether `leader` has just said that it serves."""
+        return time.monotonic() < self._heard_s + SILENT_S
+
+    def search(self) -> None:
+        """Poll all nodes often for a while."""
+        was_searching, self._search_ends_s = time.monotonic() < self._search_ends_s, time.monotonic() + SEARCH_S
+        for node in () if was_searching else self._nodes.values():
+            node.wakeup.set()
+
+    def tick(self) -> None:
+        """Search if clients have no leader."""
+        if self.has_clients and not self.is_leader_responding:
+            self.search()
+
+    def stop(self) -> None:
+        """Poll no more."""
+        self._watch([])
+
+    def _watch(self, urls: list[str]) -> None:
+        for url in self._nodes.keys() - {*urls}:
+            self._nodes.pop(url).task.cancel()
+        for url in urls:
+            if url not in self._nodes:
+                self._nodes[url] = _Node(asyncio.create_task(self._follow(url)))
+                self._nodes[url].task.add_done_callback(self._check_end)
+
+    def _check_end(self, task: asyncio.Task[None]) -> None:
+        if not (task.cancelled() or self.failure.done()) and (error := task.exception()) is not None:
+            self.failure.set_exception(error)
+
+    async def _follow(self, url: str) -> None:
+        node = self._nodes[url]
+        while True:
+            access = self._access  # After a failure, a new client also reads a CA that has changed.
+            try:
+                client = AsyncClient(url, token=access.token, ca=access.ca, timeout_s=TIMEOUT_S, retry=False)
+                async with client:
+                    while True:
+                        await self._poll(url, node, client)
+                        node.problem = ""
+                        await self._pause(url, node)
+            except (RetinueError, NotSent) as error:
+                self._note_failure(url, node, error)
+            await self._pause(url, node)
+
+    async def _pause(self, url: str, node: _Node) -> None:
+        if time.monotonic() < self._search_ends_s:
+            await asyncio.sleep(SEARCH_POLL_S)
+            return
+        is_leader = self.leader is not None and self.leader.url == url
+        busy_poll_s = LEADER_POLL_S if is_leader else FOLLOWER_POLL_S
+        node.wakeup.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(busy_poll_s if self.has_clients else IDLE_POLL_S):
+                await node.wakeup.wait()
+
+    def _note_failure(self, url: str, node: _Node, error: RetinueError | NotSent) -> None:
+        is_refused = isinstance(error, Unauthorized)
+        is_first_contact = self.leader is None and url in self._given
+        if is_first_contact and (is_refused or isinstance(error, SettingsError)):
+            raise error
+        node.cluster_id = ""
+        if self.leader is not None and self.leader.url == url:
+            self._heard_s = 0.0
+        if node.problem != type(error).__name__:
+            log.warning("%s cannot be used: %s", url, error)
+            node.problem = type(error).__name__
+        if is_refused and time.monotonic() > self._access_found_s + IDLE_POLL_S:
+            self._access_found_s = time.monotonic()
+            with suppress(RetinueError):
+                self._access = self._find_access()
+
+    async def _poll(self, url: str, node: _Node, client: AsyncClient) -> None:
+        status = await client.status()
+        node.cluster_id, leader = status["cluster_id"], self.leader
+        if leader is None or node.cluster_id == leader.cluster_id:
+            if leader is None or (url == leader.url and status["serving"]) or status["epoch"] > leader.epoch:
+                self._note_members(status)
+            if leader is not None and status["epoch"] > leader.epoch:
+                self.search()
+        if status["serving"] and self._is_new(url, status):
+            found = await self._locate(url, status, client)
+            if self._is_new(url, status):
+                self.leader, self.cursor, self._heard_s = found, status["trusted"], time.monotonic()
+                log.info("%s leads in epoch %d", url, found.epoch)
+                self._on_leader()
+        elif leader is not None and url == leader.url:
+            is_serving = status["serving"] and (node.cluster_id, status["epoch"]) == (leader.cluster_id, leader.epoch)
+            self._heard_s = time.monotonic() if is_serving else 0.0
+            self.cursor = max(self.cursor, status["trusted"] if is_serving else 0)
+
+    def _note_members(self, status: dict[str, Any]) -> None:
+        """Only a leader's list removes a node. One that was given stays: it may lead to a restored cluster."""
+        members = [parse_address(member["url"]).url for member in status["members"]]
+        kept = [self.leader.url] if status["serving"] and self.leader is not None else self._nodes
+        self._watch([*self._given, *members, *kept])
+
+    def _is_new(self, url: str, status: dict[str, Any]) -> bool:
+        """Whether a node that serves has succeeded `leader`. Another cluster does only once the known one is gone."""
+        if (leader := self.leader) is None:
+            return True
+        if status["cluster_id"] == leader.cluster_id:
+            return bool(status["epoch"] > leader.epoch)
+        return url in self._given and all(node.cluster_id != leader.cluster_id for node in self._nodes.values())
+
+    async def _locate(self, url: str, status: dict[str, Any], client: AsyncClient) -> Leader:
+        address, config = parse_address(url), await client.request("GET", "/config")
+        if not config["resp_port"]:
+            raise SettingsError(f"{url} does not serve the Redis protocol: start the node with resp=true.")
+        if self._needs_tokens and not (config["require_token"] or config["token_file"]):
+            raise SettingsError(
+                f"Other machines reach this proxy, and {url} requires no token: set require_token on the nodes, listen "
+                "on 127.0.0.1, or pass --insecure."
+            )
+        trust = Trust(self._access.ca)
+        tls = await asyncio.to_thread(trust.context, address, TIMEOUT_S) if address.tls else None
+        name = trust.server_name(address) if address.tls else ""
+        return Leader(status["cluster_id"], status["epoch"], url, dialed_host(address), config["resp_port"], tls, name)

@@ -1,0 +1,112 @@
+"""Cutting a client's requests into rounds, each of which can be sent again if its replies are lost.
+
+The leader records only the replies of writes. So there are two rules, with mutants in `simulator/circuit_mutants.py`:
+
+- *No write follows a read in a round.* The second time, the read would see that write.
+- *A blocking command travels alone.* When it is woken, it runs outside the order of its connection's other writes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import Flag, auto
+from typing import NamedTuple
+
+from retinue.resp.commands import COMMANDS
+from retinue.tokens import Role
+
+ROUND_REQUESTS, ROUND_BYTES = 1000, 1 << 20
+REQUEST_OVERHEAD_BYTES = 200
+
+
+class Kind(Flag):
+    """How a request may share a round."""
+
+    NEUTRAL = 0
+    """Its reply depends on no data, and it changes none."""
+    READS = auto()
+    """It runs again, and may then get another reply."""
+    WRITES = auto()
+    ALONE = auto()
+    BLOCKS = auto()
+    UNRECORDED = auto()
+    """It has an effect that leaves no record, so it cannot be sent again."""
+
+
+_BLOCKING_POP = Kind.WRITES | Kind.ALONE | Kind.BLOCKS
+_EXCEPTIONS = {
+    "ping echo select discard unwatch": Kind.NEUTRAL,
+    "multi": Kind.WRITES,  # A round should rather end before a transaction than within it.
+    "exec": Kind.WRITES | Kind.READS,
+    "auth hello reset quit subscribe psubscribe": Kind.ALONE,
+    "blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop": _BLOCKING_POP,
+    "xread wait waitaof": Kind.ALONE | Kind.BLOCKS,
+    "flushall flushdb": Kind.WRITES | Kind.ALONE | Kind.UNRECORDED,
+}
+KINDS = {
+    name: Kind.WRITES if each.role is Role.WRITE or each.may_write else Kind.READS for name, each in COMMANDS.items()
+}
+KINDS |= {name.encode(): kind for names, kind in _EXCEPTIONS.items() for name in names.split()}
+
+_UNKNOWN = _BLOCKING_POP
+"""A node of a later release may know the command."""
+
+_NOT_QUEUED = {name for name, each in COMMANDS.items() if not each.queued} - {b"multi"}
+
+
+class Request(NamedTuple):
+    """A request of a client."""
+
+    encoded: bytes
+    name: bytes
+    kind: Kind
+    is_in_transaction: bool
+    """Whether `MULTI` is open after it."""
+    cursor: int
+    """The newest committed version that was known at its arrival."""
+
+
+class Rounds:
+    """The requests of one client that have not been sent."""
+
+    def __init__(self) -> None:
+        self.requests: deque[Request] = deque()
+        self.size_bytes = 0
+        self._is_in_transaction = False
+
+    @property
+    def is_full(self) -> bool:
+        """Whether more requests would not join the next round."""
+        return len(self.requests) >= ROUND_REQUESTS or self.size_bytes >= ROUND_BYTES
+
+    def add(self, arguments: list[bytes], encoded: bytes, cursor: int) -> None:
+        """Add a request. Whether it opens or ends a transaction follows from its words, whatever its reply is."""
+        name, is_bare = arguments[0].lower(), len(arguments) == 1
+        kind = Kind.NEUTRAL if self._is_in_transaction and name not in _NOT_QUEUED else self.kind_of(name)
+        if name == b"multi" and is_bare:
+            self._is_in_transaction = True
+        elif name == b"exec" or (is_bare and name in (b"discard", b"reset")):
+            self._is_in_transaction = False
+        self.requests.append(Request(encoded, name, kind, self._is_in_transaction, cursor))
+        self.size_bytes += len(encoded) + REQUEST_OVERHEAD_BYTES
+
+    def kind_of(self, name: bytes) -> Kind:
+        """The kind of a request that is not queued for `EXEC`."""
+        return KINDS.get(name, _UNKNOWN)
+
+    def take(self) -> list[Request]:
+        """Remove the next round."""
+        requests, left_bytes = self.requests, self.size_bytes - ROUND_BYTES
+        taken: list[Request] = []
+        has_read = False
+        while requests and len(taken) < ROUND_REQUESTS and self.size_bytes > left_bytes:
+            kind = requests[0].kind
+            if taken and kind is not Kind.NEUTRAL and (Kind.ALONE in kind or (has_read and Kind.WRITES in kind)):
+                break
+            taken.append(requests.popleft())
+            self.size_bytes -= len(taken[-1].encoded) + REQUEST_OVERHEAD_BYTES
+            if kind is not Kind.NEUTRAL:
+                if Kind.ALONE in kind:
+                    break
+                has_read = has_read or Kind.READS in kind
+        return taken

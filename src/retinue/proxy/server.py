@@ -1,0 +1,151 @@
+"""The listener of the proxy, its limits across all clients, and its process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import signal
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+import uvloop
+
+from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
+from retinue.errors import SettingsError
+from retinue.node.memory import usable_bytes
+from retinue.proxy.discovery import Access, Discovery
+from retinue.proxy.relay import Relay
+from retinue.resp.server import BACKLOG, detect_dead_clients
+from retinue.settings import is_loopback, join_address
+
+log = logging.getLogger("retinue.proxy")
+
+DEFAULT_PORT = 6390
+TICK_S = 0.25
+
+MAX_CLIENTS, RESERVED_FILES = 10_000, 128
+MEMORY_SHARE = 4
+"""The buffers of all clients take at most the usable memory divided by this. Half of that may be read ahead."""
+
+
+class ProxyServer:
+    """Serves Redis clients, in the running event loop. See `Discovery` for the arguments."""
+
+    def __init__(self, find_access: Callable[[], Access], *, needs_tokens: bool = False) -> None:
+        self.discovery = Discovery(find_access, self._follow_leader, needs_tokens=needs_tokens)
+        self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
+        self.relays: dict[Relay, None] = {}
+        open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
+        self._max_clients = min(MAX_CLIENTS, max((open_files - RESERVED_FILES) // 2, 1))
+        self._loop = asyncio.get_running_loop()
+        self._listener: asyncio.Server | None = None
+        self._ticker: asyncio.TimerHandle | None = None
+        self._buffered_bytes = self._unchecked_bytes = 0
+        self._responding_s = math.inf
+        self._has_noted_plain_forwarding = False
+
+    async def listen(self, host: str, port: int | None) -> int:
+        """Listen, and return the port: by default `DEFAULT_PORT`, or a free one. Raises `SettingsError`."""
+        try:
+            wanted = DEFAULT_PORT if port is None else port
+            self._listener = await self._loop.create_server(lambda: Relay(self), host, wanted, backlog=BACKLOG)
+        except OSError as failed:
+            if port is None:
+                return await self.listen(host, 0)
+            raise SettingsError(f"Port {port} on {host} cannot be used: {failed.strerror}. Choose another.") from None
+        detect_dead_clients(self._listener)
+        return int(self._listener.sockets[0].getsockname()[1])
+
+    def stop(self) -> None:
+        """Close all clients, and stop listening."""
+        if self._listener is not None:
+            self._listener.close()
+        for relay in list(self.relays):
+            relay.close("")
+        self.discovery.stop()
+
+    # --- services for relays ---
+
+    def admit(self, relay: Relay) -> bool:
+        """Register a new client; false if there are too many."""
+        if len(self.relays) >= self._max_clients:
+            return False
+        self.relays[relay] = None
+        if self._ticker is None:
+            self.discovery.has_clients = True
+            self._tick()
+        return True
+
+    def forget(self, relay: Relay) -> None:
+        """Unregister a client that is gone."""
+        self.relays.pop(relay, None)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether input may be read ahead."""
+        return 2 * (self._buffered_bytes + self._unchecked_bytes) < self.memory_bytes
+
+    def track(self, size_bytes: int) -> None:
+        """Account for bytes that have arrived. Above the limit, close the clients that hold the most."""
+        self._unchecked_bytes += size_bytes
+        if 32 * self._unchecked_bytes > self.memory_bytes:
+            self._loop.call_soon(self._check_memory)
+            self._buffered_bytes, self._unchecked_bytes = self._buffered_bytes + self._unchecked_bytes, 0
+
+    def _check_memory(self) -> None:
+        buffered = {relay: relay.buffered_bytes for relay in self.relays}
+        self._buffered_bytes = sum(buffered.values())
+        while self._buffered_bytes > self.memory_bytes:
+            largest = max(buffered, key=buffered.__getitem__)
+            self._buffered_bytes -= buffered.pop(largest)
+            largest.close(f"it holds the most of the {self.memory_bytes >> 20} MiB for all buffers", flushes=False)
+
+    def note_plain_forwarding(self) -> None:
+        """Say once for each leader that its clients get no circuit."""
+        if not self._has_noted_plain_forwarding:
+            self._has_noted_plain_forwarding = True
+            log.warning("a member runs an earlier release: clients that connect now are closed at a failover")
+
+    def _follow_leader(self) -> None:
+        self._has_noted_plain_forwarding = False
+        for relay in list(self.relays):
+            relay.connect()
+
+    def _tick(self) -> None:
+        """Runs while there are clients."""
+        self.discovery.has_clients = bool(self.relays)
+        self._ticker = self._loop.call_later(TICK_S, self._tick) if self.relays else None
+        self.discovery.tick()
+        now_s = time.monotonic()
+        self._responding_s = min(self._responding_s, now_s) if self.discovery.is_leader_responding else math.inf
+        for relay in list(self.relays):
+            relay.tick(now_s, self._responding_s)
+        if not self.has_room:
+            self._check_memory()
+            for relay in list(self.relays):
+                relay.regulate()
+
+
+def run(
+    find_access: Callable[[], Access], host: str, port: int | None, on_url: Callable[[str], None], *, is_insecure: bool
+) -> None:
+    """Run a proxy until a termination signal. Raises `SettingsError`, and `Unauthorized` if its token is refused."""
+
+    async def serve() -> None:
+        server = ProxyServer(find_access, needs_tokens=not (is_insecure or is_loopback(host)))
+        ended = server.discovery.failure
+        for number in TERMINATION_SIGNALS:
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, ended.cancel)
+        try:
+            shown_host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104
+            on_url(f"redis://{join_address(shown_host, await server.listen(host, port))}/0")
+            with suppress(asyncio.CancelledError):
+                await ended
+        finally:
+            server.stop()
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(serve())

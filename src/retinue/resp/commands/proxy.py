@@ -1,0 +1,32 @@
+"""The command with which `retinue proxy` begins a link. `resp/connections/circuits.py` has the rest."""
+
+from __future__ import annotations
+
+import re
+
+from retinue.resp.client_state import ClientState
+from retinue.resp.commands.arguments import integer_of, word_of
+from retinue.resp.commands.table import PUBLIC, command
+from retinue.resp.protocol.frames import FOREIGN, RETRY, UNSUPPORTED, VERSION
+from retinue.resp.protocol.replies import CommandError
+
+_ID = re.compile(rb"[\w-]{16,64}")
+
+
+# The client of the proxy authenticates later. Until then, the link can do no more than any other connection.
+@command("proxy", 8, PUBLIC, in_multi=False)
+def proxy(client: ClientState, arguments: list[bytes]) -> None:
+    """PROXY OPEN version cluster epoch circuit link NEW | RESUME: begins a link of `retinue proxy`; not for clients."""
+    _, word, version, cluster_id, epoch, circuit_id, number, mode = arguments
+    node = client.node
+    if word_of(word) != "OPEN" or not _ID.fullmatch(circuit_id) or client.psync_replica is not None:
+        raise CommandError("ERR PROXY is only for `retinue proxy`")
+    if integer_of(version) != VERSION or (word_of(mode) == "NEW" and not node.circuits.are_possible):
+        raise CommandError(f"{UNSUPPORTED} the proxy or a member runs another release")
+    if not (node.replica.serving and client.server.sentinel_events.is_leading):
+        raise CommandError(f"{RETRY} this node does not lead")
+    if cluster_id != node.replica.cluster_id.encode():
+        raise CommandError(f"{FOREIGN} this node belongs to another cluster")
+    if integer_of(epoch) != node.replica.epoch:
+        raise CommandError(f"{RETRY} this node leads in another epoch")
+    client.open_circuit(circuit_id, integer_of(number))

@@ -1,0 +1,149 @@
+"""The frames on the link of a circuit, between `retinue proxy` and the leader (docs/proxy.md).
+
+A link begins as a Redis connection, with `PROXY OPEN`. After `+OK`, both sides send frames: the sizes of a header and
+of a payload, the header in MessagePack, and the payload in the Redis protocol. So the proxy parses no reply.
+
+A later release may append fields with defaults, or must choose another `VERSION`.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Generic, TypeVar
+
+import msgspec
+
+VERSION = 1
+
+RETRY, UNSUPPORTED, FOREIGN = "TRYAGAIN", "NOCIRCUITS", "WRONGCLUSTER"
+"""The codes with which a node refuses `PROXY OPEN`."""
+
+_SIZES = struct.Struct(">IQ")
+
+# --- to the leader ---
+
+
+class Round(msgspec.Struct, array_like=True, tag=0):
+    """The payload has whole requests. The proxy has passed on the replies to all earlier ones."""
+
+    first: int
+    continues: bool = False
+    """The client has sent these requests without waiting for the previous replies."""
+    waited_ms: float = 0.0
+    """How long ago the round was first sent; a blocking command gets the rest of its timeout."""
+    held_since: int | None = None
+    """If a failover has delayed the round: the cursor at its arrival, from which a new subscription gets messages."""
+
+
+class Resume(msgspec.Struct, array_like=True, tag=1):
+    """The first frame of a later link. The payload has the requests that restore subscriptions and a transaction."""
+
+    answered: int
+    since: int | None
+    """Set if the unanswered requests may have written: a version that was committed before they were first sent."""
+    cursor: int
+    state: bytes
+
+
+class Acknowledge(msgspec.Struct, array_like=True, tag=2):
+    """The proxy has passed on the replies of the round."""
+
+    answered: int
+
+
+class End(msgspec.Struct, array_like=True, tag=3):
+    """The client has left, with the replies before this position."""
+
+    answered: int
+
+
+# --- to the proxy ---
+
+
+class Replies(msgspec.Struct, array_like=True, tag=4):
+    """The payload has the replies before position `answered`, and the messages up to version `cursor`."""
+
+    answered: int
+    cursor: int
+    needs_acknowledgement: bool = False
+    is_unwritten: bool = False
+    """The unanswered requests have written nothing up to `cursor`."""
+    state: bytes | None = None
+    """Set if it has changed: what `Resume` needs. Only nodes read it."""
+    subscriptions: dict[bytes, bool] = {}
+    """Requests that `Resume` has to include from now on, or no longer."""
+    retry_as: list[bytes] | None = None
+    """What to send instead of the blocked request, if it has to be sent again."""
+
+
+class Notice(msgspec.Struct, array_like=True, tag=5):
+    """The link works. The payload may be a keepalive, for a client that waits."""
+
+
+class Closed(msgspec.Struct, array_like=True, tag=6):
+    """The circuit ends, after the payload."""
+
+    reason: str
+    """Empty if the client has asked for it."""
+
+
+ToLeader = Round | Resume | Acknowledge | End
+ToProxy = Replies | Notice | Closed
+
+_Header = TypeVar("_Header")
+_encode = msgspec.msgpack.Encoder().encode
+
+TO_LEADER: msgspec.msgpack.Decoder[ToLeader] = msgspec.msgpack.Decoder(ToLeader)
+TO_PROXY: msgspec.msgpack.Decoder[ToProxy] = msgspec.msgpack.Decoder(ToProxy)
+
+
+def frame(header: ToLeader | ToProxy, *payload: bytes) -> bytes:
+    """A frame whose payload has these parts."""
+    encoded = _encode(header)
+    return b"".join((_SIZES.pack(len(encoded), sum(map(len, payload))), encoded, *payload))
+
+
+def request(*arguments: bytes) -> bytes:
+    """A request in the Redis protocol."""
+    return b"*%d\r\n%b" % (len(arguments), b"".join([b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments]))
+
+
+class FrameReader(Generic[_Header]):
+    """Splits a stream into headers and the chunks of their payloads."""
+
+    def __init__(self, decoder: msgspec.msgpack.Decoder[_Header], header_limit_bytes: int = 1 << 32) -> None:
+        self._decode, self._header_limit_bytes = decoder.decode, header_limit_bytes
+        self._header: _Header | None = None
+        self._missing_bytes = 0
+        self._rest = bytearray()
+
+    def feed(self, data: bytes) -> list[tuple[_Header, bytes, bool]]:
+        """Each header with a chunk of its payload, and whether that is the last. Raises `ValueError`."""
+        if self._rest:
+            self._rest += data
+            if len(self._rest) < _SIZES.size or len(self._rest) < _SIZES.size + self._sizes(self._rest, 0)[0]:
+                return []
+            data = bytes(self._rest)
+            self._rest.clear()
+        chunks, position = [], 0
+        while position < len(data):
+            if (header := self._header) is None:
+                start = position + _SIZES.size
+                header_bytes, self._missing_bytes = self._sizes(data, position) if start <= len(data) else (0, 0)
+                if start + header_bytes > len(data):
+                    self._rest += data[position:]
+                    break
+                position = start + header_bytes
+                header = self._decode(data[start:position])
+            chunk = data[position : position + self._missing_bytes]
+            position += len(chunk)
+            self._missing_bytes -= len(chunk)
+            self._header = header if self._missing_bytes else None
+            chunks.append((header, chunk, not self._missing_bytes))
+        return chunks
+
+    def _sizes(self, data: bytes | bytearray, position: int) -> tuple[int, int]:
+        header_bytes, payload_bytes = _SIZES.unpack_from(data, position)
+        if header_bytes > self._header_limit_bytes:
+            raise ValueError(f"a header has {header_bytes} bytes")
+        return header_bytes, payload_bytes
