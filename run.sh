@@ -36,12 +36,13 @@ usage() {
     cat <<'TEXT'
 ./run.sh SUBCOMMAND. Needs only Python 3.11 to 3.14. The first call sets up .venv.
 
-  start [NODE]              start the local cluster and its dashboard in the background, or their stopped processes
+  start [NODE]              start the local cluster, its dashboard and its Redis proxy in the background, or those
+                            of their processes that are stopped
   stop [NODE]               stop them
   restart [NODE]            stop and start with the same data and settings
-  status [--json]           show the processes and the dashboard's address; for replication lag:
+  status [--json]           show the processes and the URLs of the dashboard and the proxy; for replication lag:
                             ./run.sh retinue status
-  logs [NODE] [--follow]    print the nodes' logs
+  logs [NODE] [--follow]    print the nodes' logs; `logs proxy` prints the proxy's
   backup FILE               save all keys to a file, and verify it; a name that ends in .gz is compressed
   restore FILE              start a new local cluster from such a file
   test [--long] [--containers]

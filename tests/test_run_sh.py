@@ -18,9 +18,11 @@ from typing import Any
 
 import psutil
 import pytest
+import redis
 
 from retinue import Client
 from retinue.cluster.ports import free_ports
+from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.dashboard.process import DashboardRecord, write
 from tests.serving import ports_in_a_row
 
@@ -45,7 +47,7 @@ class Shell:
 
     def status(self) -> dict[str, Any]:
         document: dict[str, Any] = json.loads(self("status", "--json").stdout)
-        assert list(document) == ["nodes", "dashboard"]
+        assert list(document) == ["nodes", "dashboard", "proxy"]
         return document
 
     def nodes(self) -> dict[str, dict[str, object]]:
@@ -75,16 +77,20 @@ def alive(pid: object) -> bool:
 
 def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     port = int(shell.environment["PORT"])
-    # A private port for the dashboard: during the restart, that of another test could take one near 7900.
+    # Private ports: during the restart, the dashboard or proxy of another test could take the default ones.
     data_dir = Path(shell.environment["DATA_DIR"])
     data_dir.mkdir(0o700)
     write(data_dir, DashboardRecord(free_ports(1)[0], secrets.token_urlsafe()))
+    PROXY.write(data_dir, proxy := ProxyRecord(free_ports(1)[0]))
     started = shell("start", WRITE_QUORUM=2)
     assert started.returncode == 0, started.stderr
     assert f"curl -X PUT http://127.0.0.1:{port}/kv/color" in started.stdout
     dashboard = shell.status()["dashboard"]
     assert started.stdout.splitlines()[0] == f"Watch it in a browser: {dashboard['address']}"
-    assert dashboard["address"] in shell("status").stdout
+    assert f"Proxy for Redis clients: {proxy.url()}\n" in started.stdout
+    shown = shell("status").stdout
+    assert dashboard["address"] in shown
+    assert proxy.url() in shown
     nodes = shell.nodes()
     assert list(nodes) == ["leader", "follower1", "follower2", "follower3", "follower4", "follower5"]
     for number, (name, node) in enumerate(nodes.items()):
@@ -117,8 +123,11 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     status = shell.status()
     assert status["dashboard"]["address"] == dashboard["address"], "open pages keep working"
     assert status["dashboard"]["pid"] != dashboard["pid"]
+    assert status["proxy"]["url"] == proxy.url()
+    with redis.from_url(proxy.url()) as connection:
+        assert connection.get("color") == b"blue"
     assert "Stopped leader" in shell("stop").stdout
-    assert not any(alive(process["pid"]) for process in (status["dashboard"], *status["nodes"]))
+    assert not any(alive(process["pid"]) for process in (status["dashboard"], status["proxy"], *status["nodes"]))
     assert "Nothing was running." in shell("stop").stdout
 
 

@@ -89,7 +89,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(hookwrapper=True)  # the older kind of wrapper, which every pytest accepts
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Add the nodes' logs to the report of a failed test."""
+    """Add the logs of the nodes and the proxy to the report of a failed test."""
     report = (yield).get_result()
     used = (getattr(item, "funcargs", None) or {}) if report.failed else {}
     for fixture in FIXTURES:
@@ -97,3 +97,5 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
         module = sys.modules.get("retinue.embedded.cluster")
         if module and isinstance(used.get(fixture), module.LocalCluster) and used[fixture].is_running:
             report.sections += [(f"Log of {fixture}: {node.name}", node.log(LOG_LINES)) for node in used[fixture].nodes]
+            if log := used[fixture].proxy_log(LOG_LINES):
+                report.sections.append((f"Log of {fixture}: proxy", log))

@@ -17,6 +17,7 @@ import redis
 from retinue import LocalCluster
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
+from retinue.cluster.proxy import PROXY
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.settings import RESP_PORT_OFFSET
 from tests.waiting import wait_until
@@ -163,10 +164,12 @@ cluster = retinue.LocalCluster()
 starter = threading.Thread(target=cluster.start)  # The nodes outlive this thread.
 starter.start(), starter.join()
 cluster.client().put("a", 1)
+proxy_url = cluster.proxy_url
 assert state() == before
 
 if not (child := os.fork()):
     with cluster:
+        assert cluster.proxy_url == proxy_url
         cluster.client().put("b", 2)
     try:
         cluster.reset()
@@ -195,9 +198,10 @@ def test_an_application_is_left_alone_and_its_nodes_end_with_it(tmp_path):
             forked, node, directory = json.loads(application.stdout.readline())
             children = [each for each in psutil.Process(application.pid).children() if each.pid != forked]
             assert node in [each.pid for each in children]
+            assert PROXY.running(Path(directory)).pid in [each.pid for each in children]
         finally:
             application.kill()
-        wait_until(lambda: not any(map(processes.alive, children)), "the paused node and the watchdog have ended")
+        wait_until(lambda: not any(map(processes.alive, children)), "the paused node, proxy and watchdog have ended")
         assert processes.alive(psutil.Process(forked))
     assert (Path(directory).exists(), list(tmp_path.iterdir())) == (False, [])
 

@@ -67,6 +67,7 @@ def test_each_gets_an_empty_node(retinue_node, attempt):
     retinue_node.client().put("a", attempt, if_absent=True)
 
 def test_fails(retinue_node):
+    retinue_node.proxy_url
     retinue_node.leader.kill()
     assert False
 
@@ -92,6 +93,7 @@ def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
     assert "1 failed, 6 passed, 1 error" in output
     assert "The marker retinue takes keywords" in output
     assert "Log of retinue_node: leader" in output
+    assert "Log of retinue_node: proxy" in output
     assert output.count("it bootstrapped the cluster") == 1, "only the log of the failed test"
 
 

@@ -31,7 +31,7 @@ def test_a_cluster_from_start_to_stop(macos: System, tmp_path: Path) -> None:
         macos.retinue("start", f"--port={port}", *options, "--max-connections=6000")
         status = json.loads(macos.retinue("nodes", "--json").stdout)
         assert [node["healthy"] for node in status["nodes"]] == [True, True]
-        running = [psutil.Process(found["pid"]) for found in (*status["nodes"], status["dashboard"])]
+        running = [psutil.Process(found["pid"]) for found in (*status["nodes"], status["dashboard"], status["proxy"])]
         hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         assert running[0].rlimit(psutil.RLIMIT_NOFILE)[0] == min(10_240, hard), "as many as the system allows"
 
@@ -42,12 +42,14 @@ def test_a_cluster_from_start_to_stop(macos: System, tmp_path: Path) -> None:
         with redis.Redis("127.0.0.1", port - RESP_PORT_OFFSET) as connection:
             assert connection.get("color") == b"blue"
             info = connection.info()
+        with redis.from_url(status["proxy"]["url"]) as connection:
+            assert connection.get("color") == b"blue"
         assert 0 < info["used_memory"] <= info["used_memory_peak"] < 4 * info["used_memory"]
         assert info["maxmemory"] > 0
         assert json.loads((tmp_path / ".retinue" / "leader" / "lock").read_text())["boot"] == "0B00-7ED"
     finally:
         stopped = macos.retinue("stop").stdout
-    assert stopped == "Stopped leader, follower1, the dashboard.\n"
+    assert stopped == "Stopped leader, follower1, the dashboard, the proxy.\n"
     assert not any(process.is_running() and process.status() != psutil.STATUS_ZOMBIE for process in running)
     assert not any("Traceback" in log.read_text() for log in (tmp_path / ".retinue").glob("*.log"))
 

@@ -8,10 +8,12 @@ import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TypeVar
 
 from retinue import tokens
 from retinue.cli import output, precedence
@@ -34,6 +36,7 @@ from retinue.cluster.layout import PER_NODE
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.lookup import DEFAULT_DATA_DIR, data_dir_from
+from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
@@ -51,6 +54,8 @@ _FOLLOW_POLL_S = 0.2
 
 _GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
 
+T = TypeVar("T")
+
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add these subcommands."""
@@ -66,7 +71,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     nodes = add_subcommand(subcommands, "nodes", _nodes, "show the nodes of the local cluster")
     logs = add_subcommand(subcommands, "logs", _logs, "print the logs of the local cluster or node", with_json=False)
     for parser in (start, restart, stop, logs):
-        parser.add_argument("node", metavar="NODE", nargs="?", help="only this node")
+        or_proxy = ", or `proxy`" if parser is logs else ""
+        parser.add_argument("node", metavar="NODE", nargs="?", help=f"only this node{or_proxy}")
         add_home_option(parser)
     logs.add_argument(
         "--lines", metavar="N", type=int, default=LOG_LINES, help="the last N lines (default: %(default)s)"
@@ -227,6 +233,7 @@ def _start(parsed: argparse.Namespace) -> int:
         cluster = before
     else:
         cluster = new_cluster(options, before)
+        PROXY.stop(options.data_dir)  # It may not have noticed the stop yet, and the nodes' ports may change.
     with spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
         started = _start_nodes(parsed, cluster, options)
     return show_started(parsed, cluster, started)
@@ -285,7 +292,7 @@ def _restart(parsed: argparse.Namespace) -> int:
         raise SettingsError("The nodes of a cluster share their settings: restart all of them to change one.")
     with spinner("restarting"):
         if parsed.node is None:
-            dashboard.stop(options.data_dir)
+            _stop_sidecars(options.data_dir)
         (before or cluster).stop(_chosen(parsed))
         started = _start_nodes(parsed, cluster, options)
     return show_started(parsed, cluster, started)
@@ -310,15 +317,20 @@ def _stop(parsed: argparse.Namespace) -> int:
         return _show_stopped(parsed, stopped)
     cluster = _existing(parsed)
     with spinner("stopping"):
-        page = cluster is not None and parsed.node is None and dashboard.stop(cluster.data_dir)
+        sidecars = _stop_sidecars(cluster.data_dir) if cluster is not None and parsed.node is None else []
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
     if cluster is not None and parsed.node is None:
         precedence.record_stop(cluster, has_preceded=not names_local_cluster(parsed) and default_home().exists())
-    return _show_stopped(parsed, stopped, page=page)
+    return _show_stopped(parsed, stopped, sidecars)
 
 
-def _show_stopped(parsed: argparse.Namespace, stopped: list[str], *, page: bool = False) -> int:
-    ended = [*stopped, *(["the dashboard"] if page else [])]
+def _stop_sidecars(data_dir: Path) -> list[str]:
+    """Stop the dashboard and the proxy, and return the names of those that were running."""
+    return [sidecar.name for sidecar in (dashboard.DASHBOARD, PROXY) if sidecar.stop(data_dir)]
+
+
+def _show_stopped(parsed: argparse.Namespace, stopped: list[str], sidecars: Sequence[str] = ()) -> int:
+    ended = [*stopped, *(f"the {name}" for name in sidecars)]
     message = f"Stopped {', '.join(ended)}." if ended else "Nothing was running."
     return output.result(parsed, {"stopped": stopped}, lambda: output.print_line(message))
 
@@ -327,6 +339,7 @@ def _nodes(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
     nodes = cluster.status() if cluster else []
     page = dashboard.running(cluster.data_dir) if cluster else None
+    proxy = PROXY.running(cluster.data_dir) if cluster else None
 
     def show() -> None:
         if nodes:
@@ -335,12 +348,17 @@ def _nodes(parsed: argparse.Namespace) -> int:
             output.print_line("No cluster exists here yet: start one with `retinue start`.")
         if page is not None:
             output.print_line(f"Dashboard (pid {page.pid}): {page.address}")
+        if proxy is not None:
+            output.print_line(f"Proxy for Redis clients (pid {proxy.pid}): {proxy.url()}")
 
-    return output.result(parsed, {"nodes": _listed(nodes), "dashboard": _dashboard_fields(page)}, show)
+    return output.result(parsed, {"nodes": _listed(nodes), **_sidecar_fields(page, proxy)}, show)
 
 
-def _dashboard_fields(page: dashboard.DashboardRecord | None) -> dict[str, object] | None:
-    return None if page is None else {"address": page.address, "pid": page.pid}
+def _sidecar_fields(page: dashboard.DashboardRecord | None, proxy: ProxyRecord | None) -> dict[str, object]:
+    return {
+        "dashboard": None if page is None else {"address": page.address, "pid": page.pid},
+        "proxy": None if proxy is None else {"url": proxy.url(), "pid": proxy.pid},
+    }
 
 
 def _listed(nodes: list[NodeStatus]) -> list[dict[str, object]]:
@@ -372,6 +390,8 @@ def _log_files(parsed: argparse.Namespace, home: Home | None) -> dict[str, Path]
     cluster = _existing(parsed)
     if cluster is None:
         raise ClusterError("No cluster exists here yet: start one with `retinue start`.")
+    if parsed.node == PROXY.name:
+        return {PROXY.name: cluster.data_dir / PROXY.log_name}
     return {name: cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
 
 
@@ -420,11 +440,19 @@ def _directory(value: object) -> Path:
         raise SettingsError(f"DATA_DIR={value} is not allowed: {error}.") from None
 
 
-def _start_dashboard(cluster: Cluster) -> dashboard.DashboardRecord | None:
-    """Start the dashboard. The nodes run without it, so a failure is only reported."""
+def _start_sidecars(cluster: Cluster) -> tuple[dashboard.DashboardRecord | None, ProxyRecord | None]:
+    """Start the dashboard and, if the nodes serve the Redis protocol, the proxy. They load at the same time."""
+    with ThreadPoolExecutor(1) as thread:
+        proxy = thread.submit(start_proxy, cluster) if cluster.leader_settings.resp else None
+        page = _or_warn(lambda: dashboard.start(cluster.data_dir))
+        return page, _or_warn(proxy.result) if proxy else None
+
+
+def _or_warn(start: Callable[[], T]) -> T | None:
+    """The nodes run without a sidecar, so its failure is only reported."""
     try:
-        return dashboard.start(cluster.data_dir)
-    except ClusterError as error:
+        return start()
+    except RetinueError as error:
         output.warn(error.detail)
         return None
 
@@ -432,8 +460,8 @@ def _start_dashboard(cluster: Cluster) -> dashboard.DashboardRecord | None:
 def show_started(
     parsed: argparse.Namespace, cluster: Cluster, started: list[str], fields: Mapping[str, object] | None = None
 ) -> int:
-    """Start the dashboard, print the nodes, and return the exit code. `fields` are added to JSON output."""
-    page = _start_dashboard(cluster) if parsed.node is None else None
+    """Start the sidecars, print the nodes, and return the exit code. `fields` are added to JSON output."""
+    page, proxy = _start_sidecars(cluster) if parsed.node is None else (None, None)
     nodes = cluster.status()
     healthy = all(node.healthy for node in nodes if node.pid)
 
@@ -444,6 +472,9 @@ def show_started(
         for node in nodes:
             state = node.state if node.pid else "not running"
             output.print_line(f"  {node.name:<10}  {node.role:<9}  {node.url}  {state}")
+        if proxy is not None:
+            password = " (the password is a token)" if cluster.leader_settings.needs_token else ""
+            output.print_line(f"Proxy for Redis clients{password}: {proxy.url()}")
         if parsed.node is None and healthy:
             _show_examples(cluster, nodes)
 
@@ -451,7 +482,7 @@ def show_started(
         **(fields or {}),
         "started": started,
         "nodes": _listed(nodes),
-        "dashboard": _dashboard_fields(page),
+        **_sidecar_fields(page, proxy),
     }
     output.result(parsed, document, show)
     return EXIT_DONE if healthy else EXIT_FAILED

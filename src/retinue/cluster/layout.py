@@ -9,6 +9,7 @@ from typing import Any
 
 import psutil
 
+from retinue import tokens
 from retinue.cluster import state as cluster_state
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError
@@ -82,6 +83,14 @@ class ClusterLayout:
     def ports(self) -> tuple[int, ...]:
         """The HTTP ports, the leader's first."""
         return tuple(self._ports.values())
+
+    @property
+    def admin_token(self) -> str:
+        """A token with the role admin; empty if the nodes need none."""
+        settings = self._leader_settings
+        if not settings.needs_token or settings.peer_secret_file is None:
+            return ""
+        return tokens.operator_token(tokens.read_secret(settings.peer_secret_file))
 
     def url(self, name: str) -> str:
         """The HTTP address of a node. Raises `ClusterError` for an unknown name."""

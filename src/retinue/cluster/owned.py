@@ -48,10 +48,10 @@ class OwnedCluster(Cluster):
         finally:
             self._keeper.end()
 
-    def check_owner(self) -> None:
-        """Raise `ClusterError` in a forked child, whose nodes would end with it."""
+    def check_owner(self, what: str = "nodes") -> None:
+        """Raise `ClusterError` in a forked child, whose processes would end with it."""
         if os.getpid() != self._owner:
-            raise ClusterError("A forked child cannot start nodes: do that in the process that started the cluster.")
+            raise ClusterError(f"A forked child cannot start {what}: do that in the process that started the cluster.")
 
     def _launch(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
         """In a thread, which Ctrl-C cannot interrupt between spawning a process and recording it."""

@@ -6,12 +6,12 @@ import shutil
 import signal
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakSet
 
 import psutil
 
-from retinue import tokens
 from retinue.client.blocking import Client, call
 from retinue.client.exchange import Request, Response
 from retinue.cluster import processes
@@ -21,6 +21,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.owned import OwnedCluster, temporary_directory
 from retinue.cluster.ports import release_ports, reserve_ports
+from retinue.cluster.proxy import PROXY, start_proxy
 from retinue.embedded import program
 from retinue.embedded.options import ClusterArguments
 from retinue.errors import EXIT_DONE, ClusterError
@@ -70,14 +71,8 @@ class ChildCluster(OwnedCluster):
         cleanup.callback(self.end)
         self._clients: WeakSet[_ClusterClient] = WeakSet()
         cleanup.callback(self.close_clients)
-
-    @property
-    def admin_token(self) -> str:
-        """A token with the role admin; empty if the nodes need none."""
-        settings = self._leader_settings
-        if not settings.needs_token or settings.peer_secret_file is None:
-            return ""
-        return tokens.operator_token(tokens.read_secret(settings.peer_secret_file))
+        self._cleanup = cleanup.enter_context(ExitStack())
+        self._proxy_port = 0
 
     @property
     def credentials(self) -> dict[str, Any]:
@@ -107,6 +102,19 @@ class ChildCluster(OwnedCluster):
         """A node's port of the Redis protocol; 0 if that is off."""
         return self._ports[name] - RESP_PORT_OFFSET if self._leader_settings.resp else 0
 
+    def proxy_url(self) -> str:
+        """The URL of the proxy, which is started unless it runs."""
+        if not self._leader_settings.resp:
+            raise ClusterError("A proxy needs nodes that serve the Redis protocol: pass resp=True to LocalCluster.")
+        if (record := PROXY.running(self.data_dir)) is None:
+            self.check_owner("the proxy")
+            if not self._proxy_port:
+                (self._proxy_port,) = reserve_ports(1)
+                self._cleanup.callback(release_ports, [self._proxy_port])
+                self._cleanup.callback(PROXY.stop, self.data_dir)
+            record = start_proxy(self, child_port=self._proxy_port)
+        return record.url(self.admin_token)
+
     def launch_all(self) -> None:
         """Start the processes. Raises `ClusterError` if the directory has running nodes already."""
         with self._locked():
@@ -118,6 +126,7 @@ class ChildCluster(OwnedCluster):
                     f"{self.data_dir} is in use by a running cluster (process {others[0].pid}): stop it, connect to it "
                     f"at {before.url(before.names[0])}, or choose another directory."
                 )
+            PROXY.stop(self.data_dir)  # that of an earlier program, which may not have noticed its end yet
             self._launch(None)
 
     @property
@@ -140,10 +149,15 @@ class ChildCluster(OwnedCluster):
 
     def log(self, name: str, lines: int = 40) -> str:
         """The last lines of a node's log."""
-        try:
-            return "\n".join(read_end(self.log_file(name), lines)[0])
-        except OSError:
-            return ""
+        return _last_lines(self.log_file(name), lines)
+
+    def proxy_log(self, lines: int) -> str:
+        """The last lines of the proxy's log."""
+        return _last_lines(self.data_dir / PROXY.log_name, lines)
+
+    def kill_proxy(self) -> None:
+        """Crash the proxy, if it runs."""
+        PROXY.kill(self.data_dir)
 
     def failure(self, message: str, names: Sequence[str]) -> ClusterError:
         """An error with the logs of these nodes."""
@@ -174,6 +188,13 @@ class ChildCluster(OwnedCluster):
     def _spawn(self, name: str) -> psutil.Process:
         process = self._unreported[name] = super()._spawn(name)
         return process
+
+
+def _last_lines(log: Path, count: int) -> str:
+    try:
+        return "\n".join(read_end(log, count)[0])
+    except OSError:
+        return ""
 
 
 def _has_crashed(process: psutil.Process) -> bool:

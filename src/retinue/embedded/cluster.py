@@ -140,8 +140,18 @@ class LocalCluster:
 
     @property
     def redis_url(self) -> str:
-        """The Redis URL of `leader`. To follow a failover, use `sentinels`."""
+        """The Redis URL of `leader`. To follow a failover, use `proxy_url` or `sentinels`."""
         return self._addressed.redis_url
+
+    @property
+    def proxy_url(self) -> str:
+        """The Redis URL of a proxy that hides failovers. Reading it starts the proxy unless it runs, on one port."""
+        with self._lock:
+            return self._running().proxy_url()
+
+    def proxy_log(self, lines: int = 1000) -> str:
+        """The last lines of the proxy's log."""
+        return self._running().proxy_log(lines)
 
     @property
     def _addressed(self) -> LocalNode:
@@ -203,6 +213,11 @@ class LocalCluster:
     def heal(self) -> None:
         """End all partitions, and wait until the nodes have caught up."""
         self._running().end_partitions()
+
+    def kill_proxy(self) -> None:
+        """Crash the proxy with SIGKILL. It stays down until `proxy_url` is read again."""
+        with self._lock:
+            self._running().kill_proxy()
 
     def configure(self, **settings: object) -> None:
         """Change `write_quorum` or the simulated network (delays, `loss`, `seed`) on the running cluster."""

@@ -1,0 +1,73 @@
+"""The program of a local cluster's proxy, which `cluster/proxy.py` starts.
+
+It differs from `retinue proxy` in that it writes a record, and ends by itself. It reads the token and the CA from the
+cluster's directory, so they are on no command line.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import psutil
+
+from retinue.cli import output
+from retinue.cli.destination import ChosenCluster
+from retinue.cluster import processes
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import taken_port
+from retinue.cluster.proxy import HOST, PROXY, ProxyRecord
+from retinue.errors import ClusterError, RetinueError
+from retinue.log_output import log_to_stderr
+from retinue.proxy.server import run
+
+_POLL_S = 0.5
+
+
+def _run(data_dir: Path, port: int | None = None, parent: int = 0) -> None:
+    cluster = Cluster.load(data_dir)
+    if cluster is None:
+        raise ClusterError(f"There is no cluster in {data_dir}.")
+    if port is None and (previous := PROXY.read(data_dir)) and taken_port(HOST, [previous.port]) is None:
+        port = previous.port
+    log_to_stderr("info")
+    run(partial(_access, cluster), HOST, port, partial(_record, cluster, parent), is_insecure=False)
+
+
+def _access(cluster: Cluster) -> ChosenCluster:
+    """Read anew for each call, because `retinue rotate` changes the token."""
+    return ChosenCluster(tuple(map(cluster.url, cluster.names)), cluster.admin_token, str(cluster.ca_file or ""))
+
+
+def _record(cluster: Cluster, parent: int, url: str) -> None:
+    own = psutil.Process()
+    record = ProxyRecord(urlsplit(url).port or 0, own.pid, processes.started_s(own))
+    output.note(f"The proxy listens at {url}")
+    PROXY.write(cluster.data_dir, record)
+    threading.Thread(target=_end_with_owner, args=(cluster, record, parent), daemon=True).start()
+
+
+def _end_with_owner(cluster: Cluster, record: ProxyRecord, parent: int) -> None:
+    """End with the parent if there is one. Else end when the cluster has stopped, or has another proxy."""
+    over = 0
+    while over < 2:  # Two polls must agree, because the only node is briefly stopped while it restarts.
+        time.sleep(_POLL_S)
+        with suppress(ClusterError):  # The next poll may be able to read the state file.
+            is_over = os.getppid() != parent if parent else PROXY.read(cluster.data_dir) != record or cluster.stopped
+            over = over + 1 if is_over else 0
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+if __name__ == "__main__":
+    try:
+        _run(Path(sys.argv[2]), *map(int, sys.argv[3:]))
+    except RetinueError as error:
+        output.warn(error.detail)
+        sys.exit(error.exit_code)
