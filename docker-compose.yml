@@ -1,7 +1,7 @@
-# A leader, five followers and the dashboard: docker compose up -d --build --wait
+# A leader, five followers, the dashboard and a proxy for Redis clients: docker compose up -d --build --wait
 #
-# Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5 and
-# DASHBOARD_PORT, the host ports. See docs/containers.md.
+# Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5,
+# DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/containers.md.
 name: retinue
 
 x-node: &node
@@ -26,6 +26,7 @@ x-environment: &environment
   # and the host are on their network.
   RETINUE_HOST: 0.0.0.0
   RETINUE_INSECURE: "true"
+  RETINUE_RESP: "true" # for the proxy; the nodes' Redis ports are not published
   WRITE_QUORUM: ${WRITE_QUORUM:-3}
   MIN_DELAY: ${MIN_DELAY:-0}
   MAX_DELAY: ${MAX_DELAY:-0}
@@ -118,12 +119,28 @@ services:
       - --published-port=${DASHBOARD_PORT:-7900}
       - --url=http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
     ports: ["127.0.0.1:${DASHBOARD_PORT:-7900}:7900"]
-    healthcheck:
+    healthcheck: &listening
       test: [CMD, python, -ISc, "import socket; socket.create_connection(('127.0.0.1', 7900), 4).close()"]
       interval: 1s
       timeout: 5s
       retries: 10
       start_period: 30s
+
+  # Its URL on the host: echo "redis://$(docker compose port proxy 6390)/0"
+  # Its URL in other containers: redis://proxy:6390/0
+  proxy:
+    <<: *node
+    command:
+      - proxy
+      - --host=0.0.0.0
+      - --port=6390
+      - --insecure
+      - --url=http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
+    # Without PROXY_PORT, Docker picks a free host port. A fixed default would fail the start wherever it is taken.
+    ports: ["127.0.0.1:${PROXY_PORT:-}:6390"]
+    healthcheck:
+      <<: *listening
+      test: [CMD, python, -ISc, "import socket; socket.create_connection(('127.0.0.1', 6390), 4).close()"]
 
 volumes:
   leader:

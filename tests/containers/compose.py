@@ -19,7 +19,7 @@ FOLLOWERS = tuple(f"follower{number}" for number in range(1, 6))
 SERVICES = ("leader", *FOLLOWERS)
 
 _LABEL = "label=com.docker.compose.project="
-_SETTINGS = ("WRITE_QUORUM", "MIN_DELAY", "MAX_DELAY", "DISTANCES")
+_SETTINGS = ("WRITE_QUORUM", "MIN_DELAY", "MAX_DELAY", "DISTANCES", "PROXY_PORT")
 
 
 def docker(*arguments: str, timeout_s: float = 60, environ: dict[str, str] | None = None) -> str:
@@ -42,7 +42,7 @@ def until(condition: Callable[[], bool], what: str, timeout_s: float = 30) -> No
 
 
 class Project:
-    """The six nodes and their dashboard. `settings` are what a user would set in the shell."""
+    """The six nodes, their dashboard and their proxy. `settings` are what a user would set in the shell."""
 
     file = ROOT / "docker-compose.yml"
 

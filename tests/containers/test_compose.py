@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any
 
 import pytest
+import redis
 
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
@@ -50,7 +51,7 @@ def test_nodes_accept_only_their_own_service_name_as_host(project: Project) -> N
 
 
 def test_containers_have_no_more_rights_than_they_need(project: Project) -> None:
-    for service in (*SERVICES, "dashboard"):
+    for service in (*SERVICES, "dashboard", "proxy"):
         seen = project.inspect(service)
         host = seen["HostConfig"]
         assert seen["Config"]["User"] == "retinue"
@@ -128,6 +129,13 @@ def test_a_promoted_follower_leads_all_others_and_the_old_leader_follows_it(proj
     assert refused.json()["leader"] == project.url("follower2")
 
 
+def test_a_client_of_the_proxy_does_not_see_a_failover(project: Project) -> None:
+    with redis.from_url(f"redis://{project.run('port', 'proxy', '6390')}/0", socket_timeout=60) as connection:
+        assert connection.incr("through the proxy") == 1
+        project.run("kill", "leader")
+        assert connection.incr("through the proxy") == 2
+
+
 def test_a_restart_of_everything_keeps_the_data(project: Project) -> None:
     version = project.put("lasting", "x").checked().json()["version"]
     project.run("restart", timeout_s=120)
@@ -155,7 +163,7 @@ def unstarted_project(started_project: Project) -> Project:
 
 def test_the_shell_sets_quorum_and_delays(unstarted_project: Project) -> None:
     services = json.loads(unstarted_project.run("config", "--format", "json"))["services"]
-    assert sorted(services) == sorted([*SERVICES, "dashboard"])
+    assert sorted(services) == sorted([*SERVICES, "dashboard", "proxy"])
     assert [name for name, service in services.items() if "build" in service] == ["leader"]
     for service in SERVICES:
         environment = services[service]["environment"]
@@ -165,7 +173,7 @@ def test_the_shell_sets_quorum_and_delays(unstarted_project: Project) -> None:
 def test_down_leaves_nothing(unstarted_project: Project) -> None:
     try:
         unstarted_project.run("create")
-        assert len(unstarted_project.left_behind()) == 2 * len(SERVICES) + 2
+        assert len(unstarted_project.left_behind()) == 2 * len(SERVICES) + 3
     finally:
         unstarted_project.remove()
     assert unstarted_project.left_behind() == []
