@@ -161,6 +161,7 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
     hidden = ("color", "visits", "a-telling", "mymaster", network.token, network.ticket[-32:], secret)
     assert [text for text in hidden if text.encode() in capture.read_bytes()] == []
 
+    increment = start_proxy(network)
     network.follow("Backup")
     network.type("a", "retinue invite")
     refusal = network.type("d", "! retinue join TICKET --address 10.0.0.77 2>&1 && test ! -e .local")
@@ -173,6 +174,22 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
     network.type("a", "retinue stop")
     network.type("app", "retinue put after replacement")
     assert [network.type("d", f"retinue get {key}") for key in ("after", "visits")] == ["replacement", "many"]
+    assert network.type("app", increment) == "2\n"
+
+
+def start_proxy(network: Network) -> str:
+    """Run the command of the proxy's unit on `app`, with its own token. Returns a line that writes through it."""
+    section = PAGE.split("# A proxy beside the application\n")[1]
+    (url,) = re.findall(r"`(redis://\S+)`", section)
+    program = f"import redis; print(redis.from_url('{url.replace('TOKEN', network.token)}').incr('count'))"
+    increment, own = f"python -c {shlex.quote(program)}", (network.url, network.token)
+    network.type("a", re.findall(r"^a\$ (.*)", section, re.MULTILINE)[0])
+    (command,) = re.findall(r"^ExecStart=/usr/local/bin/(.*)", section, re.MULTILINE)
+    network.type("app", f"{command} >proxy.log 2>&1 &")
+    network.url, network.token = own
+    wait_until(lambda: "redis://" in network.type("app", "cat proxy.log || true"), "the proxy listens")
+    assert network.type("app", increment) == "1\n"
+    return increment
 
 
 def status(network: Network) -> dict:
