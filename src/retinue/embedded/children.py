@@ -146,6 +146,7 @@ class ChildCluster(OwnedCluster):
         for name in self.names:
             shutil.rmtree(self.node_dir(name), ignore_errors=True)
             self.log_file(name).write_bytes(b"")
+        (self.data_dir / PROXY.log_name).write_bytes(b"")
 
     def log(self, name: str, lines: int = 40) -> str:
         """The last lines of a node's log."""
