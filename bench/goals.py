@@ -18,10 +18,11 @@ from bench.systems.postgres import Postgres
 from bench.systems.pysyncobj_cluster import PySyncObj
 from bench.systems.redis import Redis, Valkey
 from bench.systems.retinue import Retinue
-from bench.systems.three_nodes import ThreeRetinues, ThreeValkeys
+from bench.systems.three_nodes import ProxiedRetinues, ThreeRetinues, ThreeValkeys
 
 OURS_MEMORY, OURS_SYNCED, OURS_HTTP = "retinue memory resp", "retinue synced resp", "retinue synced http"
 OURS_THREE, VALKEY_THREE = "retinue, three nodes", "Valkey, three nodes"
+OURS_PROXIED = "retinue, three nodes and a proxy"
 
 SYSTEMS: dict[str, Callable[[Tools], System]] = {
     OURS_MEMORY: lambda tools: Retinue(tools, synced=False),
@@ -31,6 +32,7 @@ SYSTEMS: dict[str, Callable[[Tools], System]] = {
     "Redis always": lambda tools: Redis(tools, synced=True),
     "Valkey WAITAOF": Valkey,
     OURS_THREE: ThreeRetinues,
+    OURS_PROXIED: ProxiedRetinues,
     VALKEY_THREE: ThreeValkeys,
     "retinue TLS": EncryptedRetinue,
     "Redis TLS": EncryptedRedis,
@@ -116,8 +118,22 @@ def _queue_goals() -> list[Goal]:
     ]
 
 
+def _proxy_goals() -> list[Goal]:
+    """Whole jobs through `retinue proxy`, against a direct connection to the leader (19)."""
+    return [
+        Goal(
+            number=19,
+            what=f"three nodes, {title} through the proxy / direct, one worker",
+            ours=Side(OURS_PROXIED, 1, what),
+            peer=Side(OURS_THREE, 1, what),
+            bound=0.7,
+        )
+        for what, title in {"celery": "Celery jobs with results", "rq": "RQ jobs"}.items()
+    ]
+
+
 def all_goals() -> Sequence[Goal]:
-    """Goals 1 to 9 and 14 to 18, in the order of their numbers."""
+    """Goals 1 to 9 and 14 to 19, in the order of their numbers."""
     goals = _against(1, "write in memory / Redis SET, WAIT 3", OURS_MEMORY, "Redis memory", {64: 1.3, 256: 1.5})
     goals += _against(2, "synced write / Redis always, WAIT 3", OURS_SYNCED, "Redis always", {64: 1.3, 256: 1.5})
     for number, ours, peer in ((1, OURS_MEMORY, "Redis memory"), (2, OURS_SYNCED, "Redis always")):
@@ -159,4 +175,4 @@ def all_goals() -> Sequence[Goal]:
         for connections in (64, 256)
     ]
     goals += _against(15, "synced write with TLS / Redis with TLS", "retinue TLS", "Redis TLS", {64: 1.0, 256: 1.0})
-    return sorted(goals + _queue_goals(), key=lambda goal: goal.number)
+    return sorted(goals + _queue_goals() + _proxy_goals(), key=lambda goal: goal.number)

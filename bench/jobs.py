@@ -1,10 +1,11 @@
-"""Celery and RQ jobs through leader kills and partitions, on retinue and on Valkey with Sentinel.
+"""Celery, RQ and dramatiq with default settings through leader faults: retinue's proxy beside Valkey with Sentinel.
 
-    python bench/jobs.py --json jobs.json --plot jobs.png    # about a quarter of an hour
+    python bench/jobs.py --json jobs.json --plot jobs.png    # about 25 minutes
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
 
-The libraries have the settings of docs/queues.md, which describes the method. Both systems run at the same time, on
-loopback. It needs Linux. The exit code is 0 if retinue ran every acknowledged job.
+There are 100 faults of six kinds, or only those whose numbers are given. docs/queues.md describes the method. The
+systems run at the same time, on loopback. It needs Linux. The exit code is 0 if the applications on retinue had no
+error and no exit, and ran every acknowledged job once.
 """
 
 from __future__ import annotations
@@ -22,64 +23,96 @@ if __name__ == "__main__":
 import msgspec
 
 from bench.harness import at_least, console, new_table, optional_plot, run_command
-from bench.jobs_clusters import SYSTEMS
-from bench.jobs_run import Fault, Run, measure_all, schedule
+from bench.jobs_faults import KINDS, Fault, schedule
+from bench.jobs_run import SYSTEMS, Run, measure_all
+from bench.jobs_tally import Tally
 from retinue.errors import EXIT_DONE, EXIT_FAILED
 from retinue.lab.reports.folder import describe_host
 
 
+class Report(msgspec.Struct, frozen=True):
+    """The file of `--json`."""
+
+    machine: dict[str, object]
+    versions: dict[str, str]
+    faults: list[Fault]
+    runs: list[Run]
+
+
+def _report(path: str) -> Report:
+    try:
+        return msgspec.json.decode(Path(path).read_bytes(), type=Report)
+    except (OSError, msgspec.DecodeError) as error:
+        raise argparse.ArgumentTypeError(f"{path} is not a file of --json: {error}") from None
+
+
 def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kills", type=at_least(0), default=50, help="of the leader (50)")
-    parser.add_argument("--partitions", type=at_least(0), default=20, help="between the leader and the others (20)")
+    for name, kind in KINDS.items():
+        parser.add_argument(kind.flag, dest=name, type=at_least(0), metavar="N", help=f"{kind.help} ({kind.count})")
+    parser.add_argument(
+        "--slow-faults", type=at_least(0), default=20, metavar="N", help="valkey gets only the first N faults (20)"
+    )
     parser.add_argument("--seed", type=int, default=1, help="of the schedule (1)")
     parser.add_argument("--settle", type=at_least(0.0), default=150.0, help="least seconds for recovery (150)")
-    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="(both)")
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="(all)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the schedule and the results")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw lost and repeated jobs, as PNG")
+    parser.add_argument("--beside", type=_report, metavar="FILE", help="add the other systems of an earlier --json")
+    parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw the results, as PNG")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs of the workers and nodes here")
-    return parser.parse_args(argv)
+    arguments = parser.parse_args(argv)
+    given = {name: count for name in KINDS if (count := getattr(arguments, name)) is not None}
+    arguments.faults = schedule(given or {name: kind.count for name, kind in KINDS.items()}, arguments.seed)
+    if arguments.beside and arguments.beside.faults != arguments.faults:
+        parser.error("--beside: that run had other faults. Give the same numbers and the same --seed.")
+    return arguments
 
 
 def _run(arguments: argparse.Namespace, folder: Path) -> int:
-    faults = schedule(arguments.kills, arguments.partitions, arguments.seed)
+    faults = arguments.faults
+    plan = {system: faults[: arguments.slow_faults] if system == "valkey" else faults for system in arguments.systems}
     try:
-        runs = measure_all(list(dict.fromkeys(arguments.systems)), faults, folder, arguments.settle)
+        runs = measure_all(plan, folder, arguments.settle)
     finally:
         for log in folder.rglob("*.log") if arguments.logs else ():
             (kept := arguments.logs / log.relative_to(folder)).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(log, kept)
+    is_clean = all(tally.is_clean for run in runs if run.system == "retinue" for tally in run.tallies)
+    runs += [run for run in arguments.beside.runs if run.system not in plan] if arguments.beside else []
+    runs.sort(key=lambda run: list(SYSTEMS).index(run.system))
     _show(runs)
     if arguments.json:
         _write(faults, runs, arguments.json)
-    tallies = [tally for run in runs for tally in run.tallies]
     if arguments.plot:
         with optional_plot(arguments.plot):
             from bench import jobs_plot, plots
 
-            plots.write(jobs_plot.outcomes(faults, tallies), arguments.plot)
-    return EXIT_FAILED if any(each.lost or each.stored for each in tallies if each.system == "retinue") else EXIT_DONE
+            plots.write(jobs_plot.outcomes(runs), arguments.plot)
+    return EXIT_DONE if is_clean else EXIT_FAILED
+
+
+def _cells(tally: Tally) -> list[str]:
+    counts = map(len, (tally.errors, tally.exits, tally.lost, tally.stored, tally.repeated))
+    return [f"{number:,}" for number in (tally.acknowledged, *counts, max(tally.stalls_s), tally.logged_errors)]
 
 
 def _show(runs: Sequence[Run]) -> None:
-    columns = ("acknowledged", "refused", "lost", "stored, not run", "repeated", "longest wait, s", "worker exits")
+    columns = ("faults", "jobs", "errors", "exits", "lost", "stuck", "repeated", "longest stall, s", "worker's errors")
     table = new_table("system", "library", *columns, right=columns)
-    for each in (tally for run in runs for tally in run.tallies):
-        counts = (each.acknowledged, each.refused, *map(len, (each.lost, each.stored, each.repeated)))
-        cells = (f"{number:,}" for number in (*counts, each.longest_wait_s, each.worker_exits))
-        table.add_row(each.system, each.library, *cells)
+    for run in runs:
+        for tally in run.tallies:
+            table.add_row(run.system, tally.library, str(run.faults), *_cells(tally))
     output = console()
     output.print(table)
     for run in runs:
         idle = f"{run.idle_faults} faults met an idle worker"
-        output.print(f"{run.configuration}: {run.seconds:g} s, {idle}", highlight=False)
+        output.print(f"{run.configuration}: {run.seconds:g} s, {idle}, load average {run.load:g}", highlight=False)
 
 
-def _write(faults: Sequence[Fault], runs: Sequence[Run], file: Path) -> None:
-    versions = {name: importlib.metadata.version(name) for name in ("celery", "kombu", "rq", "redis")}
-    report = {"machine": describe_host(), "versions": versions, "faults": faults, "runs": runs}
+def _write(faults: list[Fault], runs: list[Run], file: Path) -> None:
+    versions = {name: importlib.metadata.version(name) for name in ("celery", "kombu", "rq", "dramatiq", "redis")}
     file.parent.mkdir(parents=True, exist_ok=True)
-    file.write_bytes(msgspec.json.format(msgspec.json.encode(report)))
+    file.write_bytes(msgspec.json.format(msgspec.json.encode(Report(dict(describe_host()), versions, faults, runs))))
 
 
 def main(argv: Sequence[str]) -> int:

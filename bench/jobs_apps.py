@@ -1,4 +1,4 @@
-"""An application of a job queue: a producer and a supervised worker, with the recipes in examples/queues."""
+"""An application of a job queue: a producer and a supervised worker."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
+import msgspec
 import psutil
 
 from bench import jobs_program
@@ -22,14 +24,32 @@ from retinue.cluster import processes
 from retinue.errors import ClusterError
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "queues.md"
-RECIPES = PAGE.parents[1] / "examples" / "queues"
 SUPERVISOR_POLL_S = 0.2
 STOP_TIMEOUT_S = 60.0
 
 
-def _worker_command(library: str, packages: Path | None) -> list[str]:
+class Recipes(msgspec.Struct, frozen=True):
+    """A folder with a module for each library, the variable that names their store, and the producer's module."""
+
+    folder: Path
+    variable: str
+    producer: str = "myapp"
+    without_options: tuple[str, ...] = ()
+    """The options that are left out of the page's commands, with their values."""
+
+
+SENTINEL = Recipes(PAGE.parents[1] / "examples" / "queues", "RETINUE_URL")
+PROXY = Recipes(SENTINEL.folder / "proxy", "REDIS_URL")
+DEFAULTS = Recipes(
+    Path(__file__).with_name("jobs_defaults"), "REDIS_URL", "traffic", ("--worker-ttl", "--maintenance-interval")
+)
+
+
+def _worker_command(library: str, packages: Path | None, without_options: Sequence[str]) -> list[str]:
     """The page's command, with the program in `packages` or else of this Python environment."""
     (line,) = re.findall(rf"```sh\n(.* {library}_app .*)\n```", PAGE.read_text())
+    for option in without_options:
+        line = re.sub(rf" {option} \S+", "", line)
     words = shlex.split(line)
     at = words.index(library)
     programs = packages / "bin" if packages else Path(sys.executable).parent
@@ -39,27 +59,34 @@ def _worker_command(library: str, packages: Path | None) -> list[str]:
 class App:
     """The application in a new `folder`. Its processes end with the `with` block, or with this program.
 
-    `store` is a `RETINUE_URL`, or the Sentinels of any server. `packages` has other versions of the libraries.
+    `store` is the URL for the `recipes`, or the Sentinels of any server. `packages` has other library versions.
     """
 
     def __init__(
-        self, library: str, store: str | Sequence[tuple[str, int]], folder: Path, packages: Path | None = None
+        self,
+        library: str,
+        store: str | Sequence[tuple[str, int]],
+        folder: Path,
+        packages: Path | None = None,
+        recipes: Recipes = SENTINEL,
     ) -> None:
         self.library = library
         self.folder = folder
-        self.worker_exits = 0
-        """How often the supervisor had to restart the worker."""
-        self._command = _worker_command(library, packages)
+        self.exits_s: list[float] = []
+        """When the supervisor had to restart the worker."""
+        self._recipes = recipes
+        self._command = _worker_command(library, packages, recipes.without_options)
         import_path = f"{folder}{os.pathsep}{packages}" if packages else str(folder)
         self.environment = {**os.environ, "PYTHONPATH": import_path, "C_FORCE_ROOT": "1"}
         self._worker: psutil.Process | None = None
         self._lock = threading.RLock()
         self._ended = threading.Event()
-        shutil.copytree(RECIPES, folder)
+        shutil.copytree(recipes.folder, folder)
         shutil.copy(jobs_program.__file__, folder / "myapp.py")
-        (folder / jobs_program.RUNS).touch()
+        for log in jobs_program.LOGS:
+            (folder / log).touch()
         if isinstance(store, str):
-            self.environment["RETINUE_URL"] = store
+            self.environment[recipes.variable] = store
         else:
             code = folder / "store.py"
             code.write_text(code.read_text().replace("retinue.redis_access()", f"{list(store)}, {{}}"))
@@ -68,7 +95,7 @@ class App:
         self._keeper = processes.Keeper(None)
         with (self.folder / "producer.log").open("w") as log:
             self._producer = subprocess.Popen(
-                [sys.executable, "-Pm", "myapp", self.library],
+                [sys.executable, "-Pm", self._recipes.producer, self.library],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
@@ -107,7 +134,11 @@ class App:
 
     def runs(self) -> dict[str, list[float]]:
         """When each job began, by name."""
-        return jobs_program.runs(self.folder)
+        return jobs_program.noted(self.folder / jobs_program.RUNS)
+
+    def is_producing(self) -> bool:
+        """Whether the producer is still running."""
+        return self._producer.poll() is None
 
     def release(self) -> None:
         """Let the jobs `held...` end."""
@@ -152,6 +183,6 @@ class App:
         while not self._ended.wait(SUPERVISOR_POLL_S):
             with self._lock:
                 if self._worker is not None and not processes.alive(self._worker):
-                    self.worker_exits += 1
+                    self.exits_s.append(time.time())
                     self.kill_worker()
                     self.start_worker()

@@ -1,6 +1,7 @@
-"""The application behind the recipes in examples/queues, which import it as `myapp`: one job, and a producer.
+"""The application behind the recipes in examples/queues and bench/jobs_defaults, which import it as `myapp`.
 
-The job's argument is its name, whose beginning says what it does. Each run is logged beside this file.
+It has one job, and a producer. The job's argument is its name, whose beginning says what it does. Each run is logged
+beside this file.
 """
 
 from __future__ import annotations
@@ -11,27 +12,33 @@ import time
 from pathlib import Path
 from typing import Any
 
-RUNS, RELEASE = "runs.log", "release"
+RUNS, ACKNOWLEDGED, ERRORS = LOGS = "runs.log", "acknowledged.log", "errors.log"
+RELEASE, STOP = "release", "stop"
 WORK_S = 0.02
 RESULT_TIMEOUT_S = 60
 
 _FOLDER = Path(__file__).parent
 
 
-def runs(folder: Path) -> dict[str, list[float]]:
-    """When each job began, by name."""
+def note(log: str, name: str) -> None:
+    """Append a name and the time to one of the `LOGS`."""
+    with (_FOLDER / log).open("a") as file:
+        file.write(f"{name} {time.time()}\n")
+
+
+def noted(file: Path) -> dict[str, list[float]]:
+    """The times in one of the `LOGS`, by name."""
     found: dict[str, list[float]] = {}
-    for line in (folder / RUNS).read_text().split("\n")[:-1]:
-        name, begun_s = line.split()
-        found.setdefault(name, []).append(float(begun_s))
+    for line in file.read_text().split("\n")[:-1]:
+        name, at_s = line.split()
+        found.setdefault(name, []).append(float(at_s))
     return found
 
 
 def work(name: str) -> str:
     """The job. `flaky...` fails in its first run, and `held...` lasts until the file `RELEASE` exists."""
-    with (_FOLDER / RUNS).open("a") as log:
-        log.write(f"{name} {time.time()}\n")
-    if name.startswith("flaky") and len(runs(_FOLDER)[name]) == 1:
+    note(RUNS, name)
+    if name.startswith("flaky") and len(noted(_FOLDER / RUNS)[name]) == 1:
         raise RuntimeError("the first run fails")
     time.sleep(WORK_S)
     while name.startswith("held") and not (_FOLDER / RELEASE).exists():

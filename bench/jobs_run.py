@@ -1,150 +1,60 @@
-"""One run of the job benchmark: jobs through a schedule of faults on one system, and what became of each."""
+"""One run of the job benchmark: the applications of all libraries through a schedule of faults on one system."""
 
 from __future__ import annotations
 
-import itertools
-import random
+import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import msgspec
-import redis
 
-from bench.jobs_apps import App
-from bench.jobs_clusters import POLL_S, SYSTEMS, ask
-from bench.jobs_program import RUNS
+from bench import jobs_valkey
+from bench.jobs_apps import DEFAULTS, App
+from bench.jobs_faults import POLL_S, Fault, Store, inject
+from bench.jobs_program import ACKNOWLEDGED, RESULT_TIMEOUT_S, RUNS, STOP
+from bench.jobs_retinue import retinue
+from bench.jobs_tally import Tally, count, missing_jobs
 from retinue.errors import ClusterError
 
-JOBS_PER_S = {"celery": 10.0, "rq": 3.0}
-BACKLOG = 50
-"""A producer that is so many jobs ahead of its worker, as on a busy machine, slows to one job a second."""
+SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[Store]]] = {
+    "retinue": retinue,
+    "valkey-tuned": partial(jobs_valkey.valkey, jobs_valkey.LIKE_RETINUE),
+    "valkey": partial(jobs_valkey.valkey, jobs_valkey.DEFAULTS),
+}
+DATABASES = {"celery": 1, "rq": 2, "dramatiq": 0}
 
-KILL_S, PARTITION_S = 1.0, 4.0
-"""The least duration of each fault."""
+START_TIMEOUT_S, RESUME_TIMEOUT_S = 120.0, 30.0
 
-RESUME_TIMEOUT_S = 30.0
-RECOVERY_TIMEOUT_S, RECOVERY_POLL_S = 1200.0, 10.0
-"""How long stored jobs get to run. A failover can leave RQ's maintenance locked for 15 minutes."""
-
-
-class Fault(msgspec.Struct, frozen=True):
-    """A `kill` or a `partition` of the leader, `pause_s` after the workers have resumed."""
-
-    kind: str
-    pause_s: float
+Sleep = Callable[[float], None]
 
 
-class Tally(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of one library's jobs. A list has, for each job, the number of the last fault at its enqueue."""
-
-    system: str
-    library: str
-    acknowledged: int
-    refused: int
-    """Enqueues that raised an error."""
-    lost: list[int]
-    """Acknowledged, never run, and not in the store."""
-    stored: list[int]
-    """Acknowledged, and in the store, but not run by the end."""
-    repeated: list[int]
-    """Run more than once."""
-    longest_wait_s: float
-    worker_exits: int
-
-
-class Run(msgspec.Struct, frozen=True):
+class Run(msgspec.Struct, frozen=True, kw_only=True):
     """The result for one system."""
 
+    system: str
     configuration: str
     seconds: float
+    faults: int
     idle_faults: int
     """Faults that began although a worker had not resumed."""
+    load: float
+    """The machine's load average over the five minutes before the producers stopped."""
     tallies: list[Tally]
 
 
-def schedule(kills: int, partitions: int, seed: int) -> list[Fault]:
-    """The faults in a random order."""
-    rng = random.Random(seed)
-    kinds = rng.sample(["kill", "partition"], counts=[kills, partitions], k=kills + partitions)
-    return [Fault(kind, round(rng.uniform(0.5, 2.0), 3)) for kind in kinds]
+def measure_all(
+    plan: Mapping[str, Sequence[Fault]], folder: Path, settle_s: float, packages: Path | None = None
+) -> list[Run]:
+    """Measure these systems side by side, each with its faults. An error or an interrupt ends all of them.
 
-
-class Load(threading.Thread):
-    """Enqueues one job after the other, at random intervals."""
-
-    def __init__(self, app: App) -> None:
-        super().__init__(daemon=True)
-        self.app = app
-        self.faults = 0
-        self.ended = threading.Event()
-        self._sent: dict[str, int] = {}
-        self._acknowledged_s: dict[str, float] = {}
-        self._last_acknowledged_s = 0.0
-
-    def run(self) -> None:
-        """Enqueue until `ended` is set."""
-        rng, is_ahead = random.Random(0), False
-        for number in itertools.count():
-            if number % 10 == 0:
-                is_ahead = number - max(int(name.split("-")[1]) for name in [*self.app.runs(), "job-0"]) > BACKLOG
-            if self.ended.wait(rng.expovariate(1.0 if is_ahead else JOBS_PER_S[self.app.library])):
-                return
-            name = f"job-{number}-end"
-            with suppress(ClusterError):
-                self.app.enqueue(name)
-                self._acknowledged_s[name] = self._last_acknowledged_s = time.time()
-            self._sent[name] = self.faults
-
-    def stop(self) -> None:
-        """End after the enqueue in flight."""
-        self.ended.set()
-        self.join()
-
-    def is_active_since(self, since_s: float) -> bool:
-        """Whether a job was acknowledged after this time, and one has begun."""
-        return min(self._last_acknowledged_s, (self.app.folder / RUNS).stat().st_mtime) > since_s
-
-    def tally(self, system: str, sentinel_port: int) -> Tally:
-        """The outcome so far."""
-        address = ask(sentinel_port, "SENTINEL GET-MASTER-ADDR-BY-NAME", "mymaster")
-        with redis.Redis(*address) as leader:
-            payloads = b"".join(_payloads(self.app.library, leader))
-        runs, acknowledged_s = self.app.runs(), self._acknowledged_s
-        missing = acknowledged_s.keys() - runs.keys()
-        stored = {name for name in missing if name.encode() in payloads}
-        waits_s = [runs[name][0] - acknowledged_s[name] for name in acknowledged_s.keys() - missing]
-        return Tally(
-            system=system,
-            library=self.app.library,
-            acknowledged=len(acknowledged_s),
-            refused=len(self._sent) - len(acknowledged_s),
-            lost=sorted(self._sent[name] for name in missing - stored),
-            stored=sorted(self._sent[name] for name in stored),
-            repeated=sorted(self._sent[name] for name, begun in runs.items() if len(begun) > 1),
-            longest_wait_s=round(max(waits_s, default=0), 1),
-            worker_exits=self.app.worker_exits,
-        )
-
-
-def _payloads(library: str, leader: Any) -> list[bytes]:
-    """Texts that include the argument of each job in the store."""
-    if library == "celery":
-        waiting, taken = leader.pipeline().lrange("celery", 0, -1).hvals("unacked").execute()
-        return [*waiting, *taken]
-    reads = leader.pipeline(transaction=False)
-    for key in leader.scan_iter("rq:job:*", count=1000, _type="hash"):
-        reads.hget(key, "description")
-    return list(filter(None, reads.execute()))
-
-
-def measure_all(systems: Sequence[str], faults: Sequence[Fault], folder: Path, settle_s: float) -> list[Run]:
-    """Measure these systems side by side. An error or an interrupt ends all of them."""
+    `packages` has other versions of the libraries.
+    """
     aborted = threading.Event()
 
     def sleep(seconds: float) -> None:
@@ -152,7 +62,10 @@ def measure_all(systems: Sequence[str], faults: Sequence[Fault], folder: Path, s
             raise CancelledError
 
     with ThreadPoolExecutor() as threads:
-        futures = [threads.submit(_measure, system, faults, folder / system, settle_s, sleep) for system in systems]
+        futures = [
+            threads.submit(_measure, system, faults, folder / system, settle_s, packages, sleep)
+            for system, faults in plan.items()
+        ]
         try:
             for future in as_completed(futures):
                 future.result()
@@ -162,44 +75,71 @@ def measure_all(systems: Sequence[str], faults: Sequence[Fault], folder: Path, s
 
 
 def _measure(
-    system: str, faults: Sequence[Fault], folder: Path, settle_s: float, sleep: Callable[[float], None]
+    system: str, faults: Sequence[Fault], folder: Path, settle_s: float, packages: Path | None, sleep: Sleep
 ) -> Run:
-    """Run both libraries on one system through the faults, then for `settle_s`, and until no stored job is left."""
     begun_s, idle_faults = time.monotonic(), 0
+    faults_s, tallies = [], []
     folder.mkdir()
     with ExitStack() as stack:
         store = stack.enter_context(SYSTEMS[system](folder))
-        loads = [Load(stack.enter_context(App(name, store.sentinels, folder / name))) for name in JOBS_PER_S]
-        for load in loads:
-            load.app.start_worker()
-            load.start()
-            stack.callback(load.ended.set)
+        apps = [
+            stack.enter_context(App(library, store.url(database), folder / library, packages, DEFAULTS))
+            for library, database in DATABASES.items()
+        ]
+        for app in apps:
+            app.start_worker()
+        if not _resume(apps, START_TIMEOUT_S, sleep):
+            logs = (app.log(process)[-300:] for app in apps if not app.runs() for process in ("producer", "worker"))
+            raise ClusterError(f"A library runs no jobs on {system}: {' '.join(logs)}")
+        is_active = True
         for number, fault in enumerate(faults, start=1):
-            idle_faults += not _resume(loads, sleep)
+            idle_faults += not is_active
             sleep(fault.pause_s)
             print(f"{time.strftime('%X')} {system}: {fault.kind}, fault {number} of {len(faults)}", file=sys.stderr)
-            for load in loads:
-                load.faults = number
-            with store.kill() if fault.kind == "kill" else store.partition():
-                sleep(KILL_S if fault.kind == "kill" else PARTITION_S)
-        _resume(loads, sleep)
-        for load in loads:
-            load.stop()
-        sleep(settle_s)
-        deadline_s = time.monotonic() + RECOVERY_TIMEOUT_S
-        while True:
-            tallies = [load.tally(system, store.sentinels[0][1]) for load in loads]
-            if not any(tally.stored for tally in tallies) or time.monotonic() > deadline_s:
-                break
-            sleep(RECOVERY_POLL_S)
-    return Run(store.configuration, round(time.monotonic() - begun_s), idle_faults, tallies)
+            faults_s.append(time.time())
+            inject(store, fault.kind, sleep)
+            is_active = _resume(apps, RESUME_TIMEOUT_S, sleep)
+        ended_s, load = time.time(), os.getloadavg()[1]
+        _finish(apps, settle_s, sleep)
+        for app in apps:
+            with store.connect(DATABASES[app.library]) as client:
+                tallies.append(count(system, app, client, faults_s, ended_s))
+    return Run(
+        system=system,
+        configuration=store.configuration,
+        seconds=round(time.monotonic() - begun_s),
+        faults=len(faults),
+        idle_faults=idle_faults,
+        load=round(load, 1),
+        tallies=tallies,
+    )
 
 
-def _resume(loads: Sequence[Load], sleep: Callable[[float], None]) -> bool:
-    """Wait until each library has enqueued a job and run one, and return whether that was in time."""
-    since_s = time.time()
-    while not all(load.is_active_since(since_s) for load in loads):
-        if time.time() > since_s + RESUME_TIMEOUT_S:
+def _wait(condition: Callable[[], bool], timeout_s: float, sleep: Sleep) -> bool:
+    """Poll until `condition` is true, and return whether that was in time."""
+    deadline_s = time.monotonic() + timeout_s
+    while not condition():
+        if time.monotonic() > deadline_s:
             return False
         sleep(POLL_S)
     return True
+
+
+def _resume(apps: Sequence[App], timeout_s: float, sleep: Sleep) -> bool:
+    """Wait until each library has enqueued a further job and begun one, and return whether that was in time."""
+    sizes = {app.folder / log: (app.folder / log).stat().st_size for app in apps for log in (ACKNOWLEDGED, RUNS)}
+    return _wait(lambda: all(log.stat().st_size > size for log, size in sizes.items()), timeout_s, sleep)
+
+
+def _finish(apps: Sequence[App], settle_s: float, sleep: Sleep) -> None:
+    """Stop the producers. Then wait for `settle_s`, and for as long as the workers catch up."""
+
+    def backlog() -> int:
+        return sum(len(missing_jobs(app)) for app in apps)
+
+    for app in apps:
+        (app.folder / STOP).touch()
+    _wait(lambda: not any(app.is_producing() for app in apps), RESULT_TIMEOUT_S + RESUME_TIMEOUT_S, sleep)
+    sleep(settle_s)
+    while (left := backlog()) and _wait(lambda: backlog() < left, RESUME_TIMEOUT_S, sleep):
+        pass

@@ -34,7 +34,7 @@ from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.lab.reports.folder import describe_host
 
-LAST_GOAL = 18
+LAST_GOAL = 19
 _COLOURS = {MET: "green", NOT_MET: "red", SKIPPED: "yellow", FAILED: "red"}
 _ALONE: dict[int, Callable[[Tools, Plan], list[Outcome]]] = {
     10: partial(delays.outcomes, 10),

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from bench import jobs_load
 from bench.generator import LoadResult
-from bench.systems.contract import Engine, Tools, Work
+from bench.proxy_process import running_proxy
+from bench.systems.contract import HOST, Engine, Tools, Work
 from bench.systems.retinue import Retinue
 from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
 
@@ -22,6 +23,25 @@ class ThreeRetinues(Retinue):
         if work.what in jobs_load.LIBRARIES:
             return jobs_load.run(work, self.port, self.folder)
         return super().measure(work)
+
+
+class ProxiedRetinues(ThreeRetinues):
+    """The same, with all load going through one `retinue proxy`, whose CPU time counts."""
+
+    def __init__(self, tools: Tools) -> None:
+        super().__init__(tools)
+        self.configuration += ", through retinue proxy"
+
+    def start(self) -> None:
+        """Start the cluster and the proxy."""
+        super().start()
+        nodes = ",".join(f"{HOST}:{port}" for port in self.cluster.ports)
+        self._proxy = self._cluster.enter_context(running_proxy(nodes, self.folder / "proxy.log"))
+        self.port = self._proxy.port
+
+    def process_ids(self) -> list[int]:
+        """The process ids of the nodes and of the proxy."""
+        return [*super().process_ids(), self._proxy.process.pid]
 
 
 class ThreeValkeys(Engine):

@@ -1,54 +1,94 @@
-"""The job benchmarks: the schedule of faults, the plot, and short runs."""
+"""The job benchmarks: the schedule of faults, the counting, the plot, and short runs."""
 
 import json
+import time
 
 import pytest
 import redis
 
 from bench import jobs, jobs_load, jobs_plot
-from bench.jobs_apps import App
-from bench.jobs_run import JOBS_PER_S, Fault, Load, Tally, schedule
+from bench.jobs_apps import DEFAULTS, App
+from bench.jobs_faults import KINDS, schedule
+from bench.jobs_program import ACKNOWLEDGED, ERRORS, RUNS, STOP, noted
+from bench.jobs_run import DATABASES, SYSTEMS, Run
+from bench.jobs_tally import Tally, count, missing_jobs, stalls_s
 from bench.systems.contract import Work
 from tests.waiting import wait_until
 
+NOTHING = {name: [] for name in jobs_plot.TOTALS} | {"acknowledged": 9, "longest_wait_s": 1.0, "logged_errors": 0}
+EMPTY_REPORT = '{"machine": {}, "versions": {}, "faults": [], "runs": []}'
+
 
 def test_a_seed_gives_one_schedule_with_all_faults():
-    faults = schedule(50, 20, seed=1)
-    assert faults == schedule(50, 20, seed=1) != schedule(50, 20, seed=2)
-    assert sorted(fault.kind for fault in faults) == ["kill"] * 50 + ["partition"] * 20
+    counts = {name: kind.count for name, kind in KINDS.items()}
+    faults = schedule(counts, seed=1)
+    assert faults == schedule(counts, seed=1) != schedule(counts, seed=2)
+    assert {name: [fault.kind for fault in faults].count(name) for name in KINDS} == counts
+    assert len(faults) == 100
 
 
-def test_the_plot_shows_running_totals():
-    counts = {"acknowledged": 9, "refused": 0, "longest_wait_s": 1.0, "worker_exits": 0}
-    tally = Tally(system="valkey", library="rq", lost=[1, 1, 2], stored=[], repeated=[0, 2], **counts)
-    figure = jobs_plot.outcomes([Fault("kill", 1), Fault("partition", 1)], [tally])
-    assert [list(axes.lines[0].get_ydata()) for axes in figure.axes] == [[0, 2, 3], [0, 0, 0], [1, 1, 2]]
+def test_a_stall_belongs_to_the_fault_after_which_it_ends():
+    assert stalls_s([0, 1, 4.5, 5, 6, 30], faults_s=[1.5, 5.5], ended_s=8) == [1, 3.5, 2]
+
+
+def test_the_plot_shows_running_totals_of_all_libraries_and_the_longest_stalls():
+    tallies = [
+        Tally(system="valkey", library="rq", stalls_s=[1, 2, 7], **NOTHING | {"lost": [1, 2], "repeated": [0, 2]}),
+        Tally(system="valkey", library="celery", stalls_s=[1, 3, 4], **NOTHING | {"lost": [1], "exits": [2]}),
+    ]
+    run = Run(system="valkey", configuration="", seconds=1, faults=2, idle_faults=0, load=0, tallies=tallies)
+    drawn = [list(axes.lines[0].get_ydata()) for axes in jobs_plot.outcomes([run]).axes]
+    assert drawn == [[0, 0, 0], [0, 0, 1], [0, 2, 3], [0, 0, 0], [1, 1, 2], [3, 7]]
+
+
+def test_a_run_is_shown_only_beside_one_with_the_same_faults(tmp_path, capsys):
+    other = tmp_path / "other.json"
+    for text, message in (("{", "not a file of --json"), (EMPTY_REPORT, "that run had other faults")):
+        other.write_text(text)
+        with pytest.raises(SystemExit):
+            jobs.main(["--beside", str(other)])
+        assert message in capsys.readouterr().err
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("library", JOBS_PER_S)
-def test_a_job_that_has_not_run_counts_as_stored_until_it_is_gone(library, retinue_node, tmp_path):
-    port = retinue_node.sentinels[0][1]
-    with App(library, retinue_node.sentinels, tmp_path / "app") as app, redis.Redis(port=port) as leader:
-        load = Load(app)
-        load.start()
-        wait_until(leader.dbsize, "an enqueue")
-        load.stop()
-        before = load.tally("retinue", port)
-        leader.flushdb()
-        after = load.tally("retinue", port)
-    assert before.stored == after.lost == [0] * before.acknowledged != []
-    assert before.lost == after.stored == []
+@pytest.mark.parametrize("library", DATABASES)
+def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(library, retinue_node, tmp_path):
+    def tally():
+        with redis.from_url(url) as client:
+            return count("retinue", app, client, [], time.time())
+
+    url = f"redis://127.0.0.1:{retinue_node.leader.redis_address[1]}/4"
+    with App(library, url, tmp_path / "app", recipes=DEFAULTS) as app:
+        (app.folder / "worker.log").touch()
+        wait_until(lambda: any(name.startswith("plain") for name in missing_jobs(app)), "an enqueue")
+        retinue_node.leader.kill()
+        wait_until(lambda: noted(app.folder / ERRORS), "an error", 60)
+        (app.folder / STOP).touch()
+        wait_until(lambda: not app.is_producing(), "the end of the producers", 100)
+        retinue_node.leader.start()
+        before = tally()
+        with redis.from_url(url) as client:
+            client.flushdb()
+        (app.folder / RUNS).write_text(f"{min(noted(app.folder / ACKNOWLEDGED))} 1\n" * 2)
+        after = tally()
+    assert (before.stored, before.lost, before.repeated) == ([0] * before.acknowledged, [], [])
+    assert (after.stored, after.lost, after.repeated) == ([], before.stored[1:], [0])
+    assert before.errors
+    assert not before.is_clean
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
-def test_a_short_run_counts_the_jobs_of_both_systems(tmp_path, monkeypatch):
+@pytest.mark.timeout(1500)
+def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", "")  # The benchmark changes it.
     report, plot = tmp_path / "jobs.json", tmp_path / "jobs.png"
-    assert jobs.main(["--kills", "1", "--partitions", "1", "--json", str(report), "--plot", str(plot)]) == 0
-    tallies = [tally for run in json.loads(report.read_text())["runs"] for tally in run["tallies"]]
-    assert [tally["acknowledged"] > 0 for tally in tallies] == [True] * 4
+    options = [word for kind in KINDS.values() for word in (kind.flag, "1")]
+    options += ["--slow-faults", "1", "--settle", "1", "--json", str(report)]
+    assert jobs.main([*options, "--systems", "valkey", "valkey-tuned"]) == 0
+    assert jobs.main([*options, "--systems", "retinue", "--beside", str(report), "--plot", str(plot)]) == 0
+    runs = json.loads(report.read_text())["runs"]
+    assert [(run["system"], run["faults"]) for run in runs] == list(zip(SYSTEMS, (6, 6, 1), strict=True))
+    assert [tally["acknowledged"] > 0 for run in runs for tally in run["tallies"]] == [True] * 9
     assert plot.read_bytes().startswith(b"\x89PNG")
 
 

@@ -1,4 +1,4 @@
-"""Celery, RQ and dramatiq on node processes with TLS and tokens, by the recipes and commands of docs/queues.md."""
+"""Celery, RQ and dramatiq through Sentinel, with TLS and tokens, by the recipes and commands of docs/queues.md."""
 
 import itertools
 import secrets
@@ -13,30 +13,16 @@ import redis
 
 from bench.jobs_apps import App
 from retinue.errors import ClusterError
+from tests.resp.queues.versions import OLDER_VERSIONS
 from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 RECOVERY_TIMEOUT_S = 300
-OLDER_VERSIONS = {
-    "redis5": "redis==5.2.1 celery==5.5.3 kombu==5.5.4 rq==2.4.1 dramatiq==1.17.1",
-    "redis6": "redis==6.4.0 celery==5.4.0 kombu==5.4.2 rq==2.6.1 dramatiq==1.18.0",
-    "redis7": "redis==7.4.1 celery==5.6.3 kombu==5.6.2 rq==2.6.1 dramatiq==2.0.0",
-}
 
 pytestmark = pytest.mark.retinue(tls=True, require_token=True)
 each_redis_py = pytest.mark.parametrize(
     "packages", ["redis8", *(pytest.param(name, marks=pytest.mark.long) for name in OLDER_VERSIONS)], indirect=True
 )
-
-
-@pytest.fixture(scope="module")
-def packages(request, tmp_path_factory):
-    """A folder with older versions of the libraries; `None` for those that are installed."""
-    if (versions := OLDER_VERSIONS.get(getattr(request, "param", None))) is None:
-        return None
-    folder = tmp_path_factory.mktemp("packages")
-    subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--target", folder, *versions.split()], check=True)
-    return folder
 
 
 @pytest.fixture(params=["celery", "rq", "dramatiq"])
@@ -155,7 +141,7 @@ def test_planned_transfers_and_stops_under_load_repeat_no_job(app, retinue_clust
     assert app.call("last") == "LAST"
     assert repeated(app) == {}
     assert acknowledged == [f"job{number}" for number in range(len(acknowledged))], "no enqueue failed"
-    assert app.worker_exits == 0
+    assert app.exits_s == []
 
 
 @pytest.mark.long

@@ -1,0 +1,56 @@
+"""`retinue proxy` as a child process."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psutil
+
+from bench.systems.contract import HOST
+from retinue.cluster import processes
+from retinue.cluster.ports import free_ports
+from retinue.errors import ClusterError
+
+START_TIMEOUT_S, POLL_S = 60.0, 0.05
+
+
+def own_environment() -> dict[str, str]:
+    """This program's environment, without what names a cluster of the user."""
+    return {name: value for name, value in os.environ.items() if not name.startswith("RETINUE_")}
+
+
+class Proxy:
+    """A proxy for the cluster of a `RETINUE_URL`, on a free port."""
+
+    def __init__(self, cluster_url: str, log_file: Path) -> None:
+        (self.port,) = free_ports(1)
+        command = [*processes.RETINUE, "proxy", "--port", str(self.port)]
+        self.process = processes.spawn(command, own_environment() | {"RETINUE_URL": cluster_url}, log_file)
+
+    def url(self, token: str, database: int) -> str:
+        """What an application with this token is given."""
+        return f"redis://:{token}@{HOST}:{self.port}/{database}"
+
+    def is_listening(self) -> bool:
+        """Whether its port is open."""
+        return any(each.status == psutil.CONN_LISTEN for each in self.process.net_connections())
+
+
+@contextmanager
+def running_proxy(cluster_url: str, log_file: Path) -> Iterator[Proxy]:
+    """A proxy that listens, and ends with the block or with this program. Raises `ClusterError`."""
+    keeper, deadline_s = processes.Keeper(None), time.monotonic() + START_TIMEOUT_S
+    try:
+        proxy = Proxy(cluster_url, log_file)
+        keeper.keep(proxy.process)
+        while keeper.ended or not proxy.is_listening():
+            if keeper.ended or time.monotonic() > deadline_s:
+                raise ClusterError(f"The proxy does not start: {log_file.read_text(errors='replace')[-300:]}")
+            time.sleep(POLL_S)
+        yield proxy
+    finally:
+        keeper.end()

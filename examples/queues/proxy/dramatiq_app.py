@@ -1,0 +1,20 @@
+"""dramatiq through the proxy in REDIS_URL, with settings for workers that die. docs/queues.md has the command."""
+
+import os
+
+import dramatiq
+from dramatiq.brokers.redis import RedisBroker
+from dramatiq.results import Results
+from dramatiq.results.backends import RedisBackend
+from myapp import work
+
+URL = os.environ["REDIS_URL"]
+broker = RedisBroker(url=URL, maintenance_chance=100_000)  # look for dead workers in 10 % of calls, not 0.1 %
+broker.add_middleware(Results(backend=RedisBackend(url=URL)))
+dramatiq.set_broker(broker)
+actor = dramatiq.actor(work, store_results=True, min_backoff=500)
+
+
+def enqueue(argument: object, delay_s: int = 0) -> dramatiq.Message:
+    """Enqueue a job, to run now or after a delay."""
+    return actor.send_with_options(args=(argument,), delay=delay_s * 1000 or None)

@@ -1,0 +1,20 @@
+"""RQ through the proxy in REDIS_URL, with settings for workers that die. docs/queues.md has the command."""
+
+import os
+from datetime import timedelta
+
+from myapp import work
+from redis import Redis
+from rq import Queue, Retry
+from rq.job import Job
+
+REDIS_URL = URL = os.environ["REDIS_URL"]  # The worker reads the first name.
+queue = Queue(connection=Redis.from_url(URL))
+retry = Retry(max=5)  # without it, an interrupted job counts as failed
+
+
+def enqueue(argument: object, delay_s: int = 0) -> Job:
+    """Enqueue a job, to run now or after a delay."""
+    if delay_s:
+        return queue.enqueue_in(timedelta(seconds=delay_s), work, argument, retry=retry)
+    return queue.enqueue(work, argument, retry=retry)
