@@ -14,7 +14,7 @@ from retinue.lab.reports.figures import INK, new_axes, new_figure, series_style,
 
 SERIES = {
     "retinue": ("retinue through its proxy", 0),
-    "valkey-tuned": ("Valkey, tuned", 1),
+    "valkey-tuned": ("Valkey, tuned", 5),
     "valkey": ("Valkey, default settings", 3),
 }
 """The name of each system, and the number of its style."""
@@ -47,7 +47,7 @@ def outcomes(runs: Sequence[Run]) -> Figure:
     for axes, heading in zip(panels, TOTALS.values(), strict=True):
         top = max(axes.get_ylim()[1], 1)
         axes.set_ylim(-0.04 * top, 1.05 * top)
-        axes.yaxis.set_major_locator(MaxNLocator(5, integer=True))
+        axes.yaxis.set_major_locator(MaxNLocator(6, integer=True, steps=(1, 2, 5, 10)))
         title(axes, heading)
     stalls.set_yscale("log")
     stalls.yaxis.set(major_locator=LogLocator(subs=(1, 2, 5)), minor_locator=NullLocator())

@@ -57,15 +57,17 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
         with redis.from_url(url) as client:
             return count("retinue", app, client, [], time.time())
 
-    url = f"redis://127.0.0.1:{retinue_node.leader.redis_address[1]}/4"
+    node = retinue_node.leader
+    url = f"redis://127.0.0.1:{node.redis_address[1]}/4"
     with App(library, url, tmp_path / "app", recipes=DEFAULTS) as app:
         (app.folder / "worker.log").touch()
         wait_until(lambda: any(name.startswith("plain") for name in missing_jobs(app)), "an enqueue")
-        retinue_node.leader.kill()
+        node.kill()
         wait_until(lambda: noted(app.folder / ERRORS), "an error", 60)
         (app.folder / STOP).touch()
         wait_until(lambda: not app.is_producing(), "the end of the producers", 100)
-        retinue_node.leader.start()
+        node.start()
+        retinue_node.wait_for_leader()
         before = tally()
         with redis.from_url(url) as client:
             client.flushdb()
