@@ -40,8 +40,8 @@ def test_jobs_run_once_through_a_hundred_faults(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("packages", ["redis5"], indirect=True)
-def test_jobs_run_once_on_older_libraries(tmp_path, packages):
+@pytest.mark.parametrize("packages", ["redis5-rq3"], indirect=True)
+def test_jobs_run_once_on_redis_py_5(tmp_path, packages):
     run_jobs(SHORT, tmp_path, LATE_REPEATS_S, packages)
 
 
