@@ -174,7 +174,10 @@ class Node:
         self.tasks = self.jobs = self.driver.tasks  # The second name is the earlier one.
         self._indexing: asyncio.Future[None] | None = None
         self.started_s = time.monotonic()
-        # Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call.
+        self._bind_write_path()
+
+    def _bind_write_path(self) -> None:
+        """Bound methods instead of wrappers: these run for each request, and a lone SET or GET must gain no call."""
         self.try_put = self.executor.fast_paths.try_put
         """The fast path of an unconditional put, such as a lone `SET`."""
         self.try_put_all = self.executor.fast_paths.try_put_all
@@ -186,6 +189,7 @@ class Node:
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
         self.circuits, self.messages = self.executor.circuits, self.executor.messages
+        self.saved_scripts = self.executor.saved_scripts
         self.is_syncing = self.is_unsettled = self.driver.is_syncing
         """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 

@@ -43,6 +43,7 @@ from retinue.node.writes.host import Host
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
+from retinue.node.writes.saved_scripts import SavedScripts
 from retinue.node.writes.step import StepRunner
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedIndex, WatchedKeys
@@ -72,6 +73,7 @@ class Executor:
         self.admission = self.admission_class(queue, limits, self.data_limit, self.pop_receipts)
         conflicts = self.conflicts_class(queue)
         self.fast_paths = FastPaths(queue, conflicts, self.data_limit, self.watched_keys)
+        self.saved_scripts = SavedScripts(queue)
         self.messages = messages = self.messages_class(queue)
         self.circuits = self.circuits_class(queue, self.pop_receipts, messages)
         self._runner = self.runner_class(queue, conflicts, self.admission, self.waiters, self.watched_keys, messages)

@@ -23,10 +23,10 @@ def proxy(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError("ERR PROXY is only for `retinue proxy`")
     if integer_of(version) != VERSION or (word_of(mode) == "NEW" and not node.circuits.are_possible):
         raise CommandError(f"{UNSUPPORTED} the proxy or a member runs another release")
-    if not (node.replica.serving and client.server.sentinel_events.is_leading):
+    if not (node.cluster.serving and client.server.sentinel_events.is_leading):
         raise CommandError(f"{RETRY} this node does not lead")
-    if cluster_id != node.replica.cluster_id.encode():
+    if cluster_id != node.cluster.cluster_id.encode():
         raise CommandError(f"{FOREIGN} this node belongs to another cluster")
-    if integer_of(epoch) != node.replica.epoch:
+    if integer_of(epoch) != node.cluster.epoch:
         raise CommandError(f"{RETRY} this node leads in another epoch")
     client.open_circuit(circuit_id, integer_of(number))

@@ -74,7 +74,7 @@ class CircuitConnection(RespConnection):
     def __init__(self, server: RespServer, client_id: int, circuit_id: bytes, number: int) -> None:
         self._subscription_changes: dict[bytes, bool] = {}
         super().__init__(server, client_id)
-        self.circuit = self.node.circuits.open(self, circuit_id, number, self.node.replica.epoch)
+        self.circuit = self.node.circuits.open(self, circuit_id, number, self.node.cluster.epoch)
         self.proxied, self.lane, self.state = self, self.circuit.lane, QUEUED
         self.requests = _CountedRequests(server, client_id)
         self.requests.parsed, self.requests.is_rewound = 0, True  # A rewind would change the positions.
@@ -289,7 +289,7 @@ class CircuitConnection(RespConnection):
             missed = found
         self._resume, self._subscription_changes, self.requests.parsed = None, {}, resume.answered
         self.circuit.has_written = True  # Until the next round: no frame may say otherwise of the unanswered one.
-        slot.fill(missed, self.node.replica.log.trusted)
+        slot.fill(missed, self.node.cluster.trusted)
 
     # --- output ---
 

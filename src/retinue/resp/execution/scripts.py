@@ -1,6 +1,6 @@
 """Scripts: the cache of a node, and what a script may call. `lua/` has the sandbox.
 
-A script runs on a draft (`draft.py`), so only its writes are replicated. `saved_scripts.py` replicates its source.
+A script runs on a draft (`draft.py`), so only its writes are replicated. `node/writes/` replicates its source.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import hashlib
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from retinue.node.writes.saved_scripts import SaveScripts
 from retinue.resp.execution.draft import Aborted, Draft
-from retinue.resp.execution.saved_scripts import SavedScripts, SaveScripts
 from retinue.resp.keys import Pattern
 from retinue.resp.protocol.replies import CommandError, StepTooLarge, array, bulk, error, read_only
 from retinue.tokens import Role
@@ -37,7 +37,7 @@ class Scripts:
 
     def __init__(self, look_up: Callable[[list[bytes]], CommandSpec], node: Node) -> None:
         self._look_up, self._node, self._limits = look_up, node, node.limits
-        self._saved = SavedScripts(node)
+        self._saved = node.saved_scripts
         self._sources: dict[bytes, bytes] = {}
         self._size_bytes = 0
 
@@ -48,7 +48,10 @@ class Scripts:
         return Sandbox(self._limits)
 
     def __contains__(self, sha: bytes) -> bool:
-        return sha.lower() in self._sources or self._saved.find(sha.lower()) is not None
+        return sha.lower() in self._sources or self._find_saved(sha.lower()) is not None
+
+    def _find_saved(self, sha: bytes) -> bytes | None:
+        return None if self._node.is_loading else self._saved.find(sha)
 
     def load(self, source: bytes, draft: Draft) -> bytes:
         """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
@@ -111,7 +114,7 @@ class Scripts:
         sha = script.lower() if is_sha else self.load(script, draft)
         if sha in self._sources:
             source = self._sources[sha] = self._sources.pop(sha)
-        elif (saved := self._saved.find(sha)) is None:
+        elif (saved := self._find_saved(sha)) is None:
             raise CommandError(NO_SCRIPT)
         else:
             source = saved

@@ -1,4 +1,4 @@
-"""Replicating scripts: the leader keeps the internal strings of scripts equal to its cache (`scripts.py`).
+"""Replicating scripts: the leader keeps the internal strings of scripts equal to its cache (`resp/execution/`).
 
 A script that a writer loads or runs is saved before its reply. All else follows within a second: the scripts of
 readers, evictions, and what a flush has deleted.
@@ -7,16 +7,14 @@ readers, evictions, and what a flush has deleted.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 from retinue.core.entries import Content
 from retinue.core.events import Outcome, Result
 from retinue.core.names import SCRIPTS_PREFIX
+from retinue.links.handshake import CIRCUITS_PROTOCOL
 from retinue.node.writes.batch import PIPELINE_BYTES, State, internal_content
 from retinue.node.writes.commands import Lane, Writes
-
-if TYPE_CHECKING:
-    from retinue.node.node import Node
+from retinue.node.writes.queue import WriteQueue
 
 SCRIPT_BYTES = 16 << 20
 """A larger script is not replicated."""
@@ -41,31 +39,32 @@ class SaveScripts:
 class SavedScripts:
     """The scripts in the state of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, queue: WriteQueue) -> None:
         self.is_outdated = False
         """The cache has lost scripts since the last comparison."""
-        self._node, self._log = node, node.replica.log
+        self._queue, self._replica, self._log = queue, queue.replica, queue.replica.log
         self._epoch = 0
         self._is_submitted = False
 
     @property
     def can_save(self) -> bool:
         """Whether this node can commit a script now."""
-        leadership = self._node.replica.leadership
-        return leadership is not None and leadership.recovered and leadership.able and self._node.circuits.are_possible
+        leadership = self._replica.leadership
+        is_able = leadership is not None and leadership.recovered and leadership.able
+        return is_able and self._queue.host.members_speak(CIRCUITS_PROTOCOL) is not False
 
     def find(self, sha: bytes) -> bytes | None:
         """A script that the cache lacks. Once a leader has inherited them, only its cache counts."""
-        if self._node.is_loading or (self._node.replica.serving and self._epoch == self._node.replica.epoch):
+        if self._replica.serving and self._epoch == self._replica.epoch:
             return None
         row = self._log.rows.find(SCRIPTS_PREFIX + sha.decode("latin-1"))
         return None if row is None else row.value
 
     def inherit(self) -> dict[bytes, bytes]:
         """All saved scripts by SHA-1, if this node has become the leader since the last call."""
-        if not self._node.replica.serving or self._epoch == self._node.replica.epoch:
+        if not self._replica.serving or self._epoch == self._replica.epoch:
             return {}
-        self._epoch = self._node.replica.epoch
+        self._epoch = self._replica.epoch
         rows = self._log.rows.internal_rows(SCRIPTS_PREFIX)
         return {name.removeprefix(SCRIPTS_PREFIX).encode(): row.value for name, row in rows.items()}
 
@@ -78,12 +77,12 @@ class SavedScripts:
 
     def follow(self, sources: Mapping[bytes, bytes]) -> None:
         """Begin to save what the state lacks of the cache, and to delete what it has beyond."""
-        if self._is_submitted or not self.can_save:
+        if self._is_submitted or not (sources or self.is_outdated) or not self.can_save:
             return
         if self.is_outdated or self._log.rows.prefix_counts.get(SCRIPTS_PREFIX, 0) != len(sources):
             self._is_submitted = True
             command = SaveScripts(lambda: self._difference(sources), self._finish)
-            self._node.submit(Lane(is_internal=True), command, is_limited=False)
+            self._queue.submit(Lane(is_internal=True), command, is_limited=False)
 
     def _difference(self, sources: Mapping[bytes, bytes]) -> Writes:
         saved, self.is_outdated, size_bytes = self._log.rows.internal_rows(SCRIPTS_PREFIX), False, 0

@@ -1,0 +1,93 @@
+"""The proxy without faults: it behaves as a node does, and its rows stay hidden."""
+
+import socket
+import subprocess
+from contextlib import closing
+
+import pytest
+
+from retinue.cluster import processes
+from retinue.core.names import HORIZONS_NAME
+from retinue.errors import InvalidValue
+from tests.proxy.serving import Proxied, ask, read, send
+from tests.resp.serving import Raw, encoded
+from tests.waiting import wait_until
+
+
+@pytest.fixture(scope="module")
+def proxied():
+    with Proxied() as running:
+        yield running
+
+
+@pytest.fixture
+def conn(proxied):
+    conn = proxied.connect()
+    assert conn("FLUSHALL") == b"+OK"
+    return conn
+
+
+def test_records_messages_and_scripts_are_hidden(proxied, conn):
+    assert ask(conn, "SET a 1; PUBLISH news 1; EVAL 'return 1' 0") == "+OK :0 :1"
+    assert ask(conn, "DBSIZE; KEYS *; SCAN 0; RANDOMKEY") == ":1 *1 $1 a *2 $1 0 *1 $1 a $1 a"
+    assert (conn("GET", HORIZONS_NAME), conn("SET", HORIZONS_NAME, "own"), conn("DBSIZE")) == (b"$-1", b"+OK", b":2")
+    assert conn("DEL", HORIZONS_NAME) == b":1"
+    with proxied.cluster.client() as client:
+        assert [each.key for each in client.scan()] == ["a"]
+        assert client.status()["keys"] == 1
+        with pytest.raises(InvalidValue, match="reserved"):
+            client.put(HORIZONS_NAME, "forged")
+
+
+def test_a_pipeline_is_sent_whole_before_its_client_reads(conn):
+    value = b"v" * 1000
+    conn.send((encoded("INCR", "n") + encoded("ECHO", value) * 200) * 100)
+    for number in range(1, 101):
+        assert conn.line() == b":%d" % number
+        assert {conn.reply() for _ in range(200)} == {b"$1000\r\n%b\r\n" % value}
+
+
+def test_a_client_that_ends_its_input_gets_all_replies(proxied, conn):
+    with closing(Raw(proxied.port)) as other:
+        send(other, "INCR n; GET n; INCR n")
+        other.socket.shutdown(socket.SHUT_WR)
+        assert other.rest() == b":1\r\n$1\r\n1\r\n:2\r\n"
+
+
+def test_a_blocked_client_that_leaves_takes_no_job(proxied, conn):
+    with closing(Raw(proxied.port)) as worker:
+        send(worker, "BLPOP jobs 0")
+        wait_until(lambda: "blocked_clients:1" in ask(conn, "INFO clients"))
+    wait_until(lambda: "blocked_clients:0" in ask(conn, "INFO clients"))
+    assert ask(conn, "RPUSH jobs 1; LLEN jobs") == ":1 :1"
+
+
+def test_quit_a_kill_and_a_protocol_error_close_the_client(proxied, conn):
+    quitting, killed, malformed = (proxied.connect() for _ in range(3))
+    send(quitting, "INCR n; QUIT; INCR n")
+    assert quitting.rest() == b":1\r\n+OK\r\n"
+    assert conn("CLIENT", "KILL", "ID", killed("CLIENT", "ID")[1:]) == b":1"
+    assert killed.rest() == b""
+    malformed.send(encoded("INCR", "n") + b"*1\r\nnonsense\r\n")
+    assert malformed.rest().startswith(b":2\r\n-ERR Protocol error")
+
+
+def test_direct_clients_and_those_of_the_proxy_get_each_others_messages(proxied, conn):
+    subscribers = proxied.connect(), proxied.direct()
+    for subscriber in subscribers:
+        ask(subscriber, "SUBSCRIBE news")
+    assert [conn("PUBLISH", "news", 1), proxied.direct()("PUBLISH", "news", 2)] == [b":2", b":2"]
+    for subscriber in subscribers:
+        assert read(subscriber, 2) == "*3 $7 message $4 news $1 1 *3 $7 message $4 news $1 2"
+
+
+def test_a_client_cannot_become_a_link_or_a_replica(conn):
+    assert "cannot follow `retinue proxy`" in ask(conn, "REPLCONF CAPA EOF; SYNC")
+    assert ask(conn, "PROXY OPEN 1 cluster 1 short 1 NEW; PING") == "-ERR PROXY is only for `retinue proxy` +PONG"
+
+
+def test_it_does_not_serve_other_machines_for_nodes_without_tokens(proxied):
+    words = "proxy", "--url", ",".join(proxied.cluster.urls), "--port", "0", "--host", "0.0.0.0"
+    ended = subprocess.run([*processes.RETINUE, *words], capture_output=True, text=True, timeout=60, check=False)
+    assert ended.returncode == 2
+    assert "requires no token" in ended.stderr

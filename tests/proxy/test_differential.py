@@ -1,0 +1,60 @@
+"""The random sequences of `tests/resp/test_differential.py` through the proxy, while leaders die with the replies."""
+
+import io
+import random
+import time
+from contextlib import ExitStack, nullcontext
+
+import pytest
+
+from tests.proxy.serving import Proxied
+from tests.resp.psync import VALKEY, external_server, port_of
+from tests.resp.sequences import CONNECTIONS, DATABASES, Round, Sequence
+from tests.resp.serving import encoded
+from tests.resp.test_differential import CLEAR, DUMP, STEPS, Server, disagreements, parsed
+
+
+def turns_for_failover(turns):
+    """The pipelines that the proxy promises to hide a failover in: none with a flush, or between WATCH and EXEC."""
+    is_watching = False
+    for index, turn in enumerate(turns):
+        names = [request[0].lower() for request in turn.requests]
+        is_watching |= b"watch" in names
+        if not is_watching and not {b"flushall", b"flushdb", b"script"} & {*names} and len(names) > 2:
+            yield index
+        is_watching &= names[-1] not in (b"exec", b"discard")
+
+
+def compare(proxied, valkey_port, seed, has_failover):
+    protocols = [2 + (seed >> connection & 1) for connection in range(CONNECTIONS)]
+    turns = [CLEAR, *Sequence(seed).rounds(STEPS)]
+    candidates = [*turns_for_failover(turns)]
+    fatal = random.Random(seed).choice(candidates) if has_failover and candidates else None
+    with ExitStack() as stack:
+        ours, theirs = Server(stack, proxied.port, protocols), Server(stack, valkey_port, protocols)
+        queued, xdels = [[] for _ in protocols], []
+        for index, turn in enumerate(turns):
+            conn = ours._connections[turn.connection]
+            if index == fatal:
+                proxied.connect()  # After a flush, this waits until the horizons are written again.
+            with proxied.losing_replies() if index == fatal else nullcontext():
+                conn.send(b"".join(encoded(*request) for request in turn.requests))
+            replies = [parsed(io.BytesIO(conn.reply())) for _ in turn.requests]
+            assert [*disagreements(turn, replies, theirs.send(turn), queued[turn.connection], xdels)] == [], seed
+            time.sleep(turn.pause_ms / 1000)
+        for listing in ([[b"SELECT", db], [b"KEYS", b"*"]] for db in DATABASES):
+            _, (_, keys) = theirs.send(Round(0, listing))
+            reads = [[name, key[1:], *rest] for _, key in keys for name, *rest in map(bytes.split, DUMP)]
+            dump = Round(0, listing + reads)
+            assert [*disagreements(dump, ours.send(dump), theirs.send(dump), [], [])] == [], seed
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize(
+    ("seeds", "failover_every"), [(range(12), 6), pytest.param(range(100, 400), 3, marks=pytest.mark.long)], ids=str
+)
+def test_valkey_gives_the_same_replies_and_keeps_the_same_data(tmp_path, seeds, failover_every):
+    with external_server(VALKEY, tmp_path, appendonly="no", hz="500") as valkey, Proxied() as proxied:
+        for seed in seeds:
+            compare(proxied, port_of(valkey), seed, has_failover=not seed % failover_every)
+        assert "closed the client" not in proxied.cluster.proxy_log()

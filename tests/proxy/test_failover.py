@@ -1,0 +1,92 @@
+"""Clients of the proxy through the death of a leader, and of the proxy."""
+
+import pytest
+
+from tests.proxy.serving import Proxied, ask, read, send
+from tests.resp.serving import encoded
+from tests.waiting import wait_until
+
+# Each pipeline has its own connection: what it has sent before, what it sends as the leader dies, and those replies.
+LOST_REPLIES = [
+    ("PING", "INCR counter", ":1"),
+    ("PING", "SET lock mine NX", "+OK"),
+    ("RPUSH popped 1 2", "LPOP popped", "$1 1"),
+    ("RPUSH jobs 1 2", "BLPOP jobs 0", "*2 $4 jobs $1 1"),
+    ("RPUSH from 1 2", "BLMOVE from to LEFT LEFT 0", "$1 1"),
+    ("RPUSH read 1", "LRANGE read 0 -1; DEL read", "*1 $1 1 :1"),
+    ("PING", "LPOP empty; RPUSH empty 1", "$-1 :1"),
+    ("ZADD due 1 a 2 b", "ZREMRANGEBYSCORE due 0 1", ":1"),
+    ("WATCH watched", "MULTI; INCR watched; EXEC", "+OK +QUEUED *1 :1"),
+    ("MULTI; INCR open", "INCR open; EXEC", "+QUEUED *2 :1 :2"),
+    ("SELECT 2", "MULTI; INCR moved; SELECT 3; EXEC; GET moved", "+OK +QUEUED +QUEUED *2 :1 +OK $-1"),
+    ("PING", """EVAL 'return redis.call("incr", "scripted")' 0""", ":1"),
+    ("HELLO 3; CLIENT SETNAME kept", "HSET map f v; HGETALL map; CLIENT GETNAME", ":1 %1 $1 f $1 v $4 kept"),
+]
+
+
+def test_lost_replies_are_recovered_and_nothing_runs_twice():
+    with Proxied(tls=True, require_token=True) as proxied:
+        subscriber, publisher, watcher, reader, *conns = (proxied.connect() for _ in range(4 + len(LOST_REPLIES)))
+        for conn, (before, _, _) in zip(conns, LOST_REPLIES, strict=True):
+            ask(conn, before)
+        sha = ask(publisher, "SCRIPT LOAD 'return 7'").split()[1]
+        ask(subscriber, "SUBSCRIBE news; PSUBSCRIBE n*")
+        ask(watcher, "WATCH other")
+        send(reader, "XREAD BLOCK 0 STREAMS log $")
+        wait_until(lambda: "blocked_clients:1" in ask(publisher, "INFO clients"))
+
+        with proxied.losing_replies():
+            send(publisher, "PUBLISH news 1; XADD log 1-1 f v")
+            counts = [send(conn, pipeline) for conn, (_, pipeline, _) in zip(conns, LOST_REPLIES, strict=True)]
+
+        assert [*map(read, conns, counts)] == [replies for _, _, replies in LOST_REPLIES]
+        assert read(publisher, 2).endswith("$3 1-1")
+        assert read(reader, 1) == "*1 *2 $3 log *1 *2 $3 1-1 *2 $1 f $1 v"
+        ask(publisher, "PUBLISH news 2")
+        each = "*3 $7 message $4 news $1 {0} *4 $8 pmessage $2 n* $4 news $1 {0}"
+        assert read(subscriber, 4) == f"{each.format(1)} {each.format(2)}"
+        assert ask(watcher, "MULTI; SET other 1; EXEC") == "+OK +QUEUED *-1"
+        assert ask(publisher, f"EVALSHA {sha} 0; LLEN popped; LLEN jobs; LLEN from; LLEN empty") == ":7 :1 :1 :1 :1"
+        assert ask(publisher, "MGET counter watched open scripted") == "*4 $1 1 $1 1 $1 2 $1 1"
+        assert "closed the client" not in proxied.cluster.proxy_log()
+
+
+def test_a_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated():
+    with Proxied() as proxied:
+        conn = proxied.connect()
+        ask(conn, "SET a 1")
+        with proxied.losing_replies():
+            send(conn, "FLUSHALL; SET after 1")
+        assert conn.rest() == b""
+        assert "its FLUSHALL has no reply" in proxied.cluster.proxy_log()
+        assert ask(proxied.connect(), "GET after") == "$-1"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("with_leader", [False, True])
+def test_a_job_goes_back_if_the_proxy_dies_before_its_worker_has_recorded_it(with_leader):
+    with Proxied(pop_receipt_ms=60_000) as proxied:
+        assert ask(proxied.connect(), "RPUSH jobs job; BLPOP jobs 0") == ":1 *2 $4 jobs $3 job"
+        proxied.cluster.kill_proxy()
+        if with_leader:
+            proxied.cluster.leader.kill()
+        direct = proxied.direct()
+        wait_until(lambda: direct("LLEN", "jobs") == b":1")
+
+
+@pytest.mark.long
+def test_large_replies_are_recovered_or_their_client_is_closed():
+    with Proxied() as proxied:
+        popping, blocked, greedy = (proxied.connect() for _ in range(3))
+        element = b"x" * (3 << 20)
+        for key in "a", "b", *"c" * 6:
+            assert popping("RPUSH", key, element).startswith(b":")
+        assert popping("RPUSH", "c", "last") == b":7"
+        with proxied.losing_replies():
+            popping.send(encoded("LPOP", "a"))
+            blocked.send(encoded("BLPOP", "b", 0))
+            greedy.send(encoded("LPOP", "c", 6))
+        assert popping.reply().endswith(element + b"\r\n")
+        assert blocked.reply().endswith(element + b"\r\n")
+        assert greedy.reply().count(element) in (0, 6)
+        assert ask(popping, "LLEN a; LLEN b; LLEN c") == ":0 :0 :1"

@@ -1,0 +1,54 @@
+"""Where rounds end, and frames in any chunks."""
+
+import pytest
+
+from retinue.proxy.rounds import ROUND_REQUESTS, Rounds
+from retinue.resp.protocol import frames
+
+
+def cut(text):
+    rounds = Rounds()
+    for command in text.split():
+        rounds.add(command.encode().split(b":"), command.encode(), 0)
+    taken = iter(lambda: " ".join(each.encoded.decode() for each in rounds.take()), "")
+    return " | ".join(taken)
+
+
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        "SET INCR GET PING GET | DEL",
+        "SET | BLPOP | SET",
+        "WATCH | MULTI GET BLPOP SET EXEC | SET",
+        "MULTI:x GET | SET",
+        "MULTI DISCARD:x GET SET DISCARD GET | SET",
+        "GET | LATER_COMMAND | GET",
+        "SET | FLUSHDB | SET | AUTH | SUBSCRIBE",
+        "SET " * ROUND_REQUESTS + "| SET",
+    ],
+    ids=lambda text: text[:40],
+)
+def test_a_round_ends_where_sending_it_again_would_change_a_reply(wanted):
+    assert cut(wanted.replace("|", "")) == wanted
+
+
+@pytest.mark.parametrize("size", [1, 5, 13, 1000])
+def test_frames_are_read_from_chunks_of_any_size(size):
+    sent = [
+        (frames.Replies(3, 9, state=b"s" * 40), b"+OK\r\n" * 9),
+        (frames.Notice(), b""),
+        (frames.Closed("why"), b"x"),
+    ]
+    stream, reader, received, payload = (
+        b"".join(frames.frame(*each) for each in sent),
+        frames.FrameReader(frames.TO_PROXY),
+        [],
+        b"",
+    )
+    for start in range(0, len(stream), size):
+        for header, chunk, is_last in reader.feed(stream[start : start + size]):
+            payload += chunk
+            if is_last:
+                received.append((header, payload))
+                payload = b""
+    assert received == sent
