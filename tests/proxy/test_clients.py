@@ -49,9 +49,9 @@ def test_a_pipeline_is_sent_whole_before_its_client_reads(conn):
 
 def test_a_client_that_ends_its_input_gets_all_replies(proxied, conn):
     with closing(Raw(proxied.port)) as other:
-        send(other, "INCR n; GET n; INCR n")
+        send(other, "INCR n; GET n; XREAD STREAMS log 0; BLPOP jobs 0; INCR n")
         other.socket.shutdown(socket.SHUT_WR)
-        assert other.rest() == b":1\r\n$1\r\n1\r\n:2\r\n"
+        assert other.rest() == b":1\r\n$1\r\n1\r\n*-1\r\n*-1\r\n:2\r\n"
 
 
 def test_a_blocked_client_that_leaves_takes_no_job(proxied, conn):

@@ -78,7 +78,7 @@ def test_a_job_goes_back_if_the_proxy_dies_before_its_worker_has_recorded_it(wit
 def test_large_replies_are_recovered_or_their_client_is_closed():
     with Proxied() as proxied:
         popping, blocked, greedy = (proxied.connect() for _ in range(3))
-        element = b"x" * (3 << 20)
+        element = b"x" * (4 << 20)
         for key in "a", "b", *"c" * 6:
             assert popping("RPUSH", key, element).startswith(b":")
         assert popping("RPUSH", "c", "last") == b":7"

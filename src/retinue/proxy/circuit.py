@@ -54,7 +54,8 @@ class Circuit:
         self._state, self._cursor, self._links = b"", 0, 0
         self._sent_ms = 0.0
         self._since = 0
-        self._held_end, self._was_cut, self._has_left = 0, False, False
+        self._held_end = 0
+        self._was_cut = self._has_left = self._has_ended_input = False
         self._reader = frames.FrameReader(frames.TO_PROXY)
         self._chunks: list[bytes] = []
 
@@ -83,6 +84,12 @@ class Circuit:
             self.round, self._since, self._sent_ms = self.waiting.take(), self._ports.cursor, self._ports.now_ms
             self.has_begun = True
             self._send_round(continues, 0.0)
+
+    def end_input(self) -> None:
+        """The client has ended its input, so it may be gone. As on a direct connection, its commands block no more."""
+        if self.is_ready and not self._has_ended_input:
+            self._has_ended_input = True
+            self._ports.send_to_leader(frame(frames.EndOfInput()))
 
     def leave(self) -> None:
         """The client has gone. Nothing more of it is sent."""

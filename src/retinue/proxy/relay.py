@@ -240,10 +240,12 @@ class Relay(asyncio.Protocol):
                 circuit.waiting.add(arguments, frames.request(*arguments), self._discovery.cursor)
         if parser.foreign:
             self.close(f"it speaks {parser.foreign}; the proxy takes redis://, without TLS", flushes=False)
-        elif self._has_eof and (circuit.is_blocking or self._problem):
-            self.close("")
+        elif self._has_eof and self._problem:
+            self.close("it has ended its input during a failover" if circuit.has_requests else "")
         elif circuit.has_requests:
             circuit.advance()
+            if self._has_eof:
+                circuit.end_input()
         elif parser.error:
             self.send_to_client(error(f"ERR {parser.error}"))
             self.close(parser.error)
@@ -328,7 +330,7 @@ class Relay(asyncio.Protocol):
         self._circuit.lose_link()
         self._problem = problem
         if self._is_plain or self._has_eof:
-            self.close("")
+            self.close("it has ended its input during a failover" if self._circuit.has_requests else "")
             return
         self._discovery.search()
         self._retry = asyncio.get_running_loop().call_later(self._retry_s, self.connect)

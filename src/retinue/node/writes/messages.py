@@ -20,8 +20,11 @@ from retinue.node.writes.batch import internal_content
 from retinue.node.writes.commands import Writes
 from retinue.node.writes.queue import WriteQueue
 
-LOGGED_BYTES = 16 << 20
-"""The most that an entry takes of one command's messages, or of a circuit's replies. Of more, it only has a mark."""
+LOGGED_BYTES = 21 << 20
+"""The most that an entry takes of one command's messages, or of a circuit's replies. Of more, it only has a mark.
+
+It covers a value of the default limit. Twice this in base64 fits into a frame beside the largest entry.
+"""
 
 KEEP_MS, KEEP_BYTES = 60_000.0, 32 << 20
 """Messages are kept for so long, and up to this total size."""

@@ -125,6 +125,8 @@ class CircuitConnection(RespConnection):
         if isinstance(header, frames.End):
             self.circuit.close(header.answered)
             self.transport.abort()
+        elif isinstance(header, frames.EndOfInput):
+            super().eof_received()
         elif self.has_request or self._resume is not None:
             raise ValueError("the previous round has not ended")
         elif isinstance(header, Round):

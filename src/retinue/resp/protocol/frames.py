@@ -57,6 +57,10 @@ class End(msgspec.Struct, array_like=True, tag=3):
     answered: int
 
 
+class EndOfInput(msgspec.Struct, array_like=True, tag=7):
+    """The client has ended its input. Rounds may follow, but no command blocks from now on."""
+
+
 # --- to the proxy ---
 
 
@@ -87,7 +91,7 @@ class Closed(msgspec.Struct, array_like=True, tag=6):
     """Empty if the client has asked for it."""
 
 
-ToLeader = Round | Resume | Acknowledge | End
+ToLeader = Round | Resume | Acknowledge | End | EndOfInput
 ToProxy = Replies | Notice | Closed
 
 _Header = TypeVar("_Header")
