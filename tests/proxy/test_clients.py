@@ -2,7 +2,8 @@
 
 import socket
 import subprocess
-from contextlib import closing
+from contextlib import ExitStack, closing
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -70,6 +71,27 @@ def test_quit_a_kill_and_a_protocol_error_close_the_client(proxied, conn):
     assert killed.rest() == b""
     malformed.send(encoded("INCR", "n") + b"*1\r\nnonsense\r\n")
     assert malformed.rest().startswith(b":2\r\n-ERR Protocol error")
+
+
+def test_a_killed_client_that_does_not_read_stays_closed(proxied, conn):
+    conn("SET", "large", b"v" * (1 << 20))
+    stalled = proxied.connect()
+    client_id = stalled("CLIENT", "ID")[1:]
+    send(stalled, "GET large;" * 100 + "INCR n")
+    wait_until(lambda: b"cmd=get" in conn("CLIENT", "LIST", "ID", client_id))
+    assert conn("CLIENT", "KILL", "ID", client_id) == b":1"
+    assert len(stalled.rest()) < 100 << 20
+    assert conn("GET", "n") == b"$-1"
+
+
+def test_with_a_low_disk_a_client_reads_and_learns_why_it_cannot_write(start_leader):
+    url = f"http://127.0.0.1:{start_leader(min_free_bytes=1 << 40).http.port}"
+    command = [*processes.RETINUE, "proxy", "--url", url, "--port", "0"]
+    with ExitStack() as stack:
+        proxy = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        stack.callback(proxy.terminate)
+        conn = stack.enter_context(closing(Raw(urlsplit(proxy.stdout.readline().split()[-1]).port)))
+        assert ask(conn, "GET a; SET a 1").startswith("$-1 -MISCONF")
 
 
 def test_direct_clients_and_those_of_the_proxy_get_each_others_messages(proxied, conn):

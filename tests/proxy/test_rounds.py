@@ -24,6 +24,7 @@ def cut(text):
         "MULTI DISCARD:x GET SET DISCARD GET | SET",
         "GET | LATER_COMMAND | GET",
         "SET | FLUSHDB | SET | AUTH | SUBSCRIBE",
+        "GET CLIENT:ID | CLIENT:KILL | GET",
         "SET " * ROUND_REQUESTS + "| SET",
     ],
     ids=lambda text: text[:40],

@@ -81,6 +81,11 @@ class ClusterView:
         return self._replica.serving
 
     @property
+    def is_disk_low(self) -> bool:
+        """Whether this node refuses writes, because its disk is nearly full."""
+        return self._replica.disk_low
+
+    @property
     def is_candidate(self) -> bool:
         """Whether this node is trying to become the leader."""
         return self._replica.is_candidate

@@ -297,7 +297,7 @@ class Relay(asyncio.Protocol):
             self.send_to_client(reply)
             self.close(text)
         else:
-            self._server.note_plain_forwarding()
+            self._server.note_plain_forwarding(text if frames.UNSUPPORTED in text else "it runs an earlier release")
             self._is_plain, self._problem = True, ""
             self._advance()
             if self._has_eof:

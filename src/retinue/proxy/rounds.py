@@ -83,7 +83,9 @@ class Rounds:
         """Add a request. Whether it opens or ends a transaction follows from its words, whatever its reply is."""
         name, is_bare = arguments[0].lower(), len(arguments) == 1
         kind = Kind.NEUTRAL if self._is_in_transaction and name not in _NOT_QUEUED else self.kind_of(name)
-        if name == b"multi" and is_bare:
+        if name == b"client" and b"".join(arguments[1:2]).lower() == b"kill":
+            kind = Kind.ALONE | Kind.UNRECORDED  # On the next leader, its id or address means another client.
+        elif name == b"multi" and is_bare:
             self._is_in_transaction = True
         elif name == b"exec" or (is_bare and name in (b"discard", b"reset")):
             self._is_in_transaction = False

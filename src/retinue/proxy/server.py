@@ -102,11 +102,11 @@ class ProxyServer:
             self._buffered_bytes -= buffered.pop(largest)
             largest.close(f"it holds the most of the {self.memory_bytes >> 20} MiB for all buffers", flushes=False)
 
-    def note_plain_forwarding(self) -> None:
+    def note_plain_forwarding(self, reason: str) -> None:
         """Say once for each leader that its clients get no circuit."""
         if not self._has_noted_plain_forwarding:
             self._has_noted_plain_forwarding = True
-            log.warning("a member runs an earlier release: clients that connect now are closed at a failover")
+            log.warning("the leader opens no circuits (%s): a failover will close the clients that connect now", reason)
 
     def _follow_leader(self) -> None:
         self._has_noted_plain_forwarding = False

@@ -8,6 +8,7 @@ import itertools
 import logging
 import socket
 import time
+from collections import deque
 from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -93,6 +94,8 @@ class RespServer(Collector):
         self.pubsub = PubSub(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
+        self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
+        """The last circuits that were closed while their proxy did not read, and so could not be told."""
         self._keepalives = Keepalives(self.connections)
         self.port = settings.resp_port
         self.commands_per_s = 0.0

@@ -23,10 +23,14 @@ def proxy(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError("ERR PROXY is only for `retinue proxy`")
     if integer_of(version) != VERSION or (word_of(mode) == "NEW" and not node.circuits.are_possible):
         raise CommandError(f"{UNSUPPORTED} the proxy or a member runs another release")
+    if node.cluster.is_disk_low:  # A new client should still read, and learn why it cannot write.
+        raise CommandError(f"{UNSUPPORTED if word_of(mode) == 'NEW' else RETRY} the disk of the leader is nearly full")
     if not (node.cluster.serving and client.server.sentinel_events.is_leading):
         raise CommandError(f"{RETRY} this node does not lead")
     if cluster_id != node.cluster.cluster_id.encode():
         raise CommandError(f"{FOREIGN} this node belongs to another cluster")
     if integer_of(epoch) != node.cluster.epoch:
         raise CommandError(f"{RETRY} this node leads in another epoch")
+    if circuit_id in client.server.closed_circuits:
+        raise CommandError("ERR the node has closed it, for CLIENT KILL or at a limit: see its log")
     client.open_circuit(circuit_id, integer_of(number))

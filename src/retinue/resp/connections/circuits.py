@@ -376,8 +376,9 @@ class CircuitConnection(RespConnection):
         self._close("the node has closed it, for CLIENT KILL or at a limit: see its log")
 
     def _close(self, reason: str, *replies: bytes) -> None:
-        """End the circuit. A proxy that does not read cannot learn that, and will try to resume it."""
+        """End the circuit. A proxy that does not read learns that when it tries to resume it."""
         if self.write_paused and not replies:
+            self.server.closed_circuits.append(self.circuit.id)
             self.circuit.cut()
         elif not self.transport.is_closing():
             self.closing = True
