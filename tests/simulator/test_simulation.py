@@ -17,7 +17,14 @@ from retinue.core.replica import Replica
 from retinue.simulator import command as simulate_command
 from retinue.simulator.collection_model import Value, value_of
 from retinue.simulator.disk import SimulatedDisk
-from retinue.simulator.faults import draw_collections, draw_long_steps, draw_plan, draw_rolled_back, plan_of
+from retinue.simulator.faults import (
+    draw_circuits,
+    draw_collections,
+    draw_long_steps,
+    draw_plan,
+    draw_rolled_back,
+    plan_of,
+)
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
@@ -34,27 +41,38 @@ KILLED_BY = {
     "acknowledges-before-durable": 7,
     "any-disk-votes": 61,
     "batches-break": 8,
+    "blocking-shares-round": 1,
     "busy-leader-is-missed": 0,
     "changes-stay-in-container": 0,
     "chunks-replace": 0,
     "conditions-on-pending": 0,
+    "cut-links-run": 3,
     "damage-unnoticed": 2,
     "delays-are-shared": 0,
     "dirty-reads": 0,
+    "fence-commits-nothing": 101,
+    "fence-does-not-wait": 0,
     "first-part-is-all": 72,
     "first-slice-is-all": 4,
     "founds-with-the-fewest": 6,
     "holes-left-open": 73,
     "inherited-receipts-dropped": 2,
     "injected-entries-count": 21,
+    "lane-goes-on": 0,
+    "lost-pops-stay": 2,
     "merge-takes-lowest-epoch": 35,
+    "messages-horizon-ignored": 10,
+    "messages-not-replayed": 1,
     "no-collections-flag": 0,
     "no-epoch-check": 4,
     "no-loss-accepted": 2,
+    "no-ops-unrecorded": 3,
     "no-question": 99,
     "no-receipt": 2,
+    "no-record": 0,
     "no-recovery-barrier": 15,
     "no-request-id-check": 1,
+    "older-link-stays": 2,
     "one-acknowledgement-too-few": 1,
     "one-promise-too-few": 31,
     "only-last-write-logged": 0,
@@ -69,6 +87,8 @@ KILLED_BY = {
     "reads-give-no-token": 4,
     "reads-past-closed-batch": 2,
     "reads-past-holes": 1,
+    "receipts-have-no-owner": 2,
+    "records-horizon-ignored": 7,
     "refused-retry-is-definite": 2,
     "renewed-values-expire": 5,
     "replies-before-entry": 13,
@@ -89,6 +109,7 @@ KILLED_BY = {
     "wake-not-passed-on": 0,
     "watched-keys-forgotten": 10,
     "wiped-nodes-vote": 9,
+    "writes-follow-reads": 2,
     "youngest-waiter-first": 1,
 }
 """A quick seed that exposes each mutant. It is tried first; a change of the protocol may need another."""
@@ -154,6 +175,18 @@ def test_no_seed_with_busy_collections_violates_an_invariant(first: int) -> None
         assert not simulation.run().violations, f"./run.sh retinue simulate --collections --seed {seed} --trace"
         delivered += sum(run.is_blocking and run.result is not None for run in simulation.collections.runs.values())
     assert delivered
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(0, SEEDS // 10, CHUNK))
+def test_no_seed_with_circuits_violates_an_invariant(first: int) -> None:
+    replies = resumptions = 0
+    for seed in range(first, first + CHUNK // 4):
+        simulation = Simulation(seed, plan=plan_of(seed, draw_circuits))
+        assert not simulation.run().violations, f"./run.sh retinue simulate --circuits --seed {seed} --trace"
+        replies += simulation.circuits.replies
+        resumptions += simulation.circuits.resumptions
+    assert replies > resumptions > 0
 
 
 @pytest.mark.parametrize("seed", [0, 1])

@@ -9,6 +9,7 @@ How a run works (`simulation`):
 3. Clients read and write (`clients`, `pipelines`) while faults are injected. An oracle sees all disks at once and
    records each violation of an invariant when it happens (`oracle`). In a quarter of the runs further clients change
    collections and wait for jobs (`collection_clients`); a model checks what they see (`collection_checks`).
+   With `--circuits`, clients go through proxies (`circuit_clients`), over links that are cut (`circuit_links`).
 4. All faults end. Within six seconds of virtual time, or more if delays are long, all nodes must converge.
    Then `retinue.checking` checks the clients' history.
 

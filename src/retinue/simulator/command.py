@@ -17,13 +17,18 @@ from rich.progress import track
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_USAGE, EXIT_VIOLATION
-from retinue.simulator.faults import draw_collections, draw_elected, plan_of
+from retinue.simulator.faults import draw_circuits, draw_collections, draw_elected, plan_of
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import SeedReport, Simulation
 
 SEEDS = 100
-_PROFILES = {"elected": draw_elected, "members": draw_members, "collections": draw_collections}
+_PROFILES = {
+    "elected": draw_elected,
+    "members": draw_members,
+    "collections": draw_collections,
+    "circuits": draw_circuits,
+}
 _SHOWN_SEEDS = 5
 _SHOWN_VIOLATIONS = 4
 
@@ -37,6 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--elected", action="store_true", help="only runs in which no operator promotes a node")
     parser.add_argument("--members", action="store_true", help="runs in which members are added, removed and replaced")
     parser.add_argument("--collections", action="store_true", help="only runs with busy collections and blocking pops")
+    parser.add_argument("--circuits", action="store_true", help="runs with clients of `retinue proxy`")
     parser.add_argument("--mutant", metavar="NAME", help="remove one safety rule: the run must fail")
     parser.add_argument("--list-mutants", action="store_true", help="list the mutants and the rules they break")
     parser.add_argument("--jobs", type=int, default=None, metavar="J", help="processes (default: one per core)")

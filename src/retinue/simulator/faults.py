@@ -70,6 +70,10 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The number of clients in `collection_clients.py`, in addition to the others."""
     collection_think_ms: float = 0.0
     receipt_hold_ms: float = 0.0
+    proxies: int = 0
+    """The number of proxies in `circuit_clients.py`, each with three clients. Not beside collections or flushes."""
+    circuit_keep_ms: float = 0.0
+    """If set, leaders keep records and messages only for this long."""
     founders: int = 6
     spares: int = 0
     """Further nodes, which `member_faults.py` adds to the cluster."""
@@ -463,7 +467,7 @@ def plan_of(seed: int, draw: Callable[[random.Random], SeedPlan]) -> SeedPlan:
     plan = draw(rng := random.Random(f"plan {seed}"))
     if random.Random(f"long steps {seed}").random() < LONG_STEPS_SHARE:
         plan = _changed(plan, {"long_step": 6})
-    if rng.random() >= COLLECTIONS_SHARE or plan.flushes or plan.collection_clients:
+    if rng.random() >= COLLECTIONS_SHARE or plan.flushes or plan.collection_clients or plan.proxies:
         return plan
     return _with_collections(plan, rng, think_ms=rng.choice((50.0, 120.0)))
 
@@ -781,6 +785,19 @@ def draw_waiting(rng: random.Random) -> SeedPlan:
         collection_clients=9,
         collection_think_ms=200.0,
     )
+
+
+def draw_circuits(rng: random.Random) -> SeedPlan:
+    """Clients of proxies; in half of the runs with few faults, and in a quarter with leaders that forget early."""
+    plan = rng.choice((draw_mixed, draw_mixed, draw_elected, draw_scattered, draw_deserted))(rng)
+    is_calm = rng.random() < 0.5
+    faults = {fault: min(count, 2) if is_calm else count for fault, count in plan.faults.items()}
+    return _changed(plan, faults, clients=1, proxies=rng.randint(2, 3), circuit_keep_ms=rng.choice((0, 0, 0, 200.0)))
+
+
+def draw_forgetful(rng: random.Random) -> SeedPlan:
+    """Clients of proxies that stay away for longer than leaders keep their records and messages."""
+    return _changed(draw_circuits(rng), {}, circuit_keep_ms=200.0)
 
 
 _PROFILES = (

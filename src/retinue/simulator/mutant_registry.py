@@ -24,12 +24,16 @@ from retinue.core.takeover import Merge, Takeover
 from retinue.core.transfer import LeadershipTransfer
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import Batch
+from retinue.node.writes.circuits import Circuit, Circuits
 from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.executor import Executor
+from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
 from retinue.node.writes.step import StepRunner
 from retinue.node.writes.waiters import Waiters
+from retinue.proxy.circuit import Circuit as ProxyCircuit
+from retinue.proxy.rounds import Rounds
 from retinue.simulator.faults import SeedPlan, draw_plan
 from retinue.simulator.simulation import Simulation
 
@@ -73,8 +77,12 @@ _OWNERS: dict[type, tuple[type, str]] = {
     Admission: (Executor, "admission_class"),
     StepRunner: (Executor, "runner_class"),
     Batch: (WriteQueue, "batch_class"),
+    Circuits: (Executor, "circuits_class"),
+    Circuit: (Circuits, "circuit_class"),
+    MessageLog: (Executor, "messages_class"),
+    Rounds: (ProxyCircuit, "rounds_class"),
 }
-"""The parts of a replica and of an executor: the class that uses each part, and under which name."""
+"""The parts of a replica, an executor and a proxy: the class that uses each part, and under which name."""
 
 _Part = TypeVar("_Part", bound=type)
 

@@ -32,7 +32,7 @@ from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
-from retinue.simulator import collection_mutants, executor_mutants, member_mutants
+from retinue.simulator import circuit_mutants, collection_mutants, executor_mutants, member_mutants
 from retinue.simulator.clients import SimulatedClient
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.faults import (
@@ -51,7 +51,7 @@ from retinue.simulator.faults import (
 from retinue.simulator.mutant_registry import MUTANTS, mutant
 from retinue.simulator.node import SimulatedNode
 
-__all__ = ["MUTANTS", "collection_mutants", "executor_mutants", "member_mutants"]
+__all__ = ["MUTANTS", "circuit_mutants", "collection_mutants", "executor_mutants", "member_mutants"]
 
 # --- counting ---
 

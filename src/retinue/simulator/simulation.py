@@ -25,8 +25,10 @@ from retinue.checking.checks import (
 )
 from retinue.checking.history import Level, Operation
 from retinue.core.entries import Configuration
+from retinue.core.names import INTERNAL_PREFIX
 from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
+from retinue.simulator.circuit_clients import KEY_PREFIX, CircuitWorkload
 from retinue.simulator.clients import LIST_KEY, SUM_PREFIX, SUM_TOTAL, SimulatedClient
 from retinue.simulator.cluster import Setup, SimulatedCluster
 from retinue.simulator.collection_checks import CollectionLedger
@@ -51,7 +53,7 @@ _READ_BACK_MS = 150.0
 _HELP_MS = 3000.0
 _PROMOTE_AGAIN_MS = 1500.0
 
-_Client = SimulatedClient | PipelineClient | CollectionWorkload
+_Client = SimulatedClient | PipelineClient | CollectionWorkload | CircuitWorkload
 
 
 class SeedReport(msgspec.Struct, frozen=True):
@@ -84,7 +86,7 @@ class Simulation:
             range_bytes=RANGE_BYTES,
             commit_ms=plan.commit_ms,
             write_timeout_ms=plan.workload.timeout_ms,
-            has_ttls=plan.pipelines + plan.collection_clients > 0,
+            has_ttls=plan.pipelines + plan.collection_clients + plan.proxies > 0,
         )
         network_faults = msgspec.structs.replace(plan.network_faults)
         self.cluster = SimulatedCluster(setup, seed, network_faults, mutant=mutant, tracing=tracing)
@@ -106,6 +108,9 @@ class Simulation:
         self.collections = CollectionLedger(self.cluster)
         if plan.collection_clients:
             self._all_clients.append(CollectionWorkload(self.collections, plan))
+        self.circuits = CircuitWorkload(self.cluster, plan)
+        if plan.proxies:
+            self._all_clients.append(self.circuits)
 
     def run(self) -> SeedReport:
         """Run and check."""
@@ -121,7 +126,10 @@ class Simulation:
             seed=self.seed,
             violations=(*self.oracle.violations, *verdict.violations),
             undecided=verdict.undecided,
-            operations=len(self.history) + len(self.ledger.operations) + len(self.collections.runs),
+            operations=len(self.history)
+            + len(self.ledger.operations)
+            + len(self.collections.runs)
+            + self.circuits.replies,
             take_overs=self.oracle.take_overs,
             events=self.time.steps,
             virtual_ms=self.time.now_ms,
@@ -233,10 +241,12 @@ class Simulation:
     def _check(self) -> CheckResult:
         history, leader = self.history, self.cluster.serving()[0].replica
         assert leader is not None
-        rows = {key: row.value.decode() for key, row in leader.scan()}
+        proxied = (KEY_PREFIX, INTERNAL_PREFIX) if self.plan.proxies else ()
+        rows = {key: row.value.decode() for key, row in leader.scan() if not key.startswith(proxied)}
         self.oracle.replay()
         if self.plan.collection_clients:
             self.collections.check(leader, self._members())
+        self.circuits.check(leader)
         self.oracle.check_rosters(Configuration(self.plan.write_quorum), self.cluster.setup.members)
         verdict = check_history(history, FIXED_LEADER if self.plan.fixed_leader else STRONG_ONLY)
         pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else CheckResult()

@@ -1,0 +1,142 @@
+"""Mutants of circuits: the rules in `proxy/rounds.py` and `node/writes/circuits.py`. See `mutants.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from retinue.core.entries import Content
+from retinue.core.events import Result
+from retinue.node.writes.batch import State
+from retinue.node.writes.circuits import Circuit, Circuits, Fence
+from retinue.node.writes.commands import Command, LaneOwner, Writes
+from retinue.node.writes.messages import MessageLog
+from retinue.node.writes.pop_receipts import Popped, PopReceipts
+from retinue.proxy.rounds import Kind, Rounds
+from retinue.simulator.circuit_links import NULL
+from retinue.simulator.faults import draw_circuits, draw_forgetful
+from retinue.simulator.mutant_registry import mutant
+
+# --- rounds ---
+
+
+@mutant("no write follows a read in a round", draw_circuits)
+class _WritesFollowReads(Rounds):
+    def kind_of(self, name: bytes) -> Kind:
+        return super().kind_of(name) & ~Kind.READS
+
+
+@mutant("a blocking command travels alone", draw_circuits)
+class _BlockingSharesRound(Rounds):
+    def kind_of(self, name: bytes) -> Kind:
+        kind = super().kind_of(name)
+        return kind & ~Kind.ALONE if Kind.BLOCKS in kind else kind
+
+
+# --- records ---
+
+
+@mutant("the entry of a circuit's writes has its record", draw_circuits)
+class _NoRecord(Circuit):
+    def record(self, ran: Sequence[Command], state: State) -> Writes:
+        super().record(ran, state)
+        return ()
+
+
+@mutant("a record also has the writes that changed nothing", draw_circuits)
+class _NoOpsUnrecorded(Circuit):
+    def write(self) -> Writes:
+        self.replies = {position: reply for position, reply in self.replies.items() if reply != NULL}
+        return super().write()
+
+    def replay(self, position: int) -> bytes | None:
+        return super().replay(position) or None
+
+
+# --- prefix ---
+
+
+@mutant("the first failure that a retry might cure cuts the link", draw_circuits)
+class _LaneGoesOn(Circuit):
+    def note_failure(self, commands: Sequence[object], result: Result) -> None:
+        pass
+
+
+@mutant("nothing more of a link runs once it is cut", draw_circuits)
+class _CutLinksRun(Circuit):
+    @property
+    def is_live(self) -> bool:
+        return super().is_live or bool(self.lane.commands and self._has_ended)
+
+
+@mutant("a link ends the older link of its circuit", draw_circuits)
+class _OlderLinkStays(Circuits):
+    def attach(self, circuit: Circuit) -> bool:
+        self.attached.pop(circuit.name, None)
+        return super().attach(circuit)
+
+
+# --- fence ---
+
+
+class _BlindFence(Fence):
+    reads = False
+
+
+@mutant("the fence waits for the entries in flight", draw_circuits)
+class _FenceDoesNotWait(Circuit):
+    def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
+        return _BlindFence(self, self._circuits, answered, since, then)
+
+
+class _SilentFence(Fence):
+    needs_confirmation = False
+
+    def run(self, state: State) -> Writes:
+        writes = super().run(state)
+        state.internal_writes = ()
+        return writes
+
+
+@mutant("the fence commits the record again", draw_circuits)
+class _FenceCommitsNothing(Circuit):
+    def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
+        return _SilentFence(self, self._circuits, answered, since, then)
+
+
+# --- owned pop receipts ---
+
+
+@mutant("the pop receipt of a circuit names its owner", draw_circuits)
+class _ReceiptsHaveNoOwner(PopReceipts):
+    def issue(self, state: State, popped: Popped, owner: LaneOwner | None = None) -> tuple[bytes, tuple[str, Content]]:
+        return super().issue(state, popped)
+
+
+@mutant("the fence undoes a pop whose reply was lost", draw_circuits)
+class _LostPopsStay(PopReceipts):
+    def undo(self, state: State, owner: bytes, answered: int, keys: list[str]) -> Writes:
+        return ()
+
+
+# --- messages ---
+
+
+@mutant("a subscriber that resumes gets the messages after its cursor", draw_circuits)
+class _MessagesNotReplayed(MessageLog):
+    def between(self, after: int, upto: int) -> list[tuple[bytes, bytes | None]]:
+        return []
+
+
+# --- horizons ---
+
+
+@mutant("a circuit whose record may have been deleted is closed", draw_forgetful)
+class _RecordsHorizonIgnored(Circuit):
+    def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
+        return super().fence(answered, self._replica.log.last, then)
+
+
+@mutant("a subscriber whose messages may have been deleted is closed", draw_forgetful)
+class _MessagesHorizonIgnored(Circuits):
+    def has_messages_after(self, cursor: int) -> bool:
+        return True
