@@ -115,7 +115,7 @@ def test_distances_and_random_delays_replace_each_other(tmp_path: Path) -> None:
 def test_subcommands_without_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     data_dir = ["--data-dir", str(tmp_path / "none")]
     assert cli.main(["nodes", "--json", *data_dir]) == 0
-    assert json.loads(capsys.readouterr().out) == {"nodes": [], "dashboard": None}
+    assert json.loads(capsys.readouterr().out) == {"nodes": [], "dashboard": None, "proxy": None}
     assert cli.main(["stop", *data_dir]) == 0
     assert cli.main(["logs", *data_dir]) == 1
     assert not (tmp_path / "none").exists()

@@ -8,8 +8,10 @@ from urllib.parse import urlsplit
 import pytest
 
 from retinue.cluster import processes
+from retinue.cluster.ports import free_ports
 from retinue.core.names import HORIZONS_NAME
 from retinue.errors import InvalidValue
+from retinue.settings import Settings
 from tests.proxy.serving import Proxied, ask, read, send
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
@@ -84,10 +86,12 @@ def test_a_killed_client_that_does_not_read_stays_closed(proxied, conn):
     assert conn("GET", "n") == b"$-1"
 
 
-def test_with_a_low_disk_a_client_reads_and_learns_why_it_cannot_write(start_leader):
-    url = f"http://127.0.0.1:{start_leader(min_free_bytes=1 << 40).http.port}"
-    command = [*processes.RETINUE, "proxy", "--url", url, "--port", "0"]
+def test_with_a_low_disk_a_client_reads_and_learns_why_it_cannot_write(host, tmp_path):
+    settings = Settings(port=free_ports(1)[0], data_dir=tmp_path, write_quorum=0, followers=(), min_free_bytes=1 << 40)
+    command = [*processes.RETINUE, "proxy", "--url", f"http://127.0.0.1:{settings.port}", "--port", "0"]
     with ExitStack() as stack:
+        stack.callback(host.stop, served := host.start(settings))
+        wait_until(lambda: served.node.cluster.is_disk_low)
         proxy = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
         stack.callback(proxy.terminate)
         conn = stack.enter_context(closing(Raw(urlsplit(proxy.stdout.readline().split()[-1]).port)))
