@@ -1,5 +1,7 @@
 """Clients of the proxy through the death of a leader, and of the proxy."""
 
+import hashlib
+
 import pytest
 
 from tests.proxy.serving import Proxied, ask, read, send
@@ -60,6 +62,18 @@ def test_a_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated():
         assert conn.rest() == b""
         assert "its FLUSHALL has no reply" in proxied.cluster.proxy_log()
         assert ask(proxied.connect(), "GET after") == "$-1"
+
+
+def test_the_scripts_of_direct_clients_outlast_a_flush_and_a_failover():
+    with Proxied() as proxied:
+        direct, writing = proxied.direct(), b"return redis.call('incr', 'n')"
+        dropped = direct("SCRIPT", "LOAD", "return 1")[-40:]
+        assert direct("SCRIPT", "FLUSH") == b"+OK"
+        loaded = direct("SCRIPT", "LOAD", "return 2")[-40:]
+        assert (direct("FLUSHALL"), direct("EVAL", writing, 0), direct("INCR", "n")) == (b"+OK", b":1", b":2")
+        proxied.cluster.leader.kill()
+        shas = dropped, loaded, hashlib.sha1(writing).hexdigest()
+        assert proxied.direct()("SCRIPT", "EXISTS", *shas) == b"*3\r\n:0\r\n:1\r\n:1"
 
 
 @pytest.mark.long

@@ -1,7 +1,8 @@
-"""Replicating scripts: the leader keeps the internal strings of scripts equal to its cache (`resp/execution/`).
+"""Replicating scripts: the leader saves those of its cache (`resp/execution/scripts.py`) as internal strings.
 
-A script that a writer loads or runs is saved before its reply. All else follows within a second: the scripts of
-readers, evictions, and what a flush has deleted.
+`SCRIPT LOAD` saves its script before its reply, and `EVAL` in its own entry. But a direct client's `EVAL` that writes
+nothing gets no entry for that, and so keeps its outcomes. All else follows within a second: the scripts that readers
+load or that `EVALSHA` runs, evictions, and what a flush has deleted.
 """
 
 from __future__ import annotations
@@ -40,8 +41,9 @@ class SavedScripts:
     """The scripts in the state of one node."""
 
     def __init__(self, queue: WriteQueue) -> None:
-        self.is_outdated = False
+        self._is_outdated = False
         """The cache has lost scripts since the last comparison."""
+        self._wanted: set[str] = set()
         self._queue, self._replica, self._log = queue, queue.replica, queue.replica.log
         self._epoch = 0
         self._is_submitted = False
@@ -66,7 +68,7 @@ class SavedScripts:
             return {}
         self._epoch = self._replica.epoch
         rows = self._log.rows.internal_rows(SCRIPTS_PREFIX)
-        return {name.removeprefix(SCRIPTS_PREFIX).encode(): row.value for name, row in rows.items()}
+        return {_sha_in(name): row.value for name, row in rows.items()}
 
     def writes_for(self, sha: bytes, source: bytes) -> Writes:
         """The write that saves a script, if it needs one."""
@@ -75,26 +77,37 @@ class SavedScripts:
             return ()
         return [(name, internal_content(source))]
 
+    def want(self, sha: bytes) -> None:
+        """Keep a script of the cache saved from now on."""
+        self._wanted.add(SCRIPTS_PREFIX + sha.decode())
+
+    def drop(self, sha: bytes) -> None:
+        """A script has left the cache."""
+        self._wanted.discard(SCRIPTS_PREFIX + sha.decode())
+        self._is_outdated = True
+
     def follow(self, sources: Mapping[bytes, bytes]) -> None:
-        """Begin to save what the state lacks of the cache, and to delete what it has beyond."""
-        if self._is_submitted or not (sources or self.is_outdated) or not self.can_save:
+        """Begin to save the wanted scripts that the state lacks, and to delete those that the cache lacks."""
+        if self._is_submitted or not (self._wanted or self._is_outdated) or not self.can_save:
             return
-        if self.is_outdated or self._log.rows.prefix_counts.get(SCRIPTS_PREFIX, 0) != len(sources):
+        if self._is_outdated or not self._wanted <= self._log.rows.internal_strings:
             self._is_submitted = True
             command = SaveScripts(lambda: self._difference(sources), self._finish)
             self._queue.submit(Lane(is_internal=True), command, is_limited=False)
 
     def _difference(self, sources: Mapping[bytes, bytes]) -> Writes:
-        saved, self.is_outdated, size_bytes = self._log.rows.internal_rows(SCRIPTS_PREFIX), False, 0
-        writes: list[tuple[str, Content]] = [
-            (name, None) for name in saved if name.removeprefix(SCRIPTS_PREFIX).encode() not in sources
-        ]
-        for sha, source in sources.items():
-            if size_bytes < PIPELINE_BYTES and (missing := self.writes_for(sha, source)):
-                writes += missing
-                size_bytes += len(source)
+        saved, self._is_outdated, size_bytes = self._log.rows.internal_rows(SCRIPTS_PREFIX), False, 0
+        writes: list[tuple[str, Content]] = [(name, None) for name in saved if _sha_in(name) not in sources]
+        for sha in map(_sha_in, self._wanted - saved.keys()):
+            if size_bytes < PIPELINE_BYTES:
+                writes += self.writes_for(sha, sources[sha])
+                size_bytes += len(sources[sha])
         return writes
 
     def _finish(self, result: Result) -> None:
         self._is_submitted = False
-        self.is_outdated |= result.outcome is not Outcome.COMMITTED
+        self._is_outdated |= result.outcome is not Outcome.COMMITTED
+
+
+def _sha_in(name: str) -> bytes:
+    return name.removeprefix(SCRIPTS_PREFIX).encode()

@@ -64,7 +64,8 @@ class AtomicCommand(Slot):
             reply = charge_reply(connection, reply, draft.message_bytes)
             rewind_if_over_budget(self)
         self.commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
-        state.internal_writes = draft.internal_writes
+        if draft.internal_writes and (writes or connection.proxied is not None):
+            state.internal_writes = draft.internal_writes
         if draft.messages and connection.node.circuits.logs_messages:
             state.messages, self._messages = draft.messages, _LOGGED
             connection.server.pubsub.follow_log()

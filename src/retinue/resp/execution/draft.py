@@ -73,7 +73,7 @@ class Draft(View):
         """What is published if the work commits."""
         self.message_bytes = 0
         self.internal_writes: Writes = ()
-        """The scripts to save with the work, even if it fails."""
+        """The scripts to save with the work."""
         self.is_writable = state is not None
         self.changed_elements = 0
         self.taken: list[bytes] = []

@@ -54,6 +54,11 @@ class Scripts:
         return None if self._node.is_loading else self._saved.find(sha)
 
     def load(self, source: bytes, draft: Draft) -> bytes:
+        """Add a script for `EVALSHA`, and return its SHA-1. Raises `CommandError` and `Aborted`."""
+        self._saved.want(sha := self._compile(source, draft))
+        return sha
+
+    def _compile(self, source: bytes, draft: Draft) -> bytes:
         """Add a script, and return its SHA-1. Raises `CommandError` if it does not compile, and `Aborted`."""
         draft.clock.has_script, draft.clock.is_for_reader = True, draft.client.role < Role.WRITE
         sha = _sha_of(source)
@@ -73,8 +78,11 @@ class Scripts:
         self._sources[sha] = source
         self._size_bytes += len(source) + SCRIPT_OVERHEAD_BYTES
         while self._size_bytes > CACHE_BYTES and len(self._sources) > 1:
-            self._size_bytes -= len(self._sources.pop(next(iter(self._sources)))) + SCRIPT_OVERHEAD_BYTES
-            self._saved.is_outdated = True
+            self._drop(next(iter(self._sources)))
+
+    def _drop(self, sha: bytes) -> None:
+        self._size_bytes -= len(self._sources.pop(sha)) + SCRIPT_OVERHEAD_BYTES
+        self._saved.drop(sha)
 
     def _save_with(self, draft: Draft, sha: bytes, source: bytes) -> None:
         if writes := self._saved.writes_for(sha, source):
@@ -97,13 +105,15 @@ class Scripts:
         for sha, source in self._saved.inherit().items():
             if sha not in self._sources:
                 self._add(sha, source)
+            self._saved.want(sha)
         self._saved.follow(self._sources)
 
     def flush(self) -> None:
         """Drop all scripts."""
-        self._saved.inherit()
-        self._sources.clear()
-        self._size_bytes, self._saved.is_outdated = 0, True
+        for sha in self._saved.inherit():
+            self._saved.drop(sha)
+        for sha in list(self._sources):
+            self._drop(sha)
         self.replicate()
 
     def evaluate(
@@ -111,9 +121,11 @@ class Scripts:
     ) -> bytes:
         """Run a script, given by its source or SHA-1, and return its reply. Raises `CommandError` and `Aborted`."""
         draft.clock.has_script, draft.clock.is_for_reader = True, draft.client.role < Role.WRITE
-        sha = script.lower() if is_sha else self.load(script, draft)
+        sha = script.lower() if is_sha else self._compile(script, draft)
         if sha in self._sources:
             source = self._sources[sha] = self._sources.pop(sha)
+            if is_sha:
+                self._saved.want(sha)
         elif (saved := self._find_saved(sha)) is None:
             raise CommandError(NO_SCRIPT)
         else:
