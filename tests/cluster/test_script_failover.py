@@ -1,4 +1,4 @@
-"""Libraries that run Lua scripts follow the leader through Sentinel, and load their scripts on the new one."""
+"""Libraries that run Lua scripts follow the leader through Sentinel, which has their scripts."""
 
 from __future__ import annotations
 
@@ -37,6 +37,8 @@ def test_a_lock_and_a_rate_limit_survive_a_failover(retinue_cluster: LocalCluste
 
         retinue_cluster.leader.kill()
         wait_until(lambda: responds(leader) and responds(storage.get_connection()), "a new leader")
+        assert leader.script_exists(*shas) == [True, True]
+        leader.script_flush()
         assert leader.script_exists(*shas) == [False, False]
 
         assert not leader.lock("lock").acquire(blocking=False)

@@ -179,7 +179,7 @@ class SimulatedLink:
         elif isinstance(header, Resume):
             self._is_resuming, self._channels = True, [channel for _, channel in _requests(payload)]
             self.circuit.resume(header.answered, header.since, partial(self._after_fence, header, self._horizons()))
-        else:
+        elif isinstance(header, Round):
             self._round, self._position = header, header.first
             self.circuit.begin_round(header.first)
             self._backlog += _requests(payload)
