@@ -95,7 +95,7 @@ class RespServer(Collector):
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
         self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
-        """The last circuits that were closed while their proxy did not read, and so could not be told."""
+        """The last circuits that were closed while their proxy did not read. It learns that when it resumes them."""
         self._keepalives = Keepalives(self.connections)
         self.port = settings.resp_port
         self.commands_per_s = 0.0
