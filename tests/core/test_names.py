@@ -7,7 +7,16 @@ from hypothesis import strategies as st
 
 from retinue.core.entries import Entry, HardState, Image, Kind
 from retinue.core.log import Log
-from retinue.core.names import INTERNAL_NAMES, POP_RECEIPTS_NAME, Names, likely_mark, new_mark
+from retinue.core.names import (
+    HORIZONS_NAME,
+    INTERNAL_EXPIRES_MS,
+    INTERNAL_NAMES,
+    POP_RECEIPTS_NAME,
+    RECORDS_PREFIX,
+    Names,
+    likely_mark,
+    new_mark,
+)
 from retinue.core.table import Table
 
 NAMES = Names("\x7fabcdefghij")
@@ -66,3 +75,19 @@ def test_a_name_that_overtakes_the_flag_is_hidden_until_that_is_trusted():
     assert name in log.hidden_names()
     log.trust_next()
     assert (log.hidden_names(), log.names.databases[1].name_of(b"a")) == (INTERNAL_NAMES, name)
+
+
+def test_internal_strings_are_neither_keys_nor_data_nor_values_that_expire():
+    table, record = Table(), RECORDS_PREFIX + "circuit"
+    table.apply(Entry(1, 1, Kind.PUT, "key", b"value"))
+    data_bytes = table.data_bytes
+    for version, (name, value) in enumerate([(record, b"first"), (record, b"longer"), (HORIZONS_NAME, b"h")], 2):
+        table.apply(Entry(version, 1, Kind.PUT, name, value, expires_ms=INTERNAL_EXPIRES_MS))
+        assert (len(table), table.data_bytes, table.ttl_count) == (1, data_bytes, 0)
+    assert {name: row.value for name, row in table.internal_rows(RECORDS_PREFIX).items()} == {record: b"longer"}
+    database = Names().databases[0]
+    assert [*table.keys_in(database.ranges(b""))] == database.among(table) == ["key"]
+    assert database.name_of(record.encode()) != record
+
+    table.apply(Entry(5, 1, Kind.DELETE, record))
+    assert (len(table), table.data_bytes, table.internal_strings) == (1, data_bytes, {HORIZONS_NAME})
