@@ -15,10 +15,10 @@ from retinue.core.entries import Entry, Kind
 from retinue.core.messages import Confirm
 from retinue.core.replica import Replica
 from retinue.simulator import command as simulate_command
+from retinue.simulator.circuit_plans import draw_circuits
 from retinue.simulator.collection_model import Value, value_of
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.faults import (
-    draw_circuits,
     draw_collections,
     draw_long_steps,
     draw_plan,

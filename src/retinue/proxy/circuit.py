@@ -55,6 +55,8 @@ class Circuit:
         self._sent_ms = 0.0
         self._since = 0
         self._held_end = 0
+        self._awaits_horizons = True
+        """Whether an empty round has to precede the next write or subscription."""
         self._was_cut = self._has_left = self._has_ended_input = False
         self._reader = frames.FrameReader(frames.TO_PROXY)
         self._chunks: list[bytes] = []
@@ -76,13 +78,21 @@ class Circuit:
         requests = self.round or self.waiting.requests
         return bool(requests) and Kind.BLOCKS in requests[0].kind
 
+    @property
+    def _is_round_empty(self) -> bool:
+        return bool(self.round) and not self.round[0].encoded
+
     # --- the client ---
 
     def advance(self, *, continues: bool = False) -> None:
         """Send the next round of `waiting`, if that is possible now."""
         if self.is_ready and not self.round and self.waiting.requests:
-            self.round, self._since, self._sent_ms = self.waiting.take(), self._ports.cursor, self._ports.now_ms
-            self.has_begun = True
+            if self._awaits_horizons and self.waiting.needs_horizons:
+                self.round = [Request(b"", b"", Kind.ALONE, bool(self._transaction), 0)]
+                self._held_end += self.answered < self._held_end
+            else:
+                self.round = self.waiting.take()
+            self._since, self._sent_ms, self.has_begun = self._ports.cursor, self._ports.now_ms, True
             self._send_round(continues, 0.0)
 
     def end_input(self) -> None:
@@ -100,7 +110,7 @@ class Circuit:
 
     def _send_round(self, continues: bool, waited_ms: float) -> None:
         held_since = self.round[0].cursor if self.answered < self._held_end else None
-        header = Round(self.answered, continues, waited_ms, held_since)
+        header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty)
         self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
 
     # --- links ---
@@ -161,6 +171,9 @@ class Circuit:
     def _note(self, replies: Replies) -> None:
         self._cursor = replies.cursor
         self._ports.cursor = max(self._ports.cursor, replies.cursor)
+        # A client without a token, or a full disk, gets the reply to an empty round without horizons.
+        is_awaited = replies.answered > self.answered and self._is_round_empty
+        self._awaits_horizons = not (replies.has_horizons or is_awaited)
         if not self.is_ready:
             self._go_on()
             return

@@ -29,6 +29,7 @@ class Kind(Flag):
     WRITES = auto()
     ALONE = auto()
     BLOCKS = auto()
+    SUBSCRIBES = auto()
     UNRECORDED = auto()
     """It has an effect that leaves no record, so it cannot be sent again."""
 
@@ -38,10 +39,11 @@ _EXCEPTIONS = {
     "ping echo select discard unwatch": Kind.NEUTRAL,
     "multi": Kind.WRITES,  # A round should rather end before a transaction than within it.
     "exec": Kind.WRITES | Kind.READS,
-    "auth hello reset quit subscribe psubscribe": Kind.ALONE,
+    "auth hello reset quit": Kind.ALONE,
+    "subscribe psubscribe": Kind.ALONE | Kind.SUBSCRIBES,
     "blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop": _BLOCKING_POP,
     "xread wait waitaof": Kind.ALONE | Kind.BLOCKS,
-    "flushall flushdb": Kind.WRITES | Kind.ALONE | Kind.UNRECORDED,
+    "flushall flushdb": Kind.WRITES | Kind.ALONE,
 }
 KINDS = {
     name: Kind.WRITES if each.role is Role.WRITE or each.may_write else Kind.READS for name, each in COMMANDS.items()
@@ -78,6 +80,11 @@ class Rounds:
     def is_full(self) -> bool:
         """Whether more requests would not join the next round."""
         return len(self.requests) >= ROUND_REQUESTS or self.size_bytes >= ROUND_BYTES
+
+    @property
+    def needs_horizons(self) -> bool:
+        """Whether one of the requests could not be resumed without the horizons (`node/writes/circuits.py`)."""
+        return any(each.kind & (Kind.WRITES | Kind.SUBSCRIBES) for each in self.requests)
 
     def add(self, arguments: list[bytes], encoded: bytes, cursor: int) -> None:
         """Add a request. Whether it opens or ends a transaction follows from its words, whatever its reply is."""

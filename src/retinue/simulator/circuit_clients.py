@@ -2,7 +2,7 @@
 
 Each proxy serves a writer, a worker and a subscriber. The writer sends pipelines on keys of its own, so a sequential
 model knows every reply. It also pushes numbered jobs and publishes numbered messages, which the other two must get once
-and in order. No client may see an error, except for a full disk, and only a horizon may close a circuit.
+and in order. No client may see an error, except for a full disk, and only forgetful leaders may close a circuit.
 """
 
 from __future__ import annotations
@@ -30,9 +30,6 @@ CUT_MS = 400.0
 """A client's link is cut about this often."""
 ABSENCE_MS = 1800.0
 """After some cuts, it stays away for up to this long."""
-
-HEALED_TIMEOUT_MS = 2000.0
-"""The write timeout once the faults are over. Before, every commit may take longer, so that no fence succeeds."""
 
 
 class CircuitWorkload:
@@ -71,8 +68,6 @@ class CircuitWorkload:
         executor = node.executor
         if type(event) is Started and self.plan.circuit_keep_ms:
             executor.circuits.keep_ms = executor.messages.keep_ms = self.plan.circuit_keep_ms
-        if self.stopped:
-            executor.queue.timeout_ms = HEALED_TIMEOUT_MS
         if executor.messages.pending:
             executor.messages.note_versions()
             node.deliver(lambda _: self._deliver(executor))
@@ -176,13 +171,15 @@ class _Proxy:
 
     def _write(self) -> None:
         send, counter, list_ = self._writer.send, self._counter_key.encode(), self._list_key.encode()
-        names = "get", "incr", "push", "pop", "block", "job", "publish"
-        name = self.time.random.choices(names, (3, 4, 3, 3, 1, 2, 3 * self._is_subscribed))[0]
+        names = "get", "incr", "push", "pop", "block", "job", "publish", "flush"
+        name = self.time.random.choices(names, (3, 4, 3, 3, 1, 2, 3 * self._is_subscribed, 0.3))[0]
         if name in ("get", "incr"):
             send([name.upper().encode(), counter], partial(self._counted, int(name == "incr")))
         elif name == "push":
             self._elements += 1
             send([b"RPUSH", list_, element := b"e%d" % self._elements], partial(self._pushed, element))
+        elif name == "flush":
+            send([b"FLUSHDB", counter, list_], self._flushed)
         elif name == "pop":
             send([b"LPOP", list_], self._popped)
         elif name == "block":  # Its timeout can pass beside elements, while pop receipts are drained.
@@ -201,6 +198,11 @@ class _Proxy:
     def _counted(self, step: int, reply: bytes) -> bytes:
         self._counter += step
         return b"%d" % self._counter
+
+    def _flushed(self, reply: bytes) -> bytes:
+        self._counter = 0
+        self._list.clear()
+        return OK
 
     def _pushed(self, element: bytes, reply: bytes) -> bytes:
         self._list.append(element)
@@ -302,7 +304,7 @@ class _Client:
 
     def close(self, reason: str) -> None:
         self._time.note(self.name, f"is closed: {reason}")
-        if reason != BEHIND_HORIZON:
+        if reason != BEHIND_HORIZON or not self._workload.plan.circuit_keep_ms:
             self._proxy.fail("a failover is a pause", f"{self.name} is closed: {reason}")
             return
         self._workload.closures += 1

@@ -8,7 +8,7 @@ replies is one line.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 
@@ -19,9 +19,10 @@ from retinue.core.datatypes import List
 from retinue.core.entries import CollectionRow
 from retinue.core.events import Outcome, Reason, Result
 from retinue.core.names import HORIZONS_NAME
+from retinue.core.table import Table
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.circuits import UNKNOWN_REPLY, Horizons
-from retinue.node.writes.commands import Writes
+from retinue.node.writes.commands import Flush, Writes
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
 from retinue.resp.protocol import frames
@@ -108,6 +109,15 @@ class _Write(_Slot):
         return [(key, patch_content(elements, 0))]
 
 
+class _Flush(Flush):
+    """`FLUSHDB` of a database that has only the keys which the request names."""
+
+    names: list[str]
+
+    def list_keys(self, *sources: Table | Sequence[str]) -> None:
+        self._delete(dict.fromkeys(self.names))
+
+
 class _BlockingPop(_Slot):
     waiter: Waiter
 
@@ -180,14 +190,14 @@ class SimulatedLink:
             self._is_resuming, self._channels = True, [channel for _, channel in _requests(payload)]
             self.circuit.resume(header.answered, header.since, partial(self._after_fence, header, self._horizons()))
         elif isinstance(header, Round):
-            self._round, self._position = header, header.first
+            self._round, self._position = header, header.first + header.is_empty
             self.circuit.begin_round(header.first)
             self._backlog += _requests(payload)
-            if self._circuits.has_horizons:
-                self.advance()
-            else:
+            if header.is_empty:
                 self._slots.append(slot := _Slot(self))
-                self._circuits.write_horizons(slot.fill)
+                self.circuit.await_horizons(slot.fill)
+            else:
+                self.advance()
 
     def advance(self) -> None:
         """Collect replies and start requests. A turn may end anywhere, so that a round takes several entries."""
@@ -203,7 +213,7 @@ class SimulatedLink:
             if self._backlog and time.chance(0.3):
                 self.soon(self.advance, 0.1 + 2 * time.random.random())
                 return
-        if self._out or not self.circuit.is_live:
+        if self._out or self._round.is_empty or not self.circuit.is_live:
             self._send()
 
     def _start(self, words: list[bytes]) -> None:
@@ -220,6 +230,12 @@ class SimulatedLink:
         elif reply is not None:
             self._slots.append(slot := _Slot(self))
             slot.fill(reply)
+        elif name == b"FLUSHDB":
+            self._slots.append(slot := _Slot(self))
+            slot.commit_reply, now_ms = OK, self._executor.host.now_ms
+            flush = _Flush(slot.finish, now_ms, now_ms + self._executor.queue.timeout_ms)
+            flush.names = [each.decode() for each in words[1:]]
+            self._executor.submit(circuit.lane, flush)
         elif name == b"BLPOP":
             self._slots.append(pop := _BlockingPop(self))
             pop.waiter = self._executor.waiters.begin(circuit.lane, pop, self, [key], LIST)
@@ -273,6 +289,7 @@ class SimulatedLink:
             is_unwritten = is_blocked and not circuit.has_written
             answered, cursor = self._position - is_blocked, self._messages.cursor
             header = Replies(answered, cursor, circuit.needs_acknowledgement, is_unwritten, None, self._subscribed)
+            header.has_horizons = self._circuits.has_horizons
             self._to_proxy(frame(header, *(line + b"\r\n" for line in self._out)))
             self._out, self._subscribed = [], {}
 

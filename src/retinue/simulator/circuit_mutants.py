@@ -13,7 +13,7 @@ from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.proxy.rounds import Kind, Rounds
 from retinue.simulator.circuit_links import NULL
-from retinue.simulator.faults import draw_circuits, draw_forgetful
+from retinue.simulator.circuit_plans import draw_circuits, draw_forgetful
 from retinue.simulator.mutant_registry import mutant
 
 # --- rounds ---
@@ -75,6 +75,16 @@ class _OlderLinkStays(Circuits):
         return super().attach(circuit)
 
 
+# --- slow commits ---
+
+
+@mutant("the write timeout does not cut a link while the leader has its quorum", draw_circuits)
+class _TimeoutCuts(Circuit):
+    @property
+    def outwaits_timeout(self) -> bool:
+        return False
+
+
 # --- fence ---
 
 
@@ -128,6 +138,12 @@ class _MessagesNotReplayed(MessageLog):
 
 
 # --- horizons ---
+
+
+@mutant("a circuit neither writes nor subscribes before the horizons exist", draw_circuits)
+class _HorizonsNotAwaited(Circuit):
+    def await_horizons(self, then: Callable[[], None]) -> None:
+        then()
 
 
 @mutant("a circuit whose record may have been deleted is closed", draw_forgetful)

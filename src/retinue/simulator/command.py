@@ -17,7 +17,8 @@ from rich.progress import track
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_USAGE, EXIT_VIOLATION
-from retinue.simulator.faults import draw_circuits, draw_collections, draw_elected, plan_of
+from retinue.simulator.circuit_plans import draw_circuits
+from retinue.simulator.faults import draw_collections, draw_elected, plan_of
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import SeedReport, Simulation

@@ -787,19 +787,6 @@ def draw_waiting(rng: random.Random) -> SeedPlan:
     )
 
 
-def draw_circuits(rng: random.Random) -> SeedPlan:
-    """Clients of proxies; in half of the runs with few faults, and in a quarter with leaders that forget early."""
-    plan = rng.choice((draw_mixed, draw_mixed, draw_elected, draw_scattered, draw_deserted))(rng)
-    is_calm = rng.random() < 0.5
-    faults = {fault: min(count, 2) if is_calm else count for fault, count in plan.faults.items()}
-    return _changed(plan, faults, clients=1, proxies=rng.randint(2, 3), circuit_keep_ms=rng.choice((0, 0, 0, 200.0)))
-
-
-def draw_forgetful(rng: random.Random) -> SeedPlan:
-    """Clients of proxies that stay away for longer than leaders keep their records and messages."""
-    return _changed(draw_circuits(rng), {}, circuit_keep_ms=200.0)
-
-
 _PROFILES = (
     (0.15, draw_scattered),
     (0.25, draw_deserted),

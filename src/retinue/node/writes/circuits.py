@@ -7,11 +7,13 @@ and sends again what has no reply. The rules here, each with a mutant in `simula
   those that changed nothing. A write that is in the record is answered, not run.
 - *Prefix.* The first failure that a retry might cure cuts the link, and nothing more of it runs. A link is valid in one
   epoch, and ends the older link of its circuit. So the effects of a circuit are a prefix of its requests.
+- *Slow commits.* While the leader has its quorum, the write timeout does not cut a link: the fence would time out too.
 - *Fence.* A link that resumes a round reads the record in the executor, behind the entries in flight, and commits it
   again. A replaced leader cannot do that.
 - *Owned pop receipts.* A blocking pop has a pop receipt instead of a record. The fence undoes it if its reply was lost.
 - *Horizons.* One row has the versions up to which records and messages may have been deleted. A circuit that needs an
-  older one is closed. A flush deletes that row too. While it exists, all messages are logged (`messages.py`).
+  older one is closed. A circuit neither writes nor subscribes before that row exists. While it does, all messages are
+  logged (`messages.py`), and only the flush of a large table deletes internal strings, and the row with them.
 """
 
 from __future__ import annotations
@@ -34,6 +36,9 @@ from retinue.node.writes.queue import InternalCommand, WriteQueue
 
 KEEP_MS = 600_000.0
 """How long a leader keeps the record of a circuit that has no link, and logs messages after the last circuit."""
+
+ROUND_MS = 30_000.0
+"""How long after the beginning of a round, or of a fence, its writes may outwait the write timeout."""
 
 SMALL_RECORD_BYTES = 16 << 10
 """A larger record is emptied as soon as the proxy has its replies."""
@@ -94,14 +99,22 @@ class Circuit:
         """That of a reply which the proxy has not acknowledged."""
         self.has_written = False
         """A write of this round may be in the log."""
+        self.deadline = 0.0
         self.has_record = self._has_ended = False
         self._record_bytes = 0
         self._circuits, self._link, self._replica = circuits, link, circuits.replica
+        self._host = circuits.queue.host
 
     @property
     def is_live(self) -> bool:
         """Whether the commands of this link may run, and its replies be sent."""
         return not self._has_ended and self._replica.serving and self._replica.epoch == self.epoch
+
+    @property
+    def outwaits_timeout(self) -> bool:
+        """Whether its commands go on waiting after the write timeout."""
+        leadership = self._replica.leadership
+        return self.is_live and leadership is not None and leadership.able and self._host.now_ms < self.deadline
 
     # --- rounds ---
 
@@ -114,9 +127,23 @@ class Circuit:
         """The proxy has passed on all replies before this position."""
         if self.pop_receipt:
             self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
-        self.pop_receipt, self.positions = b"", {}
+        self.pop_receipt, self.positions, self.deadline = b"", {}, self._host.now_ms + ROUND_MS
         self.replies = {position: reply for position, reply in self.unreplayed.items() if position >= first}
         self.has_written = bool(self.replies)
+
+    def await_horizons(self, then: Callable[[], None]) -> None:
+        """Call `then` once the horizons exist, or a full disk refuses all writes anyway. Otherwise cut the link."""
+
+        def after_attempt() -> None:
+            if self._circuits.has_horizons or self._replica.disk_low:
+                then()
+            else:
+                self.cut()
+
+        if self._circuits.has_horizons:
+            then()
+        else:
+            self._circuits.write_horizons(after_attempt)
 
     def acknowledge(self, answered: int) -> None:
         """The proxy has passed on all replies of the round, and has no further one."""
@@ -145,6 +172,11 @@ class Circuit:
         self.has_written |= state.has_written
         return self.write() if has_replies and state.has_written else ()
 
+    def record_flush(self, *, is_complete: bool) -> Writes:
+        """The record for an entry with the deletes of a flush."""
+        self.replies[self.position], self.has_written = b"+OK\r\n" if is_complete else UNKNOWN_REPLY, True
+        return self.write()
+
     def write(self) -> Writes:
         """The write of the record."""
         replies = self.replies
@@ -155,8 +187,8 @@ class Circuit:
         return [(self.name, internal_content(value))]
 
     def note_failure(self, commands: Sequence[object], result: Result) -> None:
-        """Cut the link, unless the disk is full: no failover cures that, and the client should learn of it."""
-        if result.outcome is not Outcome.NOT_WRITTEN or result.reason is not Reason.DISK_LOW:
+        """Cut the link, unless no failover cures the failure, so that the client should learn of it."""
+        if result.outcome is not Outcome.NOT_WRITTEN or result.reason not in (Reason.DISK_LOW, Reason.OLD_MEMBER):
             self.cut()
             return
         for command in commands:
@@ -174,6 +206,7 @@ class Circuit:
         `since` is set if writes from there on were sent before: they can have only versions above it.
         """
         self._circuits.pop_receipts.reclaim(self.id, answered)
+        self.deadline = self._host.now_ms + ROUND_MS
         if since is None:
             then(True)
         else:
@@ -230,13 +263,8 @@ class Fence:
         self, circuit: Circuit, circuits: Circuits, answered: int, since: int, then: Callable[[bool], None]
     ) -> None:
         self.keys = [circuit.name, HORIZONS_NAME, POP_RECEIPTS_NAME]
-        self._circuit, self._circuits, self._answered, self._since, self._then = (
-            circuit,
-            circuits,
-            answered,
-            since,
-            then,
-        )
+        self._circuit, self._circuits = circuit, circuits
+        self._answered, self._since, self._then = answered, since, then
         self._is_safe = False
 
     def run(self, state: State) -> Writes:
@@ -295,7 +323,7 @@ class Circuits(InternalCommand):
 
     @property
     def has_horizons(self) -> bool:
-        """Whether a later leader could tell what has been deleted. No round should start before."""
+        """Whether a later leader could tell what has been deleted."""
         return HORIZONS_NAME in self.replica.log.rows.internal_strings
 
     def has_messages_after(self, cursor: int) -> bool:

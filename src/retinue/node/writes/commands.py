@@ -172,9 +172,11 @@ class Flush(SoloWrite):
 
     A flush entry replaces the whole table. A database that shares the table gets a batch of deletes instead. If those
     exceed `limit_bytes`, they cannot be atomic anyway, so they are made in small parts that keep nobody waiting.
+
+    With `keeps_internal`, a table of up to `LISTED_KEYS` gets deletes too, which spare the internal strings.
     """
 
-    __slots__ = ("_limit_bytes", "database", "pop_receipts", "rest")
+    __slots__ = ("_limit_bytes", "circuit", "database", "keeps_internal", "pop_receipts", "rest")
 
     def __init__(
         self, finish: Finish, since_ms: float, deadline: float, database: Database | None = None, limit_bytes: int = 0
@@ -186,6 +188,8 @@ class Flush(SoloWrite):
         """The names that the previous part has left; after `prepare`, those for the next one."""
         self.pop_receipts: list[bytes] | None = None
         """The pop receipts that must go first, or a failover would bring their elements back."""
+        self.keeps_internal = False
+        self.circuit: LaneOwner | None = None
         self._limit_bytes = limit_bytes
 
     def prepare(self, log: Log, unproposed: Sequence[Iterable[str]], announce_long_step: Callable[[], None]) -> None:
@@ -210,7 +214,7 @@ class Flush(SoloWrite):
             if sum(map(len, names)) > LONG_BYTES:
                 announce_long_step()
             if all(size_bytes <= self._limit_bytes for size_bytes in accumulate(map(_delete_bytes, names))):
-                self._set_change(encode_batch(dict.fromkeys(names)))
+                self._delete(dict.fromkeys(names))
             else:
                 self._delete_part(iter(names))
 
@@ -222,13 +226,21 @@ class Flush(SoloWrite):
             if (size_bytes := size_bytes + _delete_bytes(name)) > FLUSH_PART_BYTES:
                 self.rest = names
                 break
-        self._set_change(encode_batch(deletes))
+        self._delete(deletes)
+
+    def _delete(self, deletes: dict[str, None]) -> None:
+        record = () if self.circuit is None else self.circuit.record_flush(is_complete=self.rest is None)
+        self._set_change(encode_batch(deletes | dict(record)))
 
     def list_keys(self, *sources: Table | Sequence[str]) -> None:
         """Make a flush entry. It lists these keys, unless they are too many."""
         keys = dict.fromkeys(_without_internal(chain(*sources))) if sum(map(len, sources)) <= LISTED_KEYS else None
-        is_listed = keys is not None and sum(map(len, keys)) <= LISTED_BYTES
-        self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys) if is_listed else b""))
+        if keys is None or sum(map(len, keys)) > LISTED_BYTES:
+            self._set_change(Change(Kind.FLUSH, ""))
+        elif self.keeps_internal:
+            self._delete(keys)
+        else:
+            self._set_change(Change(Kind.FLUSH, "", msgspec.json.encode(keys)))
 
 
 def _without_internal(names: Iterable[str]) -> list[str]:
@@ -258,13 +270,21 @@ class LaneOwner(Protocol):
     id: bytes
     position: int
     pop_receipt: bytes
+    deadline: float
 
     @property
     def is_live(self) -> bool:
         """Whether its commands may run."""
 
+    @property
+    def outwaits_timeout(self) -> bool:
+        """Whether its commands go on waiting after the write timeout."""
+
     def record(self, ran: Sequence[Command], state: State) -> Writes:
         """The write that must join the entry of these commands."""
+
+    def record_flush(self, *, is_complete: bool) -> Writes:
+        """The write that must join the deletes of a flush."""
 
     def note_failure(self, commands: Sequence[object], result: Result) -> None:
         """These commands are about to get a result other than `COMMITTED`."""

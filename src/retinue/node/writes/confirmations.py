@@ -3,13 +3,15 @@
 Such a write has no entry whose commit would prove that its node still led. A replaced leader would acknowledge the
 `DEL` of a key that only its successor has. So the reply waits for a strong read that begins after the command has run.
 That needs no sync, and the core serves all strong reads that wait with one round (`core/waits.py`).
+
+A write of a circuit that has timed out waits here too, until its version is trusted (`circuits.py`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from retinue.core.events import Outcome, ReadResult, Reason, Result, StrongRead
+from retinue.core.events import Outcome, ReadResult, Reason, Result, SessionRead, StrongRead
 from retinue.core.replica import Replica
 from retinue.node.requests import CoreResult, Requests
 from retinue.node.writes.host import Host
@@ -41,6 +43,17 @@ class Confirmations:
         call_id = self._requests.enter(on_read, deadline, _TIMEOUT)
         self._call_ids[call_id] = None
         self._host.post(StrongRead(call_id, "", deadline))
+
+    def await_commit(self, finish: Callable[[bool], None], result: Result, deadline: float) -> None:
+        """Tell `finish` whether the write with this unknown result has committed, in its epoch and by the deadline."""
+
+        def on_read(read: CoreResult) -> None:
+            del self._call_ids[call_id]
+            finish(read.reason is Reason.OK and self._replica.serving and self._replica.epoch == result.epoch)
+
+        call_id = self._requests.enter(on_read, deadline, _TIMEOUT)
+        self._call_ids[call_id] = None
+        self._host.post(SessionRead(call_id, "", result.epoch, result.version, deadline))
 
     def tick(self) -> None:
         """Give up if too few followers respond, as other writes do: the clients should look for another leader."""

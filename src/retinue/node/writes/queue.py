@@ -10,7 +10,7 @@ from functools import partial
 
 from retinue.core.events import Outcome, Reason, Reply, Result, Write
 from retinue.core.replica import Replica
-from retinue.node.requests import CoreResult, Requests
+from retinue.node.requests import UNKNOWN, CoreResult, Requests
 from retinue.node.writes.batch import Batch
 from retinue.node.writes.commands import Command, Lane, SoloWrite, Update
 from retinue.node.writes.confirmations import Confirmations
@@ -152,7 +152,8 @@ class WriteQueue:
         """Finish commands that have no entry, once this step is durable. `confirm`: confirm the leadership first."""
         finish = partial(self._finish_without_entry, lane, ran)
         if confirm:
-            self.confirmations.request(finish, result, lane.deadline)
+            deadline = lane.deadline if lane.circuit is None else max(lane.deadline, lane.circuit.deadline)
+            self.confirmations.request(finish, result, deadline)
         else:
             self._replies.append(Reply(self._requests.enter(finish, self.host.now_ms + self.timeout_ms), result))
 
@@ -179,6 +180,11 @@ class WriteQueue:
     def _finish_lane(self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result) -> None:
         """Deliver a result. Only now may the next commands of the lane run (*one entry per lane*)."""
         if lane.circuit is not None and result.outcome is not Outcome.COMMITTED:
+            if result.reason is Reason.TIMEOUT and result.version and lane.circuit.outwaits_timeout:
+                self.pending += len(commands)
+                finish = partial(self._finish_late, lane, commands, result)
+                self.confirmations.await_commit(finish, result, lane.circuit.deadline)
+                return
             lane.circuit.note_failure(commands, result)
         for command in commands:
             try:
@@ -188,6 +194,12 @@ class WriteQueue:
         lane.is_active = False
         if lane.commands:
             self._enqueue(lane)
+
+    def _finish_late(
+        self, lane: Lane, commands: Sequence[Command | SoloWrite], result: Result, is_committed: bool
+    ) -> None:
+        committed = Result(Outcome.COMMITTED, Reason.OK, result.version, result.epoch)
+        self._finish_without_entry(lane, commands, committed if is_committed else UNKNOWN)
 
     def refuse(self, reason: Reason, until_ms: float) -> None:
         """Refuse all writes without a version whose deadline is at most `until_ms`. None of them is written."""
@@ -202,6 +214,9 @@ class WriteQueue:
         for batch in late:
             self.host.on_refused(batch.commands)
             self._finish_batch(batch, result)
+        for lane in self.lanes if reason is Reason.EXPIRED else ():
+            if lane.deadline <= until_ms and lane.circuit is not None and lane.circuit.outwaits_timeout:
+                lane.deadline = self.host.now_ms + self.timeout_ms
         self.refuse_lanes(result, until_ms)
 
     def refuse_lanes(self, result: Result, until_ms: float = math.inf) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from retinue.core.entries import ROW_BYTES, Kind
 from retinue.core.events import Outcome, Reason, Result
 from retinue.core.leader import Leadership
-from retinue.core.names import MARK_START, TAKEN_JOBS_NAME
+from retinue.core.names import HORIZONS_NAME, MARK_START, TAKEN_JOBS_NAME
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
 from retinue.node.limits import LONG_BYTES
@@ -251,8 +251,12 @@ class StepRunner:
         queue, log = self._queue, leadership.log
         # A stream of flushes would starve the commands that wait for them, and a take-over may yet find the mark.
         is_deleting = log.trusted < self._flush_version <= log.last
-        is_too_early = log.flushes or (flush.database is not None and (is_deleting or not leadership.recovered))
-        if not self._host.members_speak(FLUSH_PROTOCOL):
+        flush.circuit, flush.keeps_internal = lane.circuit, HORIZONS_NAME in log.rows.internal_strings
+        may_delete = flush.database is not None or flush.keeps_internal
+        is_too_early = log.flushes or (may_delete and (is_deleting or not leadership.recovered))
+        if lane.circuit is not None and not lane.circuit.is_live:
+            queue.refuse_lane(lane, Result(Outcome.NOT_WRITTEN, Reason.NOT_LEADER))
+        elif not self._host.members_speak(FLUSH_PROTOCOL):
             queue.reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
         elif is_too_early or self._messages.lacks_versions or not self._pop_receipts.drop_before(flush):
             queue.hold(lane)

@@ -21,7 +21,7 @@ def proxy(client: ClientState, arguments: list[bytes]) -> None:
     node = client.node
     if word_of(word) != "OPEN" or not _ID.fullmatch(circuit_id) or client.psync_replica is not None:
         raise CommandError("ERR PROXY is only for `retinue proxy`")
-    if integer_of(version) != VERSION or (word_of(mode) == "NEW" and not node.circuits.are_possible):
+    if not 0 < integer_of(version) <= VERSION or (word_of(mode) == "NEW" and not node.circuits.are_possible):
         raise CommandError(f"{UNSUPPORTED} the proxy or a member runs another release")
     if node.cluster.is_disk_low:  # A new client should still read, and learn why it cannot write.
         raise CommandError(f"{UNSUPPORTED if word_of(mode) == 'NEW' else RETRY} the disk of the leader is nearly full")

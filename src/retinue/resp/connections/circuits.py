@@ -137,13 +137,15 @@ class CircuitConnection(RespConnection):
             self._restore(header)
 
     def _begin_round(self, header: Round) -> None:
-        self._round, self.requests.parsed = header, header.first
+        self._round, self.requests.parsed = header, header.first + header.is_empty
         self.has_failed_write &= header.continues
         if header.held_since is None:
             self._left_at.clear()
         self.circuit.begin_round(header.first)
-        if self._attach() and not self.node.circuits.has_horizons:
-            self.node.circuits.write_horizons(partial(self.defer_reply().fill, b""))
+        if self._attach() and header.is_empty:
+            self.circuit.await_horizons(partial(self.defer_reply().fill, b""))
+        elif header.is_empty:
+            self.write(b"")
 
     def _attach(self) -> bool:
         """Whether the link is that of its circuit now. It must be authenticated before it may end another."""
@@ -342,6 +344,7 @@ class CircuitConnection(RespConnection):
     def _header(self, answered: int, is_blocked: bool) -> Replies:
         circuit, cursor = self.circuit, max(self.cursor, self.server.pubsub.cursor)
         header = Replies(answered, cursor, circuit.needs_acknowledgement, is_blocked and not circuit.has_written)
+        header.has_horizons = self.node.circuits.has_horizons
         if (state := self._state()) != self._reported_state:
             self._reported_state, header.state = state, msgspec.msgpack.encode(state)
         if self._subscription_changes:

@@ -13,7 +13,8 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-VERSION = 1
+VERSION = 2
+"""Nodes also serve a proxy of version 1, which sends no empty round."""
 
 RETRY, UNSUPPORTED, FOREIGN = "TRYAGAIN", "NOCIRCUITS", "WRONGCLUSTER"
 """The codes with which a node refuses `PROXY OPEN`."""
@@ -33,6 +34,8 @@ class Round(msgspec.Struct, array_like=True, tag=0):
     """How long ago the round was first sent; a blocking command gets the rest of its timeout."""
     held_since: int | None = None
     """If a failover has delayed the round: the cursor at its arrival, from which a new subscription gets messages."""
+    is_empty: bool = False
+    """It has no request, but takes one position. It is answered once the cluster has its horizons."""
 
 
 class Resume(msgspec.Struct, array_like=True, tag=1):
@@ -78,6 +81,7 @@ class Replies(msgspec.Struct, array_like=True, tag=4):
     """Requests that `Resume` has to include from now on, or no longer."""
     retry_as: list[bytes] | None = None
     """What to send instead of the blocked request, if it has to be sent again."""
+    has_horizons: bool = False
 
 
 class Notice(msgspec.Struct, array_like=True, tag=5):
