@@ -14,29 +14,16 @@ from tests.resp.serving import encoded
 from tests.resp.test_differential import CLEAR, DUMP, STEPS, Server, disagreements, parsed
 
 
-def turns_for_failover(turns):
-    """The pipelines that the proxy promises to hide a failover in: none with a flush, or between WATCH and EXEC."""
-    is_watching = False
-    for index, turn in enumerate(turns):
-        names = [request[0].lower() for request in turn.requests]
-        is_watching |= b"watch" in names
-        if not is_watching and not {b"flushall", b"flushdb", b"script"} & {*names} and len(names) > 2:
-            yield index
-        is_watching &= names[-1] not in (b"exec", b"discard")
-
-
 def compare(proxied, valkey_port, seed, has_failover):
     protocols = [2 + (seed >> connection & 1) for connection in range(CONNECTIONS)]
     turns = [CLEAR, *Sequence(seed).rounds(STEPS)]
-    candidates = [*turns_for_failover(turns)]
+    candidates = [index for index, turn in enumerate(turns) if len(turn.requests) > 2]
     fatal = random.Random(seed).choice(candidates) if has_failover and candidates else None
     with ExitStack() as stack:
         ours, theirs = Server(stack, proxied.port, protocols), Server(stack, valkey_port, protocols)
         queued, xdels = [[] for _ in protocols], []
         for index, turn in enumerate(turns):
             conn = ours._connections[turn.connection]
-            if index == fatal:
-                proxied.connect()  # After a flush, this waits until the horizons are written again.
             with proxied.losing_replies() if index == fatal else nullcontext():
                 conn.send(b"".join(encoded(*request) for request in turn.requests))
             replies = [parsed(io.BytesIO(conn.reply())) for _ in turn.requests]

@@ -1,11 +1,14 @@
 """Clients of the proxy through the death of a leader, and of the proxy."""
 
 import hashlib
+import time
+from contextlib import closing
 
 import pytest
 
+from retinue.node.writes.commands import LISTED_KEYS
 from tests.proxy.serving import Proxied, ask, read, send
-from tests.resp.serving import encoded
+from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 
 # Each pipeline has its own connection: what it has sent before, what it sends as the leader dies, and those replies.
@@ -25,15 +28,31 @@ LOST_REPLIES = [
     ("HELLO 3; CLIENT SETNAME kept", "HSET map f v; HGETALL map; CLIENT GETNAME", ":1 %1 $1 f $1 v $4 kept"),
 ]
 
+# What a client sends before the failover, what another does then, and the reply of an EXEC after it.
+WATCHES = [
+    ("WATCH absent", "SET unrelated 1", "*1 +OK"),
+    ("SET same 1; WATCH same", "GET same", "*1 +OK"),
+    ("SELECT 4; RPUSH same 1; WATCH same absent", "PING", "*1 +OK"),
+    ("SET changed 1; WATCH changed", "SET changed 1", "*-1"),
+    ("SET deleted 1; WATCH deleted", "DEL deleted", "*-1"),
+    ("SET expired 1 PX 500; WATCH expired", "PING", "*-1"),
+    ("WATCH created", "SET created 1", "*-1"),
+    ("WATCH transient", "SET transient 1; DEL transient", "*-1"),
+    ("WATCH " + " ".join(f"many{number}" for number in range(1001)), "PING", "*-1"),
+]
+
 
 def test_lost_replies_are_recovered_and_nothing_runs_twice():
     with Proxied(tls=True, require_token=True) as proxied:
-        subscriber, publisher, watcher, reader, *conns = (proxied.connect() for _ in range(4 + len(LOST_REPLIES)))
+        subscriber, publisher, reader, *conns = (proxied.connect() for _ in range(3 + len(LOST_REPLIES)))
         for conn, (before, _, _) in zip(conns, LOST_REPLIES, strict=True):
             ask(conn, before)
         sha = ask(publisher, "SCRIPT LOAD 'return 7'").split()[1]
         ask(subscriber, "SUBSCRIBE news; PSUBSCRIBE n*")
-        ask(watcher, "WATCH other")
+        watchers = [proxied.connect() for _ in WATCHES]
+        for watcher, (before, _, _) in zip(watchers, WATCHES, strict=True):
+            ask(watcher, before)
+        ask(publisher, ";".join(between for _, between, _ in WATCHES))
         send(reader, "XREAD BLOCK 0 STREAMS log $")
         wait_until(lambda: "blocked_clients:1" in ask(publisher, "INFO clients"))
 
@@ -47,21 +66,50 @@ def test_lost_replies_are_recovered_and_nothing_runs_twice():
         ask(publisher, "PUBLISH news 2")
         each = "*3 $7 message $4 news $1 {0} *4 $8 pmessage $2 n* $4 news $1 {0}"
         assert read(subscriber, 4) == f"{each.format(1)} {each.format(2)}"
-        assert ask(watcher, "MULTI; SET other 1; EXEC") == "+OK +QUEUED *-1"
+        executed = [ask(watcher, "MULTI; SET result 1; EXEC") for watcher in watchers]
+        assert executed == [f"+OK +QUEUED {reply}" for _, _, reply in WATCHES]
         assert ask(publisher, f"EVALSHA {sha} 0; LLEN popped; LLEN jobs; LLEN from; LLEN empty") == ":7 :1 :1 :1 :1"
         assert ask(publisher, "MGET counter watched open scripted") == "*4 $1 1 $1 1 $1 2 $1 1"
         assert "closed the client" not in proxied.cluster.proxy_log()
 
 
-def test_a_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated():
+def test_the_first_write_of_a_cluster_and_a_flush_take_effect_once():
+    with Proxied() as proxied, closing(Raw(proxied.port)) as first:
+        with proxied.losing_replies():
+            send(first, "INCR first")
+        assert read(first, 1) == ":1"
+        subscriber = proxied.connect()
+        ask(subscriber, "SUBSCRIBE news")
+        direct = proxied.direct()
+        with proxied.losing_replies():
+            send(first, "FLUSHALL")
+            time.sleep(0.1)
+            send(direct, "SET later 1")
+        assert (read(first, 1), ask(first, "KEYS *")) == ("+OK", "*1 $5 later")
+        ask(first, "PUBLISH news 1")
+        assert read(subscriber, 1) == "*3 $7 message $4 news $1 1"
+        assert "closed the client" not in proxied.cluster.proxy_log()
+
+
+@pytest.mark.long
+def test_a_large_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated():
     with Proxied() as proxied:
         conn = proxied.connect()
-        ask(conn, "SET a 1")
+        assert conn("MSET", *range(2 * LISTED_KEYS + 2)) == b"+OK"
         with proxied.losing_replies():
             send(conn, "FLUSHALL; SET after 1")
         assert conn.rest() == b""
-        assert "its FLUSHALL has no reply" in proxied.cluster.proxy_log()
-        assert ask(proxied.connect(), "GET after") == "$-1"
+        assert "may have been deleted, by a flush" in proxied.cluster.proxy_log()
+        assert ask(proxied.connect(), "DBSIZE") == ":0"
+
+
+def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
+    with Proxied(write_timeout_ms=50, min_delay_ms=120, max_delay_ms=120) as proxied:
+        assert proxied.direct()("SET", "direct", 1).startswith(b"-UNKNOWN")
+        conns = [proxied.connect() for _ in range(3)]
+        for conn in conns:
+            send(conn, "INCR shared; DEL absent")
+        assert sorted(read(conn, 2) for conn in conns) == [":1 :0", ":2 :0", ":3 :0"]
 
 
 def test_the_scripts_of_direct_clients_outlast_a_flush_and_a_failover():

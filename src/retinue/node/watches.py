@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator, Container, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
@@ -45,6 +45,7 @@ SLICE_S = 0.02
 
 CHUNK_BYTES = 64 << 10
 RECENT_BYTES = 4 << 20
+SEARCHED_VERSIONS = 10_000
 
 
 class WatchUpdate(NamedTuple):
@@ -167,6 +168,22 @@ class Watches:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(quiet_until_s - time.monotonic()):
                         await self._advanced.wait()
+
+    async def may_have_written(self, names: Container[str], after: int) -> bool:
+        """Whether a trusted version above `after` has written one of these keys, or a short search cannot tell."""
+        try:
+            upto = await self._driver.durable_prefix()
+            self._refuse_flushed(after)
+            while 0 < upto - after <= SEARCHED_VERSIONS:
+                self._refuse_compacted(after)
+                chunk = self._read(after, upto)
+                if any(name in names for written in chunk for name, _ in written.rows):
+                    return True
+                after = chunk[-1].version
+                await asyncio.sleep(0)
+        except (Compacted, NotServing, StorageError):
+            return True
+        return after != upto
 
     def stop(self) -> None:
         """End all watchers immediately at shutdown, and accept no more."""

@@ -171,7 +171,7 @@ class Circuit:
     def _note(self, replies: Replies) -> None:
         self._cursor = replies.cursor
         self._ports.cursor = max(self._ports.cursor, replies.cursor)
-        # A client without a token, or a full disk, gets the reply to an empty round without horizons.
+        # The empty round of a client without a token is answered without horizons.
         is_awaited = replies.answered > self.answered and self._is_round_empty
         self._awaits_horizons = not (replies.has_horizons or is_awaited)
         if not self.is_ready:

@@ -132,18 +132,11 @@ class Circuit:
         self.has_written = bool(self.replies)
 
     def await_horizons(self, then: Callable[[], None]) -> None:
-        """Call `then` once the horizons exist, or a full disk refuses all writes anyway. Otherwise cut the link."""
-
-        def after_attempt() -> None:
-            if self._circuits.has_horizons or self._replica.disk_low:
-                then()
-            else:
-                self.cut()
-
+        """Call `then` once the horizons exist. Cut the link if an attempt to write them fails."""
         if self._circuits.has_horizons:
             then()
         else:
-            self._circuits.write_horizons(after_attempt)
+            self._circuits.write_horizons(lambda: then() if self._circuits.has_horizons else self.cut())
 
     def acknowledge(self, answered: int) -> None:
         """The proxy has passed on all replies of the round, and has no further one."""

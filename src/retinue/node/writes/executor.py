@@ -116,6 +116,8 @@ class Executor:
 
     def watch(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
         """Watch a key whose current row is `row`. A pending write takes effect later, so it counts as a change."""
+        if not watched.versions:
+            watched.since = self.replica.log.trusted
         self.watched_keys.add(watched, key, row, self.replica.epoch)
         leadership = self.replica.leadership
         if leadership is not None and (leadership.undecided(key) or leadership.transfer.held):

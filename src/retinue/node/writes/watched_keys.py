@@ -15,7 +15,7 @@ class WatchedKeys:
     before `WATCH` changes nothing.
     """
 
-    __slots__ = ("epoch", "is_dirty", "versions")
+    __slots__ = ("epoch", "is_dirty", "since", "versions")
 
     def __init__(self) -> None:
         self.versions: dict[str, int] = {}
@@ -23,6 +23,8 @@ class WatchedKeys:
         self.is_dirty = False
         self.epoch = 0
         """The epoch at the first `WATCH`. Puts under another leader bypass this node's executor."""
+        self.since = 0
+        """The trusted version at the first `WATCH`."""
 
     def is_broken(self, epoch: int, find: Callable[[str], Row | None]) -> bool:
         """Whether a key may have been written since it was watched. `find` returns its current row, in `epoch`."""

@@ -23,9 +23,10 @@ def proxy(client: ClientState, arguments: list[bytes]) -> None:
         raise CommandError("ERR PROXY is only for `retinue proxy`")
     if not 0 < integer_of(version) <= VERSION or (word_of(mode) == "NEW" and not node.circuits.are_possible):
         raise CommandError(f"{UNSUPPORTED} the proxy or a member runs another release")
-    if node.cluster.is_disk_low:  # A new client should still read, and learn why it cannot write.
-        raise CommandError(f"{UNSUPPORTED if word_of(mode) == 'NEW' else RETRY} the disk of the leader is nearly full")
-    if not (node.cluster.serving and client.server.sentinel_events.is_leading):
+    # With a full disk, a client should still read, and learn why it cannot write.
+    if node.cluster.is_disk_low and word_of(mode) == "NEW" and not node.circuits.has_horizons:
+        raise CommandError(f"{UNSUPPORTED} the disk of the leader is nearly full")
+    if not (node.cluster.serving and (client.server.sentinel_events.is_leading or node.cluster.is_disk_low)):
         raise CommandError(f"{RETRY} this node does not lead")
     if cluster_id != node.cluster.cluster_id.encode():
         raise CommandError(f"{FOREIGN} this node belongs to another cluster")

@@ -7,6 +7,7 @@ changes of the client's state, which the proxy keeps for the next leader.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
@@ -24,7 +25,7 @@ from retinue.resp.connections.requests import RequestBuffer
 from retinue.resp.connections.slots import Slot
 from retinue.resp.connections.states import QUEUED
 from retinue.resp.execution.blocking import Blocking
-from retinue.resp.execution.transactions import TransactionState
+from retinue.resp.execution.transactions import PortableWatch, TransactionState
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol import frames
 from retinue.resp.protocol.frames import Acknowledge, Closed, Notice, Replies, Resume, Round, frame, request
@@ -42,7 +43,7 @@ HEADER_LIMIT_BYTES = 128 << 10
 
 
 class _State(msgspec.Struct, array_like=True):
-    """What a client has set up. The last three fields only show whether the requests of `Resume` have restored it."""
+    """What a client has set up. `subscriptions`, `queued` and `is_failed` show whether `Resume` has restored it."""
 
     token: bytes
     protocol: int
@@ -53,6 +54,7 @@ class _State(msgspec.Struct, array_like=True):
     subscriptions: int
     queued: int
     is_failed: bool
+    watch: PortableWatch | None = None
 
 
 class _CountedRequests(RequestBuffer):
@@ -85,6 +87,7 @@ class CircuitConnection(RespConnection):
         self._round, self._is_receiving = Round(0), False
         self._resume: Resume | None = None
         """Set until the circuit has resumed. Its output is dropped until then."""
+        self._watch_check: asyncio.Task[None] | None = None
         self._reported_state = self._state()
         self._retry_as: list[bytes] | None = None
         self._left_at: dict[bytes, int] = {}
@@ -244,7 +247,7 @@ class CircuitConnection(RespConnection):
         queued = len(transaction.commands) if transaction.begun else -1
         return _State(
             *(self.token, self.negotiated_protocol, self.view.database.number, self.name, dict(self.library)),
-            *(transaction.is_watching, len(self.subscriptions), queued, transaction.failed),
+            *(transaction.is_watching, len(self.subscriptions), queued, transaction.failed, transaction.portable_watch),
         )
 
     def _restore(self, resume: Resume) -> None:
@@ -264,12 +267,21 @@ class CircuitConnection(RespConnection):
         self.protocol = self.negotiated_protocol = state.protocol
         self.view, self.name = self.server.views[state.database], state.name
         self.library |= state.library
-        if state.is_watching:
+        if state.watch is not None and self.role is not Role.PUBLIC:
+            self._watch_check = self.transaction.restore_watch(state.watch)
+        elif state.is_watching:
             self.transaction.break_watch(self.view)
 
-    def _fence(self, resume: Resume) -> None:
-        slot = self.defer_reply()
-        if self._state() != self._reported_state:
+    @property
+    def _is_leading(self) -> bool:
+        return self.server.sentinel_events.is_leading
+
+    def _fence(self, resume: Resume, slot: Slot) -> None:
+        if self._watch_check is not None and not self._watch_check.done():
+            self._watch_check.add_done_callback(lambda _: self._fence(resume, slot))
+        elif not self.circuit.is_live or (self._reported_state.subscriptions and not self._is_leading):
+            self.circuit.cut()
+        elif msgspec.structs.replace(self._state(), watch=self._reported_state.watch) != self._reported_state:
             self._close("this leader has refused its subscriptions or its open transaction")
         elif self._attach():
             self.circuit.resume(resume.answered, resume.since, partial(self._after_fence, resume, slot))
@@ -358,7 +370,7 @@ class CircuitConnection(RespConnection):
         elif self.closing:
             self._close("the node has ended it")
         elif self._resume is not None and not self._is_receiving:
-            self._fence(self._resume)
+            self._fence(self._resume, self.defer_reply())
 
     # --- the end ---
 
@@ -369,7 +381,7 @@ class CircuitConnection(RespConnection):
 
     def end(self) -> None:
         """Close the circuit after the pending replies, or only cut the link if the node stops leading."""
-        if self.circuit.is_live and self.server.sentinel_events.is_leading and not self.server.is_stopping:
+        if self.circuit.is_live and self._is_leading and not self.server.is_stopping:
             super().end()
         else:
             self.circuit.cut()

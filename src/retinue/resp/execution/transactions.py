@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from retinue.core.events import Outcome, Result
 from retinue.core.names import Database
@@ -22,6 +25,17 @@ if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
 
 _WRITE = Role.WRITE  # Each access to an enum member costs a lookup.
+
+PORTABLE_KEYS, PORTABLE_LENGTH = 1000, 10_000
+"""A circuit takes so many watched keys to its next link, if their names have at most this total length."""
+
+
+class PortableWatch(msgspec.Struct, array_like=True):
+    """What another leader needs to tell whether watched keys have been written. See `WatchedKeys`."""
+
+    versions: dict[str, int]
+    since: int
+    mark: str
 
 
 class TransactionState:
@@ -73,6 +87,29 @@ class TransactionState:
     def is_watching(self) -> bool:
         """Whether any key is watched."""
         return bool(self._watched.versions)
+
+    @property
+    def portable_watch(self) -> PortableWatch | None:
+        """`None` if no key is watched, or too many, or one has been written."""
+        watched, versions = self._watched, self._watched.versions
+        if watched.is_dirty or not 0 < len(versions) <= PORTABLE_KEYS or sum(map(len, versions)) > PORTABLE_LENGTH:
+            return None
+        return PortableWatch(dict(versions), watched.since, self._mark)
+
+    def restore_watch(self, watch: PortableWatch) -> asyncio.Task[None]:
+        """Watch the keys of another link. No EXEC may run before the task is done."""
+        log = self._node.replica.log
+        for key in watch.versions:
+            self._node.watch_key(self._watched, key, None)
+        self._watched.versions, self._mark = dict(watch.versions), watch.mark
+        self._watched.is_dirty |= any(key in log.versions_of for key in watch.versions)
+        return asyncio.create_task(self._check_absent_keys(watch))
+
+    async def _check_absent_keys(self, watch: PortableWatch) -> None:
+        """Only the log tells whether a key that was absent has had a value in between."""
+        absent = {key for key, version in watch.versions.items() if not version}
+        if absent and await self._node.watches.may_have_written(absent, watch.since):
+            self._watched.is_dirty = True
 
     def break_watch(self, view: View) -> None:
         """Let the next EXEC do nothing: its keys were watched on another link, and may have changed since."""

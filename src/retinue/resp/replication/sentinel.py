@@ -226,8 +226,14 @@ class SentinelEvents:
                 self._down.discard(name)
 
     def _disconnect_clients(self) -> None:
-        """Close all connections but those that only follow events: this node no longer leads, or cannot write."""
+        """Close all connections but those that only follow events: this node no longer leads, or cannot write.
+
+        The circuits of a leader with a full disk stay: their proxy finds a successor, and there may be none.
+        """
+        keeps_circuits = self._node.cluster.leads and self._node.cluster.is_disk_low
         for connection in list(self._server.connections.values()):
+            if keeps_circuits and connection.proxied is not None:
+                continue
             if not connection.subscriptions or connection.subscriptions.needing_leader:
                 connection.end()
             elif not all(map(_EVENT_PATTERN.fullmatch, connection.subscriptions.patterns)):
