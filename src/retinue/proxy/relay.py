@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import sys
 import time
 from collections import deque
 from typing import TYPE_CHECKING, cast
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, cast
 from retinue.proxy.circuit import Circuit
 from retinue.proxy.discovery import Leader
 from retinue.resp.protocol import frames
-from retinue.resp.protocol.parser import BULK_MAX, Oversized, RequestParser
+from retinue.resp.protocol.parser import BULK_MAX, RequestParser
 from retinue.resp.protocol.replies import OK, error
 from retinue.settings import join_address
 from retinue.tls.layer import TlsLayer
@@ -34,7 +35,7 @@ SILENT_S = 5.0
 """A link is replaced if it is silent for so long while its leader responds. That sends a frame each second."""
 
 OUTAGE_S = 120.0
-"""A client whose request has had no working link for so long is closed."""
+"""A client whose request has had no working link for so long is closed. So is one that is stuck in sending."""
 
 _TOO_MANY_CLIENTS = b"-ERR max number of clients"
 _RETRY, _FOREIGN = (f"-{code} ".encode() for code in (frames.RETRY, frames.FOREIGN))
@@ -121,20 +122,24 @@ class Relay(asyncio.Protocol):
         self.link: Link | None = None
         self._server, self._discovery = server, server.discovery
         self._circuit = Circuit(secrets.token_urlsafe(16).encode(), self)
-        self._parser = RequestParser(BULK_MAX, server.memory_bytes)
+        self._parser = RequestParser(BULK_MAX, sys.maxsize)
         self._input: deque[bytes] = deque()
-        self._input_bytes = 0
+        self._input_bytes = self._unread_bytes = 0
+        self._reply_bytes = 0
+        """The largest write since the client had read everything. The transport keeps all of it until its end."""
         self._cluster_id = self._problem = ""
         self._is_plain = self._is_closed = self._has_eof = self._is_output_full = self._is_paused = False
         self._retry: asyncio.TimerHandle | None = None
         self._retry_s = RETRY_S
-        self._served_s = time.monotonic()
+        self._served_s = self._read_s = time.monotonic()
 
     @property
     def buffered_bytes(self) -> int:
         """The memory that it holds, about."""
-        transports = [self.transport, None if self.link is None else self.link.transport]
-        unsent_bytes = sum(each.get_write_buffer_size() for each in transports if each is not None)
+        if unsent_bytes := self.transport.get_write_buffer_size():
+            unsent_bytes = max(unsent_bytes, self._reply_bytes)
+        if self.link is not None and self.link.transport is not None:
+            unsent_bytes += self.link.transport.get_write_buffer_size()
         return self._input_bytes + self._parser.buffered_bytes + self._circuit.buffered_bytes + unsent_bytes
 
     # --- the ports of the circuit ---
@@ -156,6 +161,8 @@ class Relay(asyncio.Protocol):
     def send_to_client(self, *chunks: bytes) -> None:
         """Pass on replies and messages. If that fails, the client has left without them."""
         if not self.transport.is_closing():
+            kept_bytes = self._reply_bytes if self.transport.get_write_buffer_size() else 0
+            self._reply_bytes = max(kept_bytes, sum(map(len, chunks)))
             self.transport.writelines(chunks)
         if self.transport.is_closing():
             self.close("")
@@ -175,6 +182,9 @@ class Relay(asyncio.Protocol):
             self._is_closed = True
             self._circuit.leave()
             self._end_link(flushes=flushes)
+            # A relay is in reference cycles, so its buffers would otherwise stay until a full garbage collection.
+            self._input.clear()
+            self._input_bytes, self._parser, self._circuit = 0, RequestParser(0, 0), Circuit(b"", self)
         if flushes:
             self.transport.close()
         else:
@@ -201,8 +211,8 @@ class Relay(asyncio.Protocol):
         """Add input. Until the first link is open, it is not known whether it has to be parsed."""
         self._input.append(data)
         self._input_bytes += len(data)
-        self._server.track(len(data))
         self._advance()
+        self._server.track(len(data))
 
     def eof_received(self) -> bool:
         """Reply to what the client has sent, as far as that needs no waiting: it may be gone."""
@@ -234,10 +244,10 @@ class Relay(asyncio.Protocol):
                 self.send_to_leader(data)
                 continue
             for arguments in parser.feed(data):
-                if type(arguments) is Oversized:
-                    self.close("its request exceeds the memory of the proxy")
-                    return
                 circuit.waiting.add(arguments, frames.request(*arguments), self._discovery.cursor)
+            if parser.buffered_bytes + parser.missing_bytes > (limit_bytes := self._server.request_bytes):
+                self.close(f"its request exceeds {limit_bytes >> 20} MiB: give the proxy more memory")
+                return
         if parser.foreign:
             self.close(f"it speaks {parser.foreign}; the proxy takes redis://, without TLS", flushes=False)
         elif self._has_eof and self._problem:
@@ -311,7 +321,6 @@ class Relay(asyncio.Protocol):
         if self._is_plain:
             self.send_to_client(data)
             return
-        self._server.track(len(data))
         circuit, answered, was_ready = self._circuit, self._circuit.answered, self._circuit.is_ready
         try:
             circuit.receive(data)
@@ -323,6 +332,7 @@ class Relay(asyncio.Protocol):
             self._problem, self._retry_s = "", RETRY_S
         if not self._is_closed and (self._input or self._has_eof or self._parser.error):
             self._advance()
+        self._server.track(len(data))
 
     def lose_link(self, problem: str) -> None:
         """Try again soon. Bytes that were passed on unchanged cannot be sent again."""
@@ -345,6 +355,7 @@ class Relay(asyncio.Protocol):
 
     def tick(self, now_s: float, responding_s: float) -> None:
         """Replace a silent link, and give up after a long outage. The leader has responded since `responding_s`."""
+        self._close_if_stuck(now_s)
         circuit, link = self._circuit, self.link
         is_waiting = circuit.has_requests or bool(self._input)
         if self._is_closed or self._is_plain or self._is_output_full:
@@ -358,3 +369,11 @@ class Relay(asyncio.Protocol):
             self.close(f"no leader has served it for {OUTAGE_S:g} s ({self._problem or 'none responds'})")
         elif link is not None and is_silent and expects_frames and now_s > responding_s + SILENT_S:
             self.lose_link("its link is silent")
+
+    def _close_if_stuck(self, now_s: float) -> None:
+        """A client that reads only after a pipeline which exceeds the read-ahead would wait, and hold that, forever."""
+        unread_bytes = self.transport.get_write_buffer_size() if self._is_paused and self._is_output_full else 0
+        if not unread_bytes or unread_bytes != self._unread_bytes:
+            self._unread_bytes, self._read_s = unread_bytes, now_s
+        elif now_s > self._read_s + OUTAGE_S:
+            self.close(f"it has read no reply for {OUTAGE_S:g} s, and no more of its pipeline fits", flushes=False)

@@ -36,6 +36,8 @@ class ProxyServer:
     def __init__(self, find_access: Callable[[], Access], *, needs_tokens: bool = False) -> None:
         self.discovery = Discovery(find_access, self._follow_leader, needs_tokens=needs_tokens)
         self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
+        self.request_bytes = self.memory_bytes // 2
+        """The limit of one request. For a moment, it takes four times its size."""
         self.relays: dict[Relay, None] = {}
         open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
         self._max_clients = min(MAX_CLIENTS, max((open_files - RESERVED_FILES) // 2, 1))
@@ -91,12 +93,11 @@ class ProxyServer:
         """Account for bytes that have arrived. Above the limit, close the clients that hold the most."""
         self._unchecked_bytes += size_bytes
         if 32 * self._unchecked_bytes > self.memory_bytes:
-            self._loop.call_soon(self._check_memory)
-            self._buffered_bytes, self._unchecked_bytes = self._buffered_bytes + self._unchecked_bytes, 0
+            self._check_memory()  # At once: one turn of the loop may read megabytes from every client.
 
     def _check_memory(self) -> None:
         buffered = {relay: relay.buffered_bytes for relay in self.relays}
-        self._buffered_bytes = sum(buffered.values())
+        self._buffered_bytes, self._unchecked_bytes = sum(buffered.values()), 0
         while self._buffered_bytes > self.memory_bytes:
             largest = max(buffered, key=buffered.__getitem__)
             self._buffered_bytes -= buffered.pop(largest)

@@ -1,0 +1,65 @@
+"""How long the proxy lets a client wait for a leader."""
+
+import os
+import signal
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from retinue import LocalCluster
+from retinue.cluster.ports import free_ports
+from retinue.proxy.relay import OUTAGE_S
+from tests.fast_forward import is_silent
+from tests.proxy.process import ProxyProcess
+from tests.proxy.serving import ask, read, send
+from tests.waiting import wait_until
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
+    """All cases share one wait."""
+    with ExitStack() as stack:
+        clusters = {"dead": 1, "frozen": 1, "no quorum": 3, "healthy": 3}
+        clusters = {name: stack.enter_context(LocalCluster(size)) for name, size in clusters.items()}
+        proxies = {name: stack.enter_context(ProxyProcess(cluster.urls)) for name, cluster in clusters.items()}
+        worker, producer = (proxies["healthy"].connect() for _ in range(2))
+        assert ask(producer, "PING") == "+PONG"
+        send(worker, "BLPOP jobs 0")
+        wait_until(lambda: "blocked_clients:1" in ask(producer, "INFO clients"))
+        clusters.pop("healthy").leader.kill()
+        waiting = {(name, kind): proxies[name].connect() for name in clusters for kind in ("writer", "worker")}
+        idle = {name: proxies[name].connect() for name in clusters}
+        for name, conn in idle.items():
+            assert ask(conn, "SELECT 1; INCR n") == "+OK :1"
+            assert ask(waiting[name, "writer"], "INCR n") == ":1"
+            send(waiting[name, "worker"], "BLPOP jobs 0")
+            wait_until(lambda conn=conn: "blocked_clients:1" in ask(conn, "INFO clients"))
+
+        begun_s = time.monotonic()
+        frozen_pid = clusters["frozen"].leader.pid
+        os.kill(frozen_pid, signal.SIGSTOP)
+        killed = [clusters["dead"].leader, *clusters["no quorum"].followers]
+        try:
+            for node in killed:
+                node.kill()
+            proxies["absent"] = stack.enter_context(ProxyProcess([f"http://127.0.0.1:{free_ports(1)[0]}"]))
+            waiting |= {(name, "new"): proxies[name].connect() for name in (*clusters, "absent")}
+            for (_, kind), conn in waiting.items():
+                if kind != "worker":
+                    send(conn, "INCR n")
+            wait_until(lambda: not all(is_silent(each.socket) for each in waiting.values()), "a close", OUTAGE_S + 30)
+            assert time.monotonic() - begun_s > OUTAGE_S - 1
+            for (name, kind), conn in waiting.items():
+                wait_until(lambda conn=conn: not is_silent(conn.socket), f"{name}: the {kind} is closed", 30)
+                assert conn.rest() == b""
+        finally:
+            os.kill(frozen_pid, signal.SIGCONT)
+        closes = {name: proxy.log.count("no leader has served it for 120 s") for name, proxy in proxies.items()}
+        assert closes == {"dead": 3, "frozen": 3, "no quorum": 3, "absent": 1, "healthy": 0}
+
+        for node in killed:
+            node.start()
+        assert [ask(conn, "INCR n") for conn in idle.values()] == [":2"] * 3
+        assert (ask(producer, "RPUSH jobs 1"), read(worker, 1)) == (":1", "*2 $4 jobs $1 1")
