@@ -66,6 +66,10 @@ class _Node:
     cluster_id: str = ""
     """Empty while it does not respond."""
     problem: str = ""
+    name: str = ""
+    """The member that it was last known as."""
+    is_polled: bool = False
+    """Whether a poll has ended since the last new address was learned."""
 
 
 class Discovery:
@@ -115,6 +119,8 @@ class Discovery:
             self._nodes.pop(url).task.cancel()
         for url in urls:
             if url not in self._nodes:
+                for node in self._nodes.values():
+                    node.is_polled = False
                 self._nodes[url] = _Node(asyncio.create_task(self._follow(url)))
                 self._nodes[url].task.add_done_callback(self._check_end)
 
@@ -131,7 +137,7 @@ class Discovery:
                 async with client:
                     while True:
                         await self._poll(url, node, client)
-                        node.problem = ""
+                        node.problem, node.is_polled = "", True
                         await self._pause(url, node)
             except (RetinueError, NotSent) as error:
                 self._note_failure(url, node, error)
@@ -153,10 +159,10 @@ class Discovery:
         is_first_contact = self.leader is None and url in self._given
         if is_first_contact and (is_refused or isinstance(error, SettingsError)):
             raise error
-        node.cluster_id = ""
+        node.cluster_id, node.is_polled = "", True
         if self.leader is not None and self.leader.url == url:
             self._heard_s = 0.0
-        if node.problem != type(error).__name__:
+        if node.problem != type(error).__name__ and not self._may_be_alias(url, node):
             log.warning("%s cannot be used: %s", url, error)
             node.problem = type(error).__name__
         if is_refused and time.monotonic() > self._access_found_s + IDLE_POLL_S:
@@ -164,9 +170,14 @@ class Discovery:
             with suppress(RetinueError):
                 self._access = self._find_access()
 
+    def _may_be_alias(self, url: str, node: _Node) -> bool:
+        """Whether a given URL may lead to the same member. A container advertises its address on the host."""
+        given = (self._nodes[each] for each in self._given)
+        return url not in self._given and any(each.name == node.name or not each.is_polled for each in given)
+
     async def _poll(self, url: str, node: _Node, client: AsyncClient) -> None:
         status = await client.status()
-        node.cluster_id, leader = status["cluster_id"], self.leader
+        node.cluster_id, node.name, leader = status["cluster_id"], status["node"], self.leader
         if leader is None or node.cluster_id == leader.cluster_id:
             if leader is None or (url == leader.url and status["serving"]) or status["epoch"] > leader.epoch:
                 self._note_members(status)
@@ -185,9 +196,11 @@ class Discovery:
 
     def _note_members(self, status: dict[str, Any]) -> None:
         """Only a leader's list removes a node. One that was given stays: it may lead to a restored cluster."""
-        members = [parse_address(member["url"]).url for member in status["members"]]
+        members = {parse_address(member["url"]).url: member["name"] for member in status["members"]}
         kept = [self.leader.url] if status["serving"] and self.leader is not None else self._nodes
         self._watch([*self._given, *members, *kept])
+        for url in members.keys() - self._given:
+            self._nodes[url].name = members[url]
 
     def _is_new(self, url: str, status: dict[str, Any]) -> bool:
         """Whether a node that serves has succeeded `leader`. Another cluster does only once the known one is gone."""

@@ -1,0 +1,23 @@
+"""What the proxy logs about members that it cannot reach."""
+
+import re
+from contextlib import ExitStack
+
+from retinue.cluster.ports import free_ports
+from retinue.settings import Settings
+from tests.proxy.process import ProxyProcess
+from tests.waiting import wait_until
+
+
+def test_it_warns_only_of_members_that_no_given_url_reaches(host, tmp_path):
+    """As in the compose file, the leader advertises an address that the proxy cannot reach. Its follower is down."""
+    ports = free_ports(3)
+    given, advertised, down = (f"http://127.0.0.1:{port}" for port in ports)
+    settings = Settings(port=ports[0], data_dir=tmp_path, advertise_url=advertised, followers=(down,), write_quorum=0)
+    with ExitStack() as stack:
+        stack.callback(host.stop, served := host.start(settings))
+        assert [member.http_url for member in served.node.members] == [advertised, down]
+        proxy = stack.enter_context(ProxyProcess([given]))
+        proxy.connect()  # With a client, it polls often.
+        wait_until(lambda: f"{down} cannot be used" in proxy.log)
+        assert re.findall(r"(\S+) cannot be used", proxy.log) == [down]
