@@ -324,6 +324,8 @@ NAMES: dict[str, str] = {
     "dashboard.nodes.Node": "dashboard.nodes.PolledNode",
     "dashboard.nodes.Nodes": "dashboard.nodes.PolledNodes",
     "dashboard.process.Record": "dashboard.process.DashboardRecord",
+    "dashboard.process.START_TIMEOUT_S": "cluster.sidecars.START_TIMEOUT_S",
+    "dashboard.process.STOP_TIMEOUT_S": "cluster.sidecars.STOP_TIMEOUT_S",
     "dashboard.restore.FoundRules": "dashboard.restore.ConfigRestorer",
     "dashboard.server.Plan": "dashboard.server.DashboardOptions",
     "exercise.batch.Batch": "exercise.batch.ClassCheck",
