@@ -3,9 +3,10 @@
     python bench/jobs.py --json jobs.json --plot jobs.png    # about 20 minutes
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
 
-There are 100 faults of six kinds, or only those whose numbers are given. docs/queues.md describes the method. The
-systems run at the same time, on loopback. It needs Linux. The exit code is 0 if the applications on retinue had no
-error and no exit, and ran every acknowledged job once.
+There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
+--partitions alone 50 kills. docs/queues.md describes the method. The systems run at the same time, on loopback. It
+needs Linux. The exit code is 0 if the applications on retinue had no error and no exit, and ran every acknowledged job
+once.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     for name, kind in KINDS.items():
         parser.add_argument(kind.flag, dest=name, type=at_least(0), metavar="N", help=f"{kind.help} ({kind.count})")
     parser.add_argument(
-        "--slow-faults", type=at_least(0), default=20, metavar="N", help="valkey gets only the first N faults (20)"
+        "--slow-faults", type=at_least(0), default=20, metavar="N", help="valkey-default gets only the first N (20)"
     )
     parser.add_argument("--seed", type=int, default=1, help="of the schedule (1)")
     parser.add_argument("--settle", type=at_least(0.0), default=150.0, help="least seconds for recovery (150)")
@@ -62,6 +63,8 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs of the workers and nodes here")
     arguments = parser.parse_args(argv)
     given = {name: count for name in KINDS if (count := getattr(arguments, name)) is not None}
+    if given.keys() in ({"kill"}, {"partition"}):
+        given = {"kill": 50, "partition": 20} | given
     arguments.faults = schedule(given or {name: kind.count for name, kind in KINDS.items()}, arguments.seed)
     if arguments.beside and arguments.beside.faults != arguments.faults:
         parser.error("--beside: that run had other faults. Give the same numbers and the same --seed.")
@@ -70,7 +73,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
 
 def _run(arguments: argparse.Namespace, folder: Path) -> int:
     faults = arguments.faults
-    plan = {system: faults[: arguments.slow_faults] if system == "valkey" else faults for system in arguments.systems}
+    plan = {name: faults[: arguments.slow_faults] if name == "valkey-default" else faults for name in arguments.systems}
     try:
         runs = measure_all(plan, folder, arguments.settle)
     finally:

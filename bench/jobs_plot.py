@@ -14,8 +14,8 @@ from retinue.lab.reports.figures import INK, new_axes, new_figure, series_style,
 
 SERIES = {
     "retinue": ("retinue through its proxy", 0),
-    "valkey-tuned": ("Valkey, tuned", 5),
-    "valkey": ("Valkey, default settings", 3),
+    "valkey": ("Valkey, tuned", 5),
+    "valkey-default": ("Valkey, default settings", 3),
 }
 """The name of each system, and the number of its style."""
 

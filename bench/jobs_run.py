@@ -24,8 +24,8 @@ from retinue.errors import ClusterError
 
 SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[Store]]] = {
     "retinue": retinue,
-    "valkey-tuned": partial(jobs_valkey.valkey, jobs_valkey.LIKE_RETINUE),
-    "valkey": partial(jobs_valkey.valkey, jobs_valkey.DEFAULTS),
+    "valkey": partial(jobs_valkey.valkey, jobs_valkey.LIKE_RETINUE),
+    "valkey-default": partial(jobs_valkey.valkey, jobs_valkey.DEFAULTS),
 }
 DATABASES = {"celery": 1, "rq": 2, "dramatiq": 0}
 

@@ -2,6 +2,7 @@
 
 import json
 import time
+from collections import Counter
 
 import pytest
 import redis
@@ -16,6 +17,7 @@ from bench.systems.contract import Work
 from tests.waiting import wait_until
 
 NOTHING = {name: [] for name in jobs_plot.TOTALS} | {"acknowledged": 9, "longest_wait_s": 1.0, "logged_errors": 0}
+NOTHING |= {"refused": 0, "worker_exits": 0}
 EMPTY_REPORT = '{"machine": {}, "versions": {}, "faults": [], "runs": []}'
 
 
@@ -25,6 +27,19 @@ def test_a_seed_gives_one_schedule_with_all_faults():
     assert faults == schedule(counts, seed=1) != schedule(counts, seed=2)
     assert {name: [fault.kind for fault in faults].count(name) for name in KINDS} == counts
     assert len(faults) == 100
+
+
+@pytest.mark.parametrize(
+    ("options", "counts"),
+    [
+        ("--kills 5", {"kill": 5, "partition": 20}),
+        ("--partitions 0", {"kill": 50}),
+        ("--kills 5 --partitions 2", {"kill": 5, "partition": 2}),
+        ("--kills 5 --pauses 1", {"kill": 5, "pause": 1}),
+    ],
+)
+def test_the_flags_of_earlier_releases_give_the_same_numbers_of_faults(options, counts):
+    assert Counter(fault.kind for fault in jobs._arguments(options.split()).faults) == counts
 
 
 def test_a_stall_belongs_to_the_fault_after_which_it_ends():
@@ -75,7 +90,7 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
         after = tally()
     assert (before.stored, before.lost, before.repeated) == ([0] * before.acknowledged, [], [])
     assert (after.stored, after.lost, after.repeated) == ([], before.stored[1:], [0])
-    assert before.errors
+    assert before.refused == len(before.errors) > 0
     assert not before.is_clean
 
 
@@ -86,7 +101,7 @@ def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
     report, plot = tmp_path / "jobs.json", tmp_path / "jobs.png"
     options = [word for kind in KINDS.values() for word in (kind.flag, "1")]
     options += ["--slow-faults", "1", "--settle", "1", "--json", str(report)]
-    assert jobs.main([*options, "--systems", "valkey", "valkey-tuned"]) == 0
+    assert jobs.main([*options, "--systems", "valkey", "valkey-default"]) == 0
     assert jobs.main([*options, "--systems", "retinue", "--beside", str(report), "--plot", str(plot)]) == 0
     runs = json.loads(report.read_text())["runs"]
     assert [(run["system"], run["faults"]) for run in runs] == list(zip(SYSTEMS, (6, 6, 1), strict=True))
