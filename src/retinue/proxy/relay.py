@@ -28,7 +28,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("retinue.proxy")
 
 INPUT_BYTES = OUTPUT_BYTES = 256 << 10
-"""Above so much unparsed input, a client is not read from; above so much unread output, its link."""
+"""Above so much unparsed input, a client is read from only while the proxy has room.
+
+Above so much unread output, its link is not read from.
+"""
+
+PIPELINE_BYTES = 64 << 20
+"""So much input is read ahead even if no reply waits: a client's timeout covers the sending of a whole pipeline."""
 
 RETRY_S, MAX_RETRY_S = 0.02, 0.32
 SILENT_S = 5.0
@@ -211,6 +217,8 @@ class Relay(asyncio.Protocol):
         """Add input. Until the first link is open, it is not known whether it has to be parsed."""
         self._input.append(data)
         self._input_bytes += len(data)
+        if self.link is None:
+            self._server.dialer.promote(self)
         self._advance()
         self._server.track(len(data))
 
@@ -270,7 +278,8 @@ class Relay(asyncio.Protocol):
         if link is not None and link.transport is not None and not link.transport.is_closing():
             (link.transport.pause_reading if self._is_output_full else link.transport.resume_reading)()
         has_much_input = self._input_bytes > INPUT_BYTES or (self._is_plain and link is not None and link.is_full)
-        self._is_paused = has_much_input and not (self._is_output_full and self._server.has_room)
+        wants_more = self._is_output_full or (self._input_bytes < PIPELINE_BYTES and not self._is_plain)
+        self._is_paused = has_much_input and not (wants_more and self._server.has_room)
         if not (self.transport.is_closing() or self._has_eof):
             (self.transport.pause_reading if self._is_paused else self.transport.resume_reading)()
 
@@ -286,7 +295,13 @@ class Relay(asyncio.Protocol):
         if self._discovery.leader is None:
             self._circuit.lose_link()
         else:
-            self.link = Link(self, self._discovery.leader)
+            is_urgent = self._circuit.has_requests or bool(self._input or self._circuit.subscriptions)
+            self._server.dialer.enqueue(self, is_urgent=is_urgent)
+
+    def dial(self) -> None:
+        """It is the turn of this link."""
+        assert self._discovery.leader is not None
+        self.link = Link(self, self._discovery.leader)
 
     def opening(self, leader: Leader) -> bytes:
         """The first request of a link. A circuit belongs to the cluster to which it has sent a round."""
@@ -296,10 +311,12 @@ class Relay(asyncio.Protocol):
     def opened(self, reply: bytes) -> None:
         """Handle the reply to that request."""
         text, has_begun = reply.decode(errors="replace")[1:].strip(), self._circuit.has_begun
+        must_retry = reply.startswith((_RETRY, _TOO_MANY_CLIENTS if has_begun else _FOREIGN))
+        self._server.dialer.release(self, has_failed=must_retry)
         if reply == OK:
             self._problem = self._problem if has_begun else ""
             self._circuit.opened()
-        elif reply.startswith((_RETRY, _TOO_MANY_CLIENTS if has_begun else _FOREIGN)):
+        elif must_retry:
             self.lose_link(text)
         elif has_begun:
             self.close(f"the leader cannot resume it: {text}")
@@ -336,6 +353,7 @@ class Relay(asyncio.Protocol):
 
     def lose_link(self, problem: str) -> None:
         """Try again soon. Bytes that were passed on unchanged cannot be sent again."""
+        self._server.dialer.release(self, has_failed=True)
         self._end_link(flushes=False)
         self._circuit.lose_link()
         self._problem = problem
@@ -347,6 +365,7 @@ class Relay(asyncio.Protocol):
         self._retry_s = min(2 * self._retry_s, MAX_RETRY_S)
 
     def _end_link(self, *, flushes: bool) -> None:
+        self._server.dialer.release(self)
         link, self.link = self.link, None
         if link is not None:
             link.end(flushes=flushes)

@@ -15,6 +15,7 @@ import uvloop
 from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
 from retinue.node.memory import usable_bytes
+from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
 from retinue.proxy.relay import Relay
 from retinue.resp.server import BACKLOG, detect_dead_clients
@@ -35,6 +36,7 @@ class ProxyServer:
 
     def __init__(self, find_access: Callable[[], Access], *, needs_tokens: bool = False) -> None:
         self.discovery = Discovery(find_access, self._follow_leader, needs_tokens=needs_tokens)
+        self.dialer = Dialer()
         self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
         self.request_bytes = self.memory_bytes // 2
         """The limit of one request. For a moment, it takes four times its size."""
@@ -113,6 +115,7 @@ class ProxyServer:
         self._has_noted_plain_forwarding = False
         for relay in list(self.relays):
             relay.connect()
+        self.dialer.is_probing = False
 
     def _tick(self) -> None:
         """Runs while there are clients."""
