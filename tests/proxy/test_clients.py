@@ -2,16 +2,17 @@
 
 import socket
 import subprocess
-from contextlib import ExitStack, closing
-from urllib.parse import urlsplit
+from contextlib import closing
 
 import pytest
 
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
+from retinue.core.events import DiskLow
 from retinue.core.names import HORIZONS_NAME
 from retinue.errors import InvalidValue
 from retinue.settings import Settings
+from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import Proxied, ask, read, send
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
@@ -88,14 +89,36 @@ def test_a_killed_client_that_does_not_read_stays_closed(proxied, conn):
 
 def test_with_a_low_disk_a_client_reads_and_learns_why_it_cannot_write(host, tmp_path):
     settings = Settings(port=free_ports(1)[0], data_dir=tmp_path, write_quorum=0, followers=(), min_free_bytes=1 << 40)
-    command = [*processes.RETINUE, "proxy", "--url", f"http://127.0.0.1:{settings.port}", "--port", "0"]
-    with ExitStack() as stack:
-        stack.callback(host.stop, served := host.start(settings))
+    with ProxyProcess([f"http://127.0.0.1:{settings.port}"]) as proxy:
+        proxy.callback(host.stop, served := host.start(settings))
         wait_until(lambda: served.node.cluster.is_disk_low)
-        proxy = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-        stack.callback(proxy.terminate)
-        conn = stack.enter_context(closing(Raw(urlsplit(proxy.stdout.readline().split()[-1]).port)))
-        assert ask(conn, "GET a; SET a 1").startswith("$-1 -MISCONF")
+        assert ask(proxy.connect(), "GET a; SET a 1").startswith("$-1 -MISCONF")
+
+
+def test_circuits_stay_open_while_the_disk_is_low(host):
+    async def set_disk_low(is_low):
+        served.node.driver.post(DiskLow(is_low))
+
+    settings = Settings(port=free_ports(1)[0], memory=True, write_quorum=0, followers=())
+    with ProxyProcess([f"http://127.0.0.1:{settings.port}"]) as proxy:
+        proxy.callback(host.stop, served := host.start(settings))
+        earlier, subscriber = proxy.connect(), proxy.connect()
+        assert (earlier("SET", "a", 1), ask(subscriber, "SUBSCRIBE news")[-2:]) == (b"+OK", ":1")
+        host.run(set_disk_low(True))
+        wait_until(lambda: served.node.replica.election.doubts_leader)
+        for conn in earlier, proxy.connect():
+            assert ask(conn, "GET a; SET a 2").startswith("$1 1 -MISCONF")
+        host.run(set_disk_low(False))
+        wait_until(lambda: earlier("PUBLISH", "news", 1) == b":1")
+        assert read(subscriber, 1) == "*3 $7 message $4 news $1 1"
+        assert "opens no circuits" not in proxy.log
+
+
+def test_a_pipeline_is_read_ahead_while_it_waits(proxied, conn):
+    with closing(Raw(proxied.port)) as waiting:
+        waiting.send(encoded("BLPOP", "jobs", 0) + encoded("SET", "a", b"v" * (1 << 20)) * 30)
+        assert conn("RPUSH", "jobs", 1) == b":1"
+        assert read(waiting, 31) == "*2 $4 jobs $1 1" + " +OK" * 30
 
 
 def test_direct_clients_and_those_of_the_proxy_get_each_others_messages(proxied, conn):

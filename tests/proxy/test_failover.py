@@ -1,12 +1,14 @@
 """Clients of the proxy through the death of a leader, and of the proxy."""
 
 import hashlib
+import re
 import time
 from contextlib import closing
 
 import pytest
 
 from retinue.node.writes.commands import LISTED_KEYS
+from retinue.proxy.dialer import OPENING_LINKS
 from tests.proxy.serving import Proxied, ask, read, send
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
@@ -110,6 +112,26 @@ def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
         for conn in conns:
             send(conn, "INCR shared; DEL absent")
         assert sorted(read(conn, 2) for conn in conns) == [":1 :0", ":2 :0", ":3 :0"]
+
+
+@pytest.mark.long
+def test_clients_do_not_all_dial_a_leader_that_refuses_them():
+    with Proxied() as proxied:
+        conns, direct, leader = [proxied.connect() for _ in range(200)], proxied.direct(), proxied.cluster.leader
+
+        def count_accepted():
+            with closing(Raw(leader.redis_address[1])) as conn:
+                return int(re.search(r"total_connections_received:(\d+)", ask(conn, "INFO stats"))[1])
+
+        before, followers = count_accepted(), proxied.cluster.followers
+        for node in followers:
+            node.pause()
+        assert direct.rest() == b""
+        wait_until(lambda: count_accepted() > before + OPENING_LINKS)
+        assert count_accepted() < before + len(conns)
+        for node in followers:
+            node.resume()
+        assert [conn("INCR", "n") for conn in conns] == [b":%d" % number for number in range(1, 201)]
 
 
 def test_the_scripts_of_direct_clients_outlast_a_flush_and_a_failover():
