@@ -5,8 +5,7 @@
 
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
 --partitions alone 50 kills. docs/queues.md describes the method. The systems run at the same time, on loopback. It
-needs Linux. The exit code is 0 if the applications on retinue had no error and no exit, and ran every acknowledged job
-once.
+needs Linux. The exit code is 0 if retinue ran every acknowledged job.
 """
 
 from __future__ import annotations
@@ -61,6 +60,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--beside", type=_report, metavar="FILE", help="add the other systems of an earlier --json")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw the results, as PNG")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs of the workers and nodes here")
+    parser.add_argument("--strict", action="store_true", help="also fail at an error, an exit or a repeated job")
     arguments = parser.parse_args(argv)
     given = {name: count for name in KINDS if (count := getattr(arguments, name)) is not None}
     if given.keys() in ({"kill"}, {"partition"}):
@@ -80,7 +80,8 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
         for log in folder.rglob("*.log") if arguments.logs else ():
             (kept := arguments.logs / log.relative_to(folder)).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(log, kept)
-    is_clean = all(tally.is_clean for run in runs if run.system == "retinue" for tally in run.tallies)
+    own = [tally for run in runs if run.system == "retinue" for tally in run.tallies]
+    is_clean = all(tally.is_clean if arguments.strict else not (tally.lost or tally.stored) for tally in own)
     runs += [run for run in arguments.beside.runs if run.system not in plan] if arguments.beside else []
     runs.sort(key=lambda run: list(SYSTEMS).index(run.system))
     _show(runs)

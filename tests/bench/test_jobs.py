@@ -102,6 +102,7 @@ def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
     options = [word for kind in KINDS.values() for word in (kind.flag, "1")]
     options += ["--slow-faults", "1", "--settle", "1", "--json", str(report)]
     assert jobs.main([*options, "--systems", "valkey", "valkey-default"]) == 0
+    options.append("--strict")
     assert jobs.main([*options, "--systems", "retinue", "--beside", str(report), "--plot", str(plot)]) == 0
     runs = json.loads(report.read_text())["runs"]
     assert [(run["system"], run["faults"]) for run in runs] == list(zip(SYSTEMS, (6, 6, 1), strict=True))
