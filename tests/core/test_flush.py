@@ -2,7 +2,7 @@
 
 import pytest
 
-from retinue.core.entries import Change, Entry, HardState, Image, Kind
+from retinue.core.entries import Change, Entry, HardState, Image, Kind, encode_batch
 from retinue.core.events import Write
 from retinue.core.log import Log
 from tests.core.cluster import Cluster, silent
@@ -24,6 +24,18 @@ def test_a_flush_commits_after_all_earlier_versions_and_before_all_later_ones():
     cluster.assert_committed(1, 2, 3)
     log = cluster[L].log
     assert (list(log.rows), [list(table) for table in log.flushed], log.flushes) == (["after"], [["before"]], set())
+
+
+def test_the_deletes_of_a_flush_are_not_overtaken_by_a_write_of_another_key():
+    cluster = silent()
+    cluster.propose(Write(1, encode_batch({"before": None}), FOREVER, is_flush=True), write(2, "after"))
+    cluster.ack(QUORUM, 2)
+    assert not cluster.replies
+    cluster.ack(QUORUM, 1)
+    cluster.assert_committed(1, 2)
+    cluster.propose(write(3, "slow"), write(4, "fast"))
+    cluster.ack(QUORUM, 4)
+    assert 4 in cluster.replies
 
 
 def test_a_follower_hides_all_older_keys_before_it_trusts_the_flush():

@@ -108,6 +108,7 @@ def test_circuits_stay_open_while_the_disk_is_low(host):
         wait_until(lambda: served.node.replica.election.doubts_leader)
         for conn in earlier, proxy.connect():
             assert ask(conn, "GET a; SET a 2").startswith("$1 1 -MISCONF")
+        assert proxy.connect()("QUIT") == b"+OK"
         host.run(set_disk_low(False))
         wait_until(lambda: earlier("PUBLISH", "news", 1) == b":1")
         assert read(subscriber, 1) == "*3 $7 message $4 news $1 1"

@@ -50,7 +50,7 @@ KILLED_BY = {
     "damage-unnoticed": 2,
     "delays-are-shared": 0,
     "dirty-reads": 0,
-    "fence-commits-nothing": 101,
+    "fence-commits-nothing": 1675,
     "fence-does-not-wait": 0,
     "first-part-is-all": 72,
     "first-slice-is-all": 4,

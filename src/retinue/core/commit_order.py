@@ -34,6 +34,8 @@ class CommitOrder:
         self._committed = committed
         self.reads: dict[int, Mapping[str, int]] = {}
         """`Write.reads` by version, until that version is trusted."""
+        self._deletes: list[int] = []
+        """Versions with `Write.is_flush`: all that are untrusted, and some others."""
         self.deferred: set[int] = set()
         """Versions that have their quorum and wait for an earlier one."""
 
@@ -50,7 +52,11 @@ class CommitOrder:
 
     def follows_flush(self, version: int) -> bool:
         """Whether `version` or an untrusted one below it is a flush."""
-        return any(flush <= version for flush in self._log.flushes)
+        return any(self._log.trusted < flush <= version for flush in (*self._log.flushes, *self._deletes))
+
+    def note_deletes(self, version: int) -> None:
+        """Let a batch with the deletes of a flush count as a flush."""
+        self._deletes = [each for each in (*self._deletes, version) if each > self._log.trusted]
 
     def has_patch(self, version: int) -> bool:
         """Whether `version` changes a collection."""

@@ -174,11 +174,11 @@ class Circuit:
         # The empty round of a client without a token is answered without horizons.
         is_awaited = replies.answered > self.answered and self._is_round_empty
         self._awaits_horizons = not (replies.has_horizons or is_awaited)
+        if replies.state is not None:
+            self._state = replies.state
         if not self.is_ready:
             self._go_on()
             return
-        if replies.state is not None:
-            self._state = replies.state
         for subscription, is_active in replies.subscriptions.items():
             if is_active:
                 self.subscriptions[subscription] = None

@@ -40,6 +40,9 @@ RETRY_S, MAX_RETRY_S = 0.02, 0.32
 SILENT_S = 5.0
 """A link is replaced if it is silent for so long while its leader responds. That sends a frame each second."""
 
+UNLINKED_S = 1.0
+"""After so long without a link, a client that ends its input may have given up, so its requests are not sent."""
+
 OUTAGE_S = 120.0
 """A client whose request has had no working link for so long is closed. So is one that is stuck in sending."""
 
@@ -275,7 +278,7 @@ class Relay(asyncio.Protocol):
     def regulate(self) -> None:
         """Apply backpressure. Most libraries send a whole pipeline before they read, so those are read ahead."""
         link = self.link
-        if link is not None and link.transport is not None and not link.transport.is_closing():
+        if link is not None and link.is_open and link.transport is not None and not link.transport.is_closing():
             (link.transport.pause_reading if self._is_output_full else link.transport.resume_reading)()
         has_much_input = self._input_bytes > INPUT_BYTES or (self._is_plain and link is not None and link.is_full)
         wants_more = self._is_output_full or (self._input_bytes < PIPELINE_BYTES and not self._is_plain)
@@ -374,10 +377,12 @@ class Relay(asyncio.Protocol):
 
     def tick(self, now_s: float, responding_s: float) -> None:
         """Replace a silent link, and give up after a long outage. The leader has responded since `responding_s`."""
+        if self._is_paused:
+            self.regulate()
         self._close_if_stuck(now_s)
         circuit, link = self._circuit, self.link
         is_waiting = circuit.has_requests or bool(self._input)
-        if self._is_closed or self._is_plain or self._is_output_full:
+        if self._is_closed or self._is_plain or (self._is_output_full and (link is None or link.is_open)):
             self._served_s = now_s
             return
         is_silent = link is None or now_s > link.heard_s + SILENT_S
@@ -388,6 +393,9 @@ class Relay(asyncio.Protocol):
             self.close(f"no leader has served it for {OUTAGE_S:g} s ({self._problem or 'none responds'})")
         elif link is not None and is_silent and expects_frames and now_s > responding_s + SILENT_S:
             self.lose_link("its link is silent")
+        elif link is None and not self._problem and now_s > self._served_s + UNLINKED_S:
+            self._problem = "none responds"
+            self._advance()
 
     def _close_if_stuck(self, now_s: float) -> None:
         """A client that reads only after a pipeline which exceeds the read-ahead would wait, and hold that, forever."""

@@ -232,6 +232,10 @@ class Flush(SoloWrite):
         record = () if self.circuit is None else self.circuit.record_flush(is_complete=self.rest is None)
         self._set_change(encode_batch(deletes | dict(record)))
 
+    def to_write(self, call_id: int) -> Write:
+        """Build the `Write` that is proposed to the core."""
+        return Write(call_id, self._change, self.deadline, is_flush=self._change.kind != Kind.FLUSH)
+
     def list_keys(self, *sources: Table | Sequence[str]) -> None:
         """Make a flush entry. It lists these keys, unless they are too many."""
         keys = dict.fromkeys(_without_internal(chain(*sources))) if sum(map(len, sources)) <= LISTED_KEYS else None

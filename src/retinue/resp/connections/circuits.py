@@ -381,7 +381,7 @@ class CircuitConnection(RespConnection):
 
     def end(self) -> None:
         """Close the circuit after the pending replies, or only cut the link if the node stops leading."""
-        if self.circuit.is_live and self._is_leading and not self.server.is_stopping:
+        if self.circuit.is_live and (self.last_command == "quit" or (self._is_leading and not self.server.is_stopping)):
             super().end()
         else:
             self.circuit.cut()
