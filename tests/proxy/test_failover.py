@@ -174,3 +174,39 @@ def test_large_replies_are_recovered_or_their_client_is_closed():
         assert blocked.reply().endswith(element + b"\r\n")
         assert greedy.reply().count(element) in (0, 6)
         assert ask(popping, "LLEN a; LLEN b; LLEN c") == ":0 :0 :1"
+
+
+@pytest.mark.long
+def test_no_write_overtakes_a_flush_that_spares_the_records():
+    with Proxied(min_delay_ms=1, max_delay_ms=120) as proxied:
+        ask(proxied.connect(), "SET old 1")
+        flushing, writing = proxied.direct(), proxied.direct()
+        for number in range(30):
+            ask(writing, "SET old 1")
+            send(flushing, "FLUSHALL")
+            time.sleep(0.01)
+            has_seen_old = ask(writing, f"SET new{number} 1; EXISTS old") == "+OK :1"
+            assert read(flushing, 1) == "+OK"
+            assert not (has_seen_old and ask(writing, f"EXISTS new{number}") == ":1")
+
+
+@pytest.mark.long
+def test_a_client_that_does_not_read_keeps_no_other_from_its_link():
+    with Proxied() as proxied:
+        other, unread = proxied.connect(), proxied.connect()
+        other("SET", "large", b"x" * 100_000)
+        unread.send(encoded("GET", "large") * 40_000)
+        leader = proxied.cluster.leader
+        leader.kill()
+        for _ in range(20_000):
+            unread.send(encoded("PING"))
+            time.sleep(0.0001)
+        leader.start()
+        direct, followers = proxied.direct(), proxied.cluster.followers
+        for node in followers:
+            node.pause()
+        assert direct.rest() == b""
+        time.sleep(1)
+        for node in followers:
+            node.resume()
+        assert other("INCR", "n") == b":1"

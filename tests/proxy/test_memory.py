@@ -5,6 +5,7 @@ import select
 import signal
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 
 import pytest
@@ -112,3 +113,19 @@ def test_a_pipeline_beyond_the_read_ahead_waits_for_its_client_to_read_but_not_f
     later = proxy.connect()
     later.send(request * 2000)
     assert later.read(2000 * len(reply)) == reply * 2000
+
+
+@pytest.mark.long
+def test_a_paused_pipeline_is_read_again_when_other_clients_have_made_room(proxy):
+    hoarders, busy, paused = [proxy.connect() for _ in range(2)], proxy.connect(), proxy.connect()
+    for each in hoarders:
+        each.send(unfinished(14 * MIB))
+    time.sleep(0.6)
+    with ThreadPoolExecutor() as pool:
+        sending = pool.submit(paused.send, encoded("ECHO", b"x" * 100_000) * 250)
+        assert not wait([sending], timeout=1).done
+        for each in hoarders:
+            each.close()
+        while not sending.done():
+            busy("ECHO", b"y" * MIB)
+        sending.result()

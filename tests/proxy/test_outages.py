@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import time
 from contextlib import ExitStack
 
@@ -63,3 +64,16 @@ def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
             node.start()
         assert [ask(conn, "INCR n") for conn in idle.values()] == [":2"] * 3
         assert (ask(producer, "RPUSH jobs 1"), read(worker, 1)) == (":1", "*2 $4 jobs $1 1")
+
+
+@pytest.mark.long
+def test_the_write_of_a_client_that_leaves_before_there_is_a_leader_is_not_sent():
+    with LocalCluster(1) as cluster:
+        (node,) = cluster.nodes
+        node.kill()
+        with ProxyProcess(cluster.urls) as proxy:
+            send(leaving := proxy.connect(), "INCR n")
+            leaving.socket.shutdown(socket.SHUT_WR)
+            assert leaving.rest() == b""
+            node.start()
+            assert ask(proxy.connect(), "INCR n") == ":1"

@@ -1,7 +1,10 @@
-"""Where rounds end, and frames in any chunks."""
+"""The proxy's logic without sockets: where rounds end, frames in any chunks, and the state of a circuit."""
+
+from types import SimpleNamespace
 
 import pytest
 
+from retinue.proxy.circuit import Circuit
 from retinue.proxy.rounds import ROUND_REQUESTS, Rounds
 from retinue.resp.protocol import frames
 
@@ -53,3 +56,16 @@ def test_frames_are_read_from_chunks_of_any_size(size):
                 received.append((header, payload))
                 payload = b""
     assert received == sent
+
+
+def test_the_state_in_the_reply_to_a_resumption_reaches_the_next_link():
+    sent = []
+    circuit = Circuit(b"id", SimpleNamespace(cursor=0, now_ms=0.0, send_to_client=print, send_to_leader=sent.append))
+    circuit.waiting.add([b"WATCH", b"a"], b"WATCH a", 0)
+    for state in b"watching", b"broken":
+        circuit.opened()
+        circuit.receive(frames.frame(frames.Replies(1, 0, state=state)))
+        circuit.lose_link()
+    circuit.opened()
+    ((resume, _, _),) = frames.FrameReader(frames.TO_LEADER).feed(sent[-1])
+    assert resume.state == b"broken"
