@@ -2,7 +2,10 @@
 
 import hashlib
 import re
+import socket
+import struct
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -105,6 +108,20 @@ def test_a_large_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated
         assert ask(proxied.connect(), "DBSIZE") == ":0"
 
 
+@pytest.mark.long
+def test_a_flush_in_parts_goes_on_after_its_client_has_left():
+    with Proxied(entry_limit_bytes=1 << 20) as proxied:
+        conn, direct = proxied.connect(), proxied.direct()
+        assert ask(conn, "SET kept 1; SELECT 1") == ask(direct, "SET kept 1; SELECT 1")
+        for first in range(0, 200_000, 2000):
+            assert conn("MSET", *range(first, first + 2000)) == b"+OK"
+        send(conn, "FLUSHDB")
+        wait_until(lambda: direct("DBSIZE") != b":100000")
+        conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        conn.close()
+        wait_until(lambda: direct("DBSIZE") == b":0")
+
+
 def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
     with Proxied(write_timeout_ms=50, min_delay_ms=120, max_delay_ms=120) as proxied:
         assert proxied.direct()("SET", "direct", 1).startswith(b"-UNKNOWN")
@@ -196,11 +213,13 @@ def test_a_client_that_does_not_read_keeps_no_other_from_its_link():
         other, unread = proxied.connect(), proxied.connect()
         other("SET", "large", b"x" * 100_000)
         unread.send(encoded("GET", "large") * 40_000)
+        unread.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         leader = proxied.cluster.leader
-        leader.kill()
-        for _ in range(20_000):
-            unread.send(encoded("PING"))
-            time.sleep(0.0001)
+        with ThreadPoolExecutor() as pool:
+            failover = pool.submit(lambda: (time.sleep(2), leader.kill(), other("PING"), time.sleep(1)))
+            while not failover.done():
+                unread.send(encoded("PING"))
+                time.sleep(0.0001)
         leader.start()
         direct, followers = proxied.direct(), proxied.cluster.followers
         for node in followers:

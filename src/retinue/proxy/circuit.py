@@ -55,6 +55,7 @@ class Circuit:
         self._sent_ms = 0.0
         self._since = 0
         self._held_end = 0
+        self._last_kind = Kind.NEUTRAL
         self._awaits_horizons = True
         """Whether an empty round has to precede the next write or subscription."""
         self._was_cut = self._has_left = self._has_ended_input = False
@@ -77,6 +78,11 @@ class Circuit:
         """Whether the next request to be answered may block."""
         requests = self.round or self.waiting.requests
         return bool(requests) and Kind.BLOCKS in requests[0].kind
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether it needs a link soon: for a reply, for messages, or to claim the pop receipt of its last job."""
+        return self.has_requests or bool(self.subscriptions) or Kind.BLOCKS in self._last_kind
 
     @property
     def _is_round_empty(self) -> bool:
@@ -201,5 +207,6 @@ class Circuit:
                 self._transaction.append(each.encoded)
             elif self._transaction:
                 self._transaction = []
+        self._last_kind = self.round[count - 1].kind
         del self.round[:count]
         self.answered += count

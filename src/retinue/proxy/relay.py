@@ -298,8 +298,7 @@ class Relay(asyncio.Protocol):
         if self._discovery.leader is None:
             self._circuit.lose_link()
         else:
-            is_urgent = self._circuit.has_requests or bool(self._input or self._circuit.subscriptions)
-            self._server.dialer.enqueue(self, is_urgent=is_urgent)
+            self._server.dialer.enqueue(self, is_urgent=self._circuit.is_urgent or bool(self._input))
 
     def dial(self) -> None:
         """It is the turn of this link."""

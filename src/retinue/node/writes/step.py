@@ -251,10 +251,12 @@ class StepRunner:
         queue, log = self._queue, leadership.log
         # A stream of flushes would starve the commands that wait for them, and a take-over may yet find the mark.
         is_deleting = log.trusted < self._flush_version <= log.last
-        flush.circuit, flush.keeps_internal = lane.circuit, HORIZONS_NAME in log.rows.internal_strings
+        is_cut = lane.circuit is not None and not lane.circuit.is_live
+        flush.circuit = None if is_cut else lane.circuit
+        flush.keeps_internal = HORIZONS_NAME in log.rows.internal_strings
         may_delete = flush.database is not None or flush.keeps_internal
         is_too_early = log.flushes or (may_delete and (is_deleting or not leadership.recovered))
-        if lane.circuit is not None and not lane.circuit.is_live:
+        if is_cut and flush.rest is None:  # One that has begun goes on, as it does if a direct client leaves.
             queue.refuse_lane(lane, Result(Outcome.NOT_WRITTEN, Reason.NOT_LEADER))
         elif not self._host.members_speak(FLUSH_PROTOCOL):
             queue.reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.OLD_MEMBER))
