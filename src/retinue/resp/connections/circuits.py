@@ -145,8 +145,10 @@ class CircuitConnection(RespConnection):
         if header.held_since is None:
             self._left_at.clear()
         self.circuit.begin_round(header.first)
-        if self._attach() and header.is_empty:
-            self.circuit.await_horizons(partial(self.defer_reply().fill, b""))
+        if self._attach() and not self.node.circuits.has_horizons:
+            # Any round tries to write them, so that a client's handshake spares its first write the empty round.
+            wait = self.circuit.await_horizons if header.is_empty else self.node.circuits.write_horizons
+            wait(partial(self.defer_reply().fill, b""))
         elif header.is_empty:
             self.write(b"")
 
