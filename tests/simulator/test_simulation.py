@@ -191,6 +191,11 @@ def test_no_seed_with_circuits_violates_an_invariant(first: int) -> None:
     assert replies > resumptions > 0
 
 
+@pytest.mark.parametrize("seed", [5851, 6753])
+def test_a_subscriber_that_resumes_heeds_a_deletion_of_messages_that_is_not_trusted_yet(seed: int) -> None:
+    assert not Simulation(seed, plan=plan_of(seed, draw_circuits)).run().violations
+
+
 @pytest.mark.parametrize("seed", [0, 1])
 def test_long_steps_alone_cause_no_election(seed: int) -> None:
     assert not Simulation(seed, plan=plan_of(seed, draw_long_steps)).run().violations

@@ -85,6 +85,10 @@ class ClusterView:
         """Whether this node refuses writes, because its disk is nearly full."""
         return self._replica.disk_low
 
+    def has_untrusted_write(self, name: str) -> bool:
+        """Whether an entry above the trusted prefix writes this key."""
+        return name in self._replica.log.versions_of
+
     @property
     def is_candidate(self) -> bool:
         """Whether this node is trying to become the leader."""

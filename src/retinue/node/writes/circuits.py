@@ -320,8 +320,8 @@ class Circuits(InternalCommand):
         return HORIZONS_NAME in self.replica.log.rows.internal_strings
 
     def has_messages_after(self, cursor: int) -> bool:
-        """Whether all messages after this version are kept."""
-        horizons = _horizons_in(self.replica.log.rows.find(HORIZONS_NAME))
+        """Whether all messages after this version are kept. They are forgotten at the commit of their deletion."""
+        horizons = _horizons_in(self.replica.read_committed(HORIZONS_NAME))
         return horizons is not None and horizons.messages <= cursor <= self.replica.log.trusted
 
     def open(self, link: Link, id_: bytes, number: int, epoch: int) -> Circuit:

@@ -98,11 +98,10 @@ class TransactionState:
 
     def restore_watch(self, watch: PortableWatch) -> asyncio.Task[None]:
         """Watch the keys of another link. No EXEC may run before the task is done."""
-        log = self._node.replica.log
         for key in watch.versions:
             self._node.watch_key(self._watched, key, None)
         self._watched.versions, self._mark = dict(watch.versions), watch.mark
-        self._watched.is_dirty |= any(key in log.versions_of for key in watch.versions)
+        self._watched.is_dirty |= any(map(self._node.cluster.has_untrusted_write, watch.versions))
         return asyncio.create_task(self._check_absent_keys(watch))
 
     async def _check_absent_keys(self, watch: PortableWatch) -> None:
