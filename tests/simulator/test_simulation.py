@@ -50,7 +50,6 @@ KILLED_BY = {
     "damage-unnoticed": 2,
     "delays-are-shared": 0,
     "dirty-reads": 0,
-    "fence-commits-nothing": 1675,
     "fence-does-not-wait": 0,
     "first-part-is-all": 72,
     "first-slice-is-all": 4,
@@ -138,6 +137,9 @@ ONLY_SCENARIOS = frozenset(
 
 OF_MEMBERS = {name for name, mutant in MUTANTS.items() if mutant.draw is draw_members}
 """tests/core/test_members.py has a schedule for each."""
+
+SCRIPTED = {"reads-stale-patches", "fence-commits-nothing"}
+"""This file and `test_fence.py` have a script for each."""
 
 
 @pytest.mark.timeout(600)
@@ -236,7 +238,7 @@ def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("mutant", sorted(MUTANTS.keys() - ONLY_SCENARIOS - OF_MEMBERS - {"reads-stale-patches"}))
+@pytest.mark.parametrize("mutant", sorted(MUTANTS.keys() - ONLY_SCENARIOS - OF_MEMBERS - SCRIPTED))
 def test_seeds_catch_the_mutant(mutant: str) -> None:
     seeds = [KILLED_BY[mutant], *range(MUTANT_SEEDS)]
     simulations = (MUTANTS[mutant].simulation(seed) for seed in seeds)

@@ -1,0 +1,94 @@
+"""The schedule for the mutant whose fence commits nothing. In random runs, another write nearly always hides it."""
+
+import math
+
+import pytest
+
+from retinue.core.events import PromoteRequested
+from retinue.core.replica import Limits
+from retinue.proxy.circuit import Circuit
+from retinue.resp.protocol.frames import request
+from retinue.simulator.circuit_links import SimulatedLink
+from retinue.simulator.cluster import Setup, SimulatedCluster
+from retinue.simulator.collection_model import value_of
+from retinue.simulator.mutants import MUTANTS
+from retinue.simulator.network import NetworkFaults
+from tests.core.parts import F1, F2, L
+
+
+class Client:
+    """The ports of a circuit whose links neither wait nor fail."""
+
+    cursor = now_ms = links = 0
+
+    def __init__(self, name, cluster):
+        self.replies, self.cluster, self.circuit = [], cluster, Circuit(name, self)
+
+    def connect(self, name):
+        self.links += 1
+        self.node, number = self.cluster.nodes[name], self.links
+
+        def to_proxy(data):
+            if data and number == self.links:
+                self.circuit.receive(data)
+
+        self.link = SimulatedLink(self.node, self.circuit.id, number, to_proxy)
+        self.circuit.lose_link()
+        self.circuit.opened()
+        wait(self.cluster)
+
+    def send(self, text):
+        self.circuit.waiting.add(text.split(), request(*text.split()), self.cursor)
+        self.circuit.advance()
+        wait(self.cluster)
+
+    def send_to_leader(self, data):
+        self.node.deliver(lambda _: self.link.receive(data))
+
+    def send_to_client(self, *chunks):
+        self.replies += b"".join(chunks).split()
+
+
+def wait(cluster, duration_ms=100):
+    cluster.time.run_until(cluster.time.now_ms + duration_ms)
+
+
+def promote(cluster, name):
+    cluster.nodes[name].deliver(PromoteRequested(cluster.calls.new_call_id(), False, math.inf))
+    wait(cluster, 3000)
+    assert cluster.nodes[name].serving
+
+
+@pytest.mark.parametrize(("mutant", "is_lost"), [(object, False), (MUTANTS["fence-commits-nothing"].part, True)])
+def test_a_pop_that_was_answered_with_null_does_not_come_back_under_a_later_leader(mutant, is_lost):
+    limits = Limits(heartbeat_ms=40.0, failover_ms=0.0)
+    setup = Setup(
+        members=(L, F1, F2), write_quorum=1, limits=limits, tick_ms=10.0, range_bytes=1000, commit_ms=(0.1, 0.2)
+    )
+    cluster = SimulatedCluster(setup, 0, NetworkFaults(), mutant=mutant)
+    for name in cluster.nodes:
+        cluster.start(name)
+    wait(cluster, 1000)
+    producer, worker = Client(b"producer", cluster), Client(b"worker", cluster)
+    for client in producer, worker:
+        client.connect(L)
+    producer.send(b"RPUSH other 1")
+    worker.send(b"BLPOP jobs 0.5")
+    cluster.cut_off(L)
+    producer.send(b"RPUSH jobs job")  # Only the leader has the entry with this push and the pop.
+    cluster.kill(L)
+
+    promote(cluster, F1)
+    worker.connect(F1)
+    wait(cluster, 1000)
+    assert worker.replies == [b"_"]
+    cluster.kill(F1)
+
+    cluster.heal(L)
+    cluster.start(L)
+    promote(cluster, L)
+    for client in worker, producer:
+        client.connect(L)
+    wait(cluster, 20_000)
+    assert producer.replies == [b"1", b"1"]
+    assert (value_of(cluster.nodes[L].replica.read_committed("jobs")) is None) == is_lost
