@@ -28,7 +28,8 @@ MAY_WRITE_PLAINLY = {
         "storage/watermark.py",
     },
     "a lock, a log or the null device": {
-        *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/children.py"),
+        *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/temporary.py"),
+        "cluster/holders.py",
         *("home/process.py:kept_stopped", "lab/targets/engines/programs.py:_fetched", "storage/directory.py:__init__"),
     },
     "it is deleted after the run": {

@@ -1,4 +1,4 @@
-"""The pytest fixtures `retinue_node` and `retinue_cluster`; see docs/testing.md.
+"""The pytest fixtures `retinue_node` and `retinue_cluster`, and those of session scope; see docs/testing.md.
 
 pytest imports this module in every run of every project that has retinue installed, so it imports nothing else of it.
 """
@@ -6,7 +6,7 @@ pytest imports this module in every run of every project that has retinue instal
 from __future__ import annotations
 
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
@@ -14,7 +14,7 @@ import pytest
 if TYPE_CHECKING:
     from retinue.embedded.cluster import LocalCluster
 
-FIXTURES = ("retinue_node", "retinue_cluster")
+FIXTURES = ("retinue_node", "retinue_cluster", "retinue_session_node", "retinue_session_cluster")
 LOG_LINES = 40
 
 
@@ -23,25 +23,34 @@ class ClusterPool:
 
     def __init__(self) -> None:
         self._clusters: dict[tuple[str, bool], tuple[dict[str, Any], LocalCluster]] = {}
+        self._session_clusters: list[LocalCluster] = []
+
+    def session_cluster(self, fixture: str, nodes: int) -> LocalCluster:
+        """The cluster that `fixture` gives to tests without a marker. From now on, its clients survive a reset."""
+        self._session_clusters.append(cluster := self._emptied(fixture, nodes, {}))
+        return cluster
 
     def empty_cluster(self, request: pytest.FixtureRequest, nodes: int) -> LocalCluster:
         """An empty, healthy cluster with the keywords of the test's markers."""
-        from retinue.embedded.cluster import LocalCluster
-
         marked: dict[str, Any] = {}
         for marker in request.node.iter_markers("retinue"):  # the closest first
             if marker.args:
                 pytest.fail("The marker retinue takes keywords, such as @pytest.mark.retinue(nodes=5).", pytrace=False)
             marked = dict(marker.kwargs) | marked
         marked = {name: value for name, value in marked.items() if name != "nodes" or nodes > 1}
-        key = (str(request.fixturename), bool(marked))
+        return self._emptied(str(request.fixturename), nodes, marked)
+
+    def _emptied(self, fixture: str, nodes: int, marked: dict[str, Any]) -> LocalCluster:
+        from retinue.embedded.cluster import LocalCluster
+
+        key = (fixture, bool(marked))
         if key in self._clusters and self._clusters[key][0] != marked:
             self._clusters.pop(key)[1].stop()
         if key not in self._clusters:
             self._clusters[key] = (marked, LocalCluster(**{"nodes": nodes} | marked))
         cluster = self._clusters[key][1]
         try:
-            cluster.reset()
+            cluster.reset(keep_clients=cluster in self._session_clusters)
         except BaseException:
             cluster.stop()  # The next test gets new processes.
             raise
@@ -60,26 +69,38 @@ def _retinue_pool() -> Iterator[ClusterPool]:
     pool.stop()
 
 
-def _fixture_value(request: pytest.FixtureRequest, pool: ClusterPool, nodes: int) -> LocalCluster:
-    """An empty cluster, unless a plugin that was loaded earlier has a fixture of this name, which ours would hide."""
+def _fixture_value(request: pytest.FixtureRequest, own: Callable[[], LocalCluster]) -> LocalCluster:
+    """Our own cluster, unless a plugin that was loaded earlier has a fixture of this name, which ours would hide."""
     try:
         return cast("LocalCluster", request.getfixturevalue(str(request.fixturename)))
     except pytest.FixtureLookupError as error:
         if error.argname != request.fixturename:
             raise
-    return pool.empty_cluster(request, nodes)
+    return own()
 
 
 @pytest.fixture
 def retinue_node(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
     """An empty `retinue.LocalCluster` of one node."""
-    return _fixture_value(request, _retinue_pool, 1)
+    return _fixture_value(request, lambda: _retinue_pool.empty_cluster(request, 1))
 
 
 @pytest.fixture
 def retinue_cluster(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
     """An empty, healthy `retinue.LocalCluster` of three nodes. The test may break it in any way."""
-    return _fixture_value(request, _retinue_pool, 3)
+    return _fixture_value(request, lambda: _retinue_pool.empty_cluster(request, 3))
+
+
+@pytest.fixture(scope="session")
+def retinue_session_node(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
+    """The cluster of `retinue_node`, for an application that is built once. A test that uses that finds it empty."""
+    return _fixture_value(request, lambda: _retinue_pool.session_cluster("retinue_node", 1))
+
+
+@pytest.fixture(scope="session")
+def retinue_session_cluster(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
+    """Like `retinue_session_node`, the cluster of `retinue_cluster`."""
+    return _fixture_value(request, lambda: _retinue_pool.session_cluster("retinue_cluster", 3))
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -92,10 +113,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the logs of the nodes and the proxy to the report of a failed test."""
     report = (yield).get_result()
     used = (getattr(item, "funcargs", None) or {}) if report.failed else {}
+    # A project's own fixture of such a name may be anything. If it is a cluster, that module is imported already.
+    module = sys.modules.get("retinue.embedded.cluster")
+    shown = []
     for fixture in FIXTURES:
-        # A project's own fixture of that name may be anything. If it is a cluster, that module is imported already.
-        module = sys.modules.get("retinue.embedded.cluster")
-        if module and isinstance(used.get(fixture), module.LocalCluster) and used[fixture].is_running:
-            report.sections += [(f"Log of {fixture}: {node.name}", node.log(LOG_LINES)) for node in used[fixture].nodes]
-            if log := used[fixture].proxy_log(LOG_LINES):
+        cluster = used.get(fixture)
+        if module and isinstance(cluster, module.LocalCluster) and cluster.is_running and cluster not in shown:
+            shown.append(cluster)
+            report.sections += [(f"Log of {fixture}: {node.name}", node.log(LOG_LINES)) for node in cluster.nodes]
+            if log := cluster.proxy_log(LOG_LINES):
                 report.sections.append((f"Log of {fixture}: proxy", log))

@@ -102,7 +102,7 @@ def _show_new_cluster(port: int | None) -> None:
     signals = [number for number in processes.TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     for number in signals:
         signal.signal(number, signal.default_int_handler)
-    cluster = OwnedCluster(temporary_directory(), free_ports(DEFAULT_FOLLOWERS + 1), is_temporary=True)
+    cluster = OwnedCluster(temporary_directory(), free_ports(DEFAULT_FOLLOWERS + 1))
     try:
         cluster.launch()
         run(DashboardOptions(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 
 import psutil
 
 from retinue.cluster import processes
 from retinue.cluster.health import Health
+from retinue.cluster.holders import is_held
 from retinue.cluster.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError
 from retinue.files import move
@@ -20,9 +22,13 @@ class FaultInjection(Health):
 
     def kill(self, name: str) -> None:
         """Kill a node with SIGKILL. It stays down until it is started."""
-        process = self.process(name)
-        process.kill()
-        processes.wait([process], STOP_TIMEOUT_S)
+        is_supervised = is_held(self.data_dir)  # The supervisor restarts a node unless its record is cleared.
+        with self._locked() if is_supervised else nullcontext():
+            process = self.process(name)
+            process.kill()
+            processes.wait([process], STOP_TIMEOUT_S)
+            if is_supervised:
+                self._write_state({name: None}, stopped=False)
 
     def pause(self, name: str) -> None:
         """Pause a node with SIGSTOP: its connections stay open, but it does not respond."""
@@ -34,7 +40,7 @@ class FaultInjection(Health):
 
     def paused(self, name: str) -> bool:
         """Whether a node is paused."""
-        process = self._process(name)
+        process = self.find_process(name)
         return process is not None and process.status() == psutil.STATUS_STOPPED
 
     def wipe(self, name: str) -> Path:
@@ -43,7 +49,7 @@ class FaultInjection(Health):
         The old directory is renamed, because it may hold the only replica of a write. Returns its new path.
         """
         with self._locked():
-            process = self._process(name)
+            process = self.find_process(name)
             if process is not None:
                 self._terminate({name: process})
             place = self.node_dir(name)

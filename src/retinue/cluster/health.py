@@ -146,7 +146,7 @@ class Health(Supervisor):
         return self._why_no_leader(leader, None) if name in (leader, *holders) else "it has not received the data yet."
 
     def _node_status(self, name: str) -> NodeStatus:
-        process = self._process(name)
+        process = self.find_process(name)
         place = (self.url(name), process.pid if process else None, str(self.node_dir(name)))
         if process is None:
             # A node that exited by itself logs the reason in its last line; a killed node does not.

@@ -37,7 +37,7 @@ class Cluster(FaultInjection, Members):
     """
 
     @classmethod
-    def load(cls, data_dir: Path) -> Cluster | None:
+    def load(cls, data_dir: Path) -> Self | None:
         """Load the cluster last started in this directory, running or not; `None` if there is none."""
         state = cluster_state.read(data_dir.absolute())
         return cls(data_dir, [record.port for record in state.nodes], state.settings) if state else None

@@ -72,7 +72,7 @@ class Members(Health):
             return []
         if self._joining in gone or not (is_interrupted or self._joining in undecided):
             self._joining = ""
-        self._terminate({name: process for name in gone if (process := self._process(name))})
+        self._terminate({name: process for name in gone if (process := self.find_process(name))})
         self._ports = {name: port for name, port in self._ports.items() if name not in gone}
         self.members_changed = listed["changed"]
         if self.members_changed and self.settings.get("write_quorum") not in QUORUM_RULES:

@@ -15,7 +15,6 @@ import psutil
 
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError
 
 
@@ -25,26 +24,23 @@ def temporary_directory() -> Path:
 
 
 class OwnedCluster(Cluster):
-    """A cluster that ends on `end`, or with this program, even if that is killed. A temporary one loses its data."""
+    """A cluster that ends on `end`, or with this program, even if that is killed. It then loses its data."""
 
-    def __init__(
-        self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None, *, is_temporary: bool
-    ) -> None:
+    def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
         super().__init__(data_dir, ports, settings)
-        self.is_temporary = is_temporary
         self.has_ended = False
         self._launching = threading.Lock()
         self._owner = os.getpid()
-        self._keeper = processes.Keeper(self.data_dir if is_temporary else None)
+        self._keeper = processes.Keeper(self.data_dir)
 
     def end(self) -> None:
-        """Stop the nodes, also those that a subcommand has started. Without children, they are another program's."""
+        """Stop the nodes, also those that a subcommand has started."""
         try:
             self.has_ended = True
             with self._launching:
                 has_children = bool(self._children)
             if has_children:
-                self.stop(timeout_s=0 if self.is_temporary else STOP_TIMEOUT_S)
+                self.stop(timeout_s=0)
         finally:
             self._keeper.end()
 
@@ -67,8 +63,7 @@ class OwnedCluster(Cluster):
             finally:
                 if self.has_ended:
                     processes.terminate(list(self._children.values()), 0)
-                    if self.is_temporary:
-                        shutil.rmtree(self.data_dir, ignore_errors=True)
+                    shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def _spawn(self, name: str) -> psutil.Process:
         for key, earlier in list(self._children.items()):

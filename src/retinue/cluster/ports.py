@@ -37,10 +37,17 @@ def taken_port(host: str, ports: Sequence[int]) -> int | None:
     return None
 
 
+def are_free(host: str, ports: Sequence[int]) -> bool:
+    """Whether these HTTP ports are free now, with their Redis and peer ports."""
+    return all(
+        taken_port(host, (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)) is None for port in ports
+    )
+
+
 def next_free_port(host: str, after: int) -> int:
     """The first HTTP port above `after` that is free, with its Redis and peer ports. Raises `ClusterError`."""
     for port in range(after + 1, min(after + BLOCK, HTTP_PORT_MAX + 1)):
-        if taken_port(host, (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)) is None:
+        if are_free(host, [port]):
             return port
     raise ClusterError(f"There is no free port for another node above {after}: stop other programs.")
 
@@ -70,8 +77,7 @@ def reserve_ports(count: int, host: str = "127.0.0.1") -> list[int]:
             except IndexError:
                 unreserved.extend(_claim_block())
                 continue
-            is_free = taken_port(host, (port - RESP_PORT_OFFSET, port, port + PEER_PORT_OFFSET)) is None
-            (found if is_free else taken).append(port)
+            (found if are_free(host, [port]) else taken).append(port)
     except ClusterError:
         unreserved.extend(found)
         raise

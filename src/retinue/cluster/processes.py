@@ -65,7 +65,8 @@ def _has_distributions(folder: Path) -> bool:
 def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Path) -> psutil.Process:
     """Start a process in a new session, without input, with its standard error appended to `log_file`.
 
-    Standard output is discarded: it may contain secrets, such as the dashboard's token.
+    Standard output is discarded: it may contain secrets, such as the dashboard's token. The process inherits no other
+    file: it may outlive a web server, whose listening socket it would keep open.
     """
     appending = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     start = functools.partial(
@@ -77,6 +78,7 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Pa
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
             (os.POSIX_SPAWN_OPEN, 2, str(log_file), appending, 0o600),
+            *((os.POSIX_SPAWN_CLOSE, descriptor) for descriptor in _inheritable_descriptors()),
         ],
         setsigmask=(),
         setsigdef=(signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTERM, signal.SIGHUP, signal.SIGCHLD),
@@ -86,6 +88,14 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Pa
     except NotImplementedError:  # a Python built for macOS before 10.15; a process group also keeps Ctrl-C away
         pid = start(setpgroup=0)
     return psutil.Process(pid)
+
+
+def _inheritable_descriptors() -> Iterator[int]:
+    with suppress(OSError):  # There is no list without /proc.
+        for descriptor in [int(entry.name) for entry in Path("/dev/fd").iterdir()]:
+            with suppress(OSError):  # That of the listing is closed by now.
+                if descriptor > 2 and os.get_inheritable(descriptor):
+                    yield descriptor
 
 
 _AS_USER = """

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 
 import msgspec
+import psutil
 
 from retinue.cluster import state as cluster_state
 from retinue.cluster.layout import ClusterLayout
@@ -30,14 +32,20 @@ class ProxyRecord(msgspec.Struct, frozen=True):
 PROXY = Sidecar("proxy", ProxyRecord)
 
 
-def start_proxy(cluster: ClusterLayout, *, child_port: int | None = None) -> ProxyRecord:
+def start_proxy(
+    cluster: ClusterLayout,
+    *,
+    port: int | None = None,
+    is_child: bool = False,
+    on_spawn: Callable[[psutil.Process], None] | None = None,
+) -> ProxyRecord:
     """Start the cluster's proxy unless it is running. Raises `ClusterError`.
 
-    It takes its previous port if that is free, and ends when the cluster is stopped. With `child_port` it takes that
-    port or fails, and ends with this program instead.
+    By default it takes its previous port if that is free, and ends when the cluster is stopped. With `port` it takes
+    that port or fails, and ends with this program if it `is_child`, or else after the last holder of the directory.
     """
     command = [sys.executable, "-Pm", "retinue.cli.local_proxy", PROXY.name, str(cluster.data_dir)]
-    if child_port is not None:
-        command += [str(child_port), str(os.getpid())]
+    if port is not None:
+        command += [str(port), str(os.getpid() if is_child else 0)]
     with cluster_state.locked(cluster.data_dir):
-        return PROXY.start(cluster.data_dir, command)
+        return PROXY.start(cluster.data_dir, command, on_spawn)

@@ -1,6 +1,6 @@
-"""Sidecars: the processes beside the nodes of a local cluster, which are its dashboard and its proxy.
+"""Sidecars: the processes beside the nodes of a local cluster, which are its dashboard, proxy and supervisor.
 
-Each has a log and a record in the cluster's directory. It writes the record once it listens. The record outlasts the
+Each has a log and a record in the cluster's directory. It writes the record once it is ready. The record outlasts the
 process, so that the next one can take the same port.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -73,7 +73,9 @@ class Sidecar(Generic[R]):
         record = self.read(data_dir)
         return record if self._process(record) else None
 
-    def start(self, data_dir: Path, command: Sequence[str]) -> R:
+    def start(
+        self, data_dir: Path, command: Sequence[str], on_spawn: Callable[[psutil.Process], None] | None = None
+    ) -> R:
         """Run `command` unless the sidecar is running, and wait for its record. Raises `ClusterError`."""
         if (found := self.running(data_dir)) is not None:
             return found
@@ -82,6 +84,8 @@ class Sidecar(Generic[R]):
             process = processes.spawn(command, os.environ, log)
         except OSError as error:
             raise ClusterError(f"The {self.name} cannot be started: {error.strerror}.") from None
+        if on_spawn is not None:
+            on_spawn(process)
         deadline = now_s() + START_TIMEOUT_S
         try:
             while (found := self.running(data_dir)) is None:
@@ -109,6 +113,17 @@ class Sidecar(Generic[R]):
         """The record is untrusted, like the state file, and could name any process."""
         process = processes.find(record.pid, record.started_s) if record is not None and record.pid > 0 else None
         return process if process and processes.alive(process) and processes.has_argument(process, self.name) else None
+
+
+class ProcessRecord(msgspec.Struct, frozen=True):
+    """The record of a sidecar without a port; see `processes.find`."""
+
+    pid: int
+    started_s: float
+
+
+SUPERVISOR = Sidecar("supervisor", ProcessRecord)
+"""Only the directory of a `LocalCluster` has one; `embedded/supervisor.py` is its program."""
 
 
 def _last_words(log: Path) -> str:

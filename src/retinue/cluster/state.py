@@ -76,17 +76,20 @@ def write(data_dir: Path, state: ClusterState) -> None:
 
 
 @contextmanager
-def locked(data_dir: Path) -> Iterator[None]:
+def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
     """Hold the lock that lets one program at a time start and stop nodes. Creates the directory."""
     import fcntl  # not at the top, because the command imports this module on Windows too
 
     try:
         make_directory(data_dir)
-        (data_dir / LOCK_FILE).touch(PRIVATE)
-        lock = (data_dir / LOCK_FILE).open("a", encoding="ascii")
+        (data_dir / name).touch(PRIVATE)
+        lock = (data_dir / name).open("a", encoding="ascii")
     except OSError as error:
         message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"
         raise SettingsError(f"{message}: choose a writable directory.") from None
     with lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
+        try:
+            yield
+        finally:
+            fcntl.flock(lock, fcntl.LOCK_UN)  # Another thread may have forked a child, which shares the lock.

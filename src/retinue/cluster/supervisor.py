@@ -32,16 +32,16 @@ class Supervisor(ClusterLayout):
 
     def running(self, name: str) -> bool:
         """Whether a node's process exists, even if paused."""
-        return self._process(name) is not None
+        return self.find_process(name) is not None
 
     def pid(self, name: str) -> int | None:
         """The process id of a node; `None` if it is not running."""
-        process = self._process(name)
+        process = self.find_process(name)
         return process.pid if process else None
 
     def process(self, name: str) -> psutil.Process:
         """The process of a node. Raises `ClusterError` if it is not running."""
-        process = self._process(name)
+        process = self.find_process(name)
         if process is None:
             raise ClusterError(f"{name} is not running: start it first.")
         return process
@@ -56,11 +56,11 @@ class Supervisor(ClusterLayout):
         if not self.data_dir.is_dir():
             return []
         with self._locked():
-            running = {name: process for name in self._chosen(names) if (process := self._process(name))}
+            running = {name: process for name in self._chosen(names) if (process := self.find_process(name))}
             self._terminate(running, timeout_s)
             any_running = any(self.running(name) for name in self.names)
             stopped = not any_running if running or names is None else self.stopped
-            self._write_state(dict.fromkeys(running), stopped=stopped)
+            self._write_state(dict.fromkeys(self._chosen(names)), stopped=stopped)
         return list(running)
 
     def last_words(self, name: str) -> str:
@@ -71,7 +71,8 @@ class Supervisor(ClusterLayout):
             lines = []
         return lines[-1].strip() if lines else f"it logged nothing; see {self.log_file(name)}."
 
-    def _process(self, name: str) -> psutil.Process | None:
+    def find_process(self, name: str) -> psutil.Process | None:
+        """The process of a node; `None` if it is not running."""
         state = cluster_state.read(self.data_dir)
         record = state.record(self._check_name(name)) if state else None
         if record is None or not record.pid:
@@ -127,8 +128,11 @@ class Supervisor(ClusterLayout):
         except OSError as error:
             message = f"{name} cannot be started ({error.strerror})"
             raise ClusterError(f"{message}: it needs {self.node_dir(name)} and {self.log_file(name)}.") from None
-        self._children[process.pid, processes.started_s(process)] = process
+        self._adopt(process)
         return process
+
+    def _adopt(self, process: psutil.Process) -> None:
+        self._children[process.pid, processes.started_s(process)] = process
 
     def _command(self) -> list[str]:
         return [*processes.RETINUE, "serve"]

@@ -1,4 +1,4 @@
-"""`LocalCluster`: the public interface to nodes that are child processes."""
+"""`LocalCluster`: the public interface to nodes that a program starts for itself."""
 
 from __future__ import annotations
 
@@ -23,11 +23,13 @@ if TYPE_CHECKING:
 
 
 class LocalCluster:
-    """Real nodes on this machine, as child processes that end with this one. Use `with`, `async with`, or `start`.
+    """Real nodes on this machine, which end with the programs that use them. Use `with`, `async with`, or `start`.
 
     `nodes`: how many, the leader included; by default one, or as many as `directory` has.
 
-    `directory`: where the data is kept from one run to the next. Without it, the data is temporary and not synced.
+    `directory`: where the data is kept from one run to the next. Any number of programs can open it at once: the
+    first starts the nodes, on the ports of the last run, and they end after the last program. A node that dies is
+    started again. Without it, the nodes are this program's alone, and the data is temporary and not synced.
 
     `settings`: any setting of a node. The defaults differ in `write_quorum="majority"` and `leader_returns=False`.
     `port` is the first of consecutive HTTP ports; without it, free ones are chosen. The environment is ignored.
@@ -45,6 +47,7 @@ class LocalCluster:
         self._nodes: dict[str, LocalNode] = {}
         self._cleanup = ExitStack()
         self._owner = os.getpid()
+        self._is_exiting = False
         self._lock = threading.RLock()
 
     def __repr__(self) -> str:
@@ -54,32 +57,54 @@ class LocalCluster:
 
     def start(self) -> Self:
         """Start the nodes, and return when all have caught up with a leader. Does nothing if it is running."""
-        from retinue.embedded.control import ControlledCluster  # not at the top: Windows lacks its signals
-
         with self._lock:
             if self._cluster is None:
                 with ExitStack() as cleanup:
-                    cluster = ControlledCluster(self._options, cleanup)
-                    cluster.open()
-                    atexit.register(self.stop)
-                    cleanup.callback(atexit.unregister, self.stop)
+                    cluster = self._open(cleanup)
+                    atexit.register(self._exit)
+                    cleanup.callback(atexit.unregister, self._exit)
                     self._owner, self._cluster, self._cleanup = os.getpid(), cluster, cleanup.pop_all()
         return self
 
+    def _open(self, cleanup: ExitStack) -> ControlledCluster:
+        # The imports are not at the top, because Windows lacks their signals.
+        from retinue.embedded.shared import SharedCluster
+        from retinue.embedded.temporary import TemporaryCluster
+
+        if self._options.directory is None:
+            temporary = TemporaryCluster(self._options, cleanup)
+            temporary.open()
+            return temporary
+        shared = SharedCluster.open(self._options.directory, self._options)
+        cleanup.callback(lambda: shared.end(is_exiting=self._is_exiting))
+        return shared
+
     def stop(self) -> None:
-        """Stop the nodes, and remove temporary data. Does nothing if it is not running, or in a forked child."""
+        """Stop the nodes, unless another program has their directory open, and remove temporary data.
+
+        Does nothing if it is not running, or in a forked child.
+        """
         if self._owner == os.getpid():
             with self._lock:
                 self._cluster = None
                 self._cleanup.close()
 
-    def reset(self) -> None:
-        """Replace a temporary cluster by an empty one: quickly and on the same ports, unless its members changed."""
+    def _exit(self) -> None:
+        self._is_exiting = True
+        self.stop()
+
+    def reset(self, *, keep_clients: bool = False) -> None:
+        """Replace a temporary cluster by an empty one: quickly and on the same ports, unless its members changed.
+
+        Idle Redis connections stay open. The clients that `client` has made end, unless `keep_clients`.
+        """
+        from retinue.embedded.temporary import TemporaryCluster
+
         if self._options.directory is not None:
             raise ClusterError(f"reset would delete the data in {self._options.directory}: leave out directory.")
         with self._lock:
-            if self._cluster is not None and self._cluster.is_reusable:
-                self._cluster.reset()
+            if isinstance(self._cluster, TemporaryCluster) and self._cluster.is_reusable:
+                self._cluster.reset(keep_clients=keep_clients)
             else:
                 self.stop()
                 self.start()

@@ -6,10 +6,10 @@ and sent to each node that comes back.
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -17,53 +17,36 @@ import msgspec
 from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S
-from retinue.embedded.children import ChildCluster
-from retinue.embedded.options import ClusterArguments
-from retinue.errors import ClusterError, RetinueError, SettingsError
+from retinue.embedded.access import EmbeddedCluster
+from retinue.errors import ClusterError, RetinueError
 from retinue.status import Status
 
 _MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
 
 
-class ControlledCluster(ChildCluster):
+class ControlledCluster(EmbeddedCluster):
     """Operations on nodes by name. Each raises `ClusterError`, with the logs, if its effect does not come."""
 
-    def __init__(self, options: ClusterArguments, cleanup: ExitStack) -> None:
-        super().__init__(options, cleanup)
-        self.held_back: set[str] = set()
-        self._partitions: list[Collection[str]] = []
-        self._network: dict[str, object] = {}
+    def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
+        super().__init__(data_dir, ports, settings)
+        self.forget_faults()
         self._has_network_faults = False  # Until then it sends none: with `insecure`, a node would refuse them.
 
     # --- the whole cluster ---
 
-    def open(self) -> None:
-        """Start all nodes, and wait until the cluster survives as many failures as it ever will."""
-        try:
-            self.launch_all()
-        except SettingsError as error:  # It advises variables, which `LocalCluster` ignores.
-            raise SettingsError(
-                re.sub(r"^DATA_DIR(?==)", "directory", re.sub(r"\bPORT\b", "port", error.detail))
-            ) from None
+    def forget_faults(self) -> None:
+        """Note that all nodes are new."""
+        self.held_back: set[str] = set()
+        self._partitions: list[Collection[str]] = []
+        self._network: dict[str, object] = {}
+
+    def wait_until_started(self) -> None:
+        """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
         self._wait_for_ports(self.names)
         # A node that led last keeps its stored quorum.
         quorum = self._leader_settings.write_quorum
         if self.wait_for_leader().write_quorum != quorum:
             self.configure({"write_quorum": quorum})
-        self._wait_for_all()
-
-    def reset(self) -> None:
-        """Replace the cluster by a new one in the same processes, as far as they still run."""
-        self.check_owner()
-        self.close_clients()
-        self.stop_for_reset()
-        self.held_back, self._partitions, self._network = set(), [], {}
-        self.launch()
-        # The followers first: a leader whose first call fails tries again only after a pause.
-        for names in (self.names[1:], self.names[:1]):
-            for name in names:
-                self.resume(name)
-            self._wait_for_ports(names)
         self._wait_for_all()
 
     def configure(self, changes: Mapping[str, Any]) -> None:
@@ -136,6 +119,15 @@ class ControlledCluster(ChildCluster):
 
         self._wait(why_not, self.names)
         return found[0].node
+
+    def wait_for_serving_leader(self) -> None:
+        """Wait until any node has finished its take-over. Another program's faults may keep the others from it."""
+
+        def why_not() -> str:
+            statuses = self._statuses()
+            return "" if any(each.serving for each in statuses.values()) else _why_no_leader(statuses)
+
+        self._wait(why_not, self.names)
 
     def wait_for_leader(self, timeout_s: float = START_TIMEOUT_S) -> Status:
         """Wait until a leader takes writes, and the nodes that it can reach follow it. Returns its status."""

@@ -76,6 +76,8 @@ class LocalNode:
         """Crash it with SIGKILL. It stays down until `start`."""
         if self.is_running:
             self._running().kill(self.name)
+        else:
+            self.stop()  # In a directory, one that has died by itself would be started again.
 
     def stop(self) -> None:
         """Stop it with SIGTERM, as for maintenance: a leader first transfers the leadership."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
@@ -10,6 +12,7 @@ from typing import Any
 
 from retinue.cluster import state as cluster_state
 from retinue.cluster.layout import PER_NODE
+from retinue.cluster.local import Cluster
 from retinue.errors import SettingsError
 from retinue.parsing import path
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, RANDOM_DELAYS, suggestion_for
@@ -40,6 +43,36 @@ class ClusterArguments:
     given: frozenset[str]
     """The keywords, also those that were `None`."""
 
+    @property
+    def host(self) -> str:
+        """The address that the nodes listen on."""
+        return self.settings.get("host", "127.0.0.1")
+
+    def named_ports(self, count: int) -> list[int]:
+        """The HTTP ports from `port` on."""
+        return list(range(self.port, self.port + count))
+
+    def check_agreement(self, running: Cluster, holders: Sequence[int]) -> None:
+        """Raise `SettingsError` if an argument differs from the store that runs. One that is left out agrees."""
+        for name, value, actual in self._differences(running):
+            raise SettingsError(
+                f"{name}={value} is not allowed: the store in {running.data_dir} is running with {name}="
+                f"{actual}. Pass that or leave it out. To change it, first end the programs that have the store "
+                f"open (process {', '.join(map(str, holders))})."
+            )
+
+    def _differences(self, running: Cluster) -> Iterator[tuple[str, object, object]]:
+        """Each argument that differs, with its value and that of the running store."""
+        if self.nodes not in (None, len(running.names)):
+            yield "nodes", self.nodes, len(running.names)
+        if self.port not in (0, running.ports[0]):
+            yield "port", self.port, running.ports[0]
+        given = {name: text for name, text in self.settings.items() if name in self.given}
+        wanted = Cluster(running.data_dir, running.ports, running.settings | given).leader_settings
+        for name, text in given.items():
+            if getattr(wanted, name) != (actual := getattr(running.leader_settings, name)):
+                yield name, text, running.settings.get(name, actual)
+
     def checked_node_count(self) -> int:
         """The number of nodes. Raises `SettingsError` if the arguments do not suit the data in the directory."""
         state = cluster_state.read(self.directory) if self.directory else None
@@ -57,6 +90,15 @@ class ClusterArguments:
                     f"{name}={_PROTECTIONS[name]!r} to do without."
                 )
         return len(state.nodes)
+
+
+@contextmanager
+def worded_as_keywords() -> Iterator[None]:
+    """Reword the errors of a start. They advise variables, which `LocalCluster` ignores."""
+    try:
+        yield
+    except SettingsError as error:
+        raise SettingsError(re.sub(r"^DATA_DIR(?==)", "directory", re.sub(r"\bPORT\b", "port", error.detail))) from None
 
 
 def cluster_arguments(nodes: object, directory: object, keywords: Mapping[str, object]) -> ClusterArguments:

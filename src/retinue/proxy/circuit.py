@@ -127,6 +127,13 @@ class Circuit:
         words = frames.VERSION, cluster_id, epoch, self.id.decode(), self._links, "RESUME" if self.has_begun else "NEW"
         return request(b"PROXY", b"OPEN", *[str(word).encode() for word in words])
 
+    def move(self) -> bool:
+        """Prepare to go on in another cluster. False if it has a round, a transaction or a subscription in this one."""
+        if self.round or self._transaction or self.subscriptions:
+            return False
+        self._cursor, self._awaits_horizons = 0, True
+        return True
+
     def opened(self) -> None:
         """The leader has accepted the new link."""
         self._reader, self._chunks = frames.FrameReader(frames.TO_PROXY), []

@@ -307,7 +307,9 @@ class Relay(asyncio.Protocol):
 
     def opening(self, leader: Leader) -> bytes:
         """The first request of a link. A circuit belongs to the cluster to which it has sent a round."""
-        self._cluster_id = self._cluster_id if self._circuit.has_begun else leader.cluster_id
+        may_move = self._server.outlasts_resets and leader.cluster_id != self._cluster_id
+        if not self._circuit.has_begun or (may_move and self._circuit.move()):
+            self._cluster_id = leader.cluster_id
         return self._circuit.opening(self._cluster_id, leader.epoch)
 
     def opened(self, reply: bytes) -> None:

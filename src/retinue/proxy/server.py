@@ -34,7 +34,11 @@ MEMORY_SHARE = 4
 class ProxyServer:
     """Serves Redis clients, in the running event loop. See `Discovery` for the arguments."""
 
-    def __init__(self, find_access: Callable[[], Access], *, needs_tokens: bool = False) -> None:
+    def __init__(
+        self, find_access: Callable[[], Access], *, needs_tokens: bool = False, outlasts_resets: bool = False
+    ) -> None:
+        self.outlasts_resets = outlasts_resets
+        """Whether an idle client goes on in a new cluster. Otherwise it is closed, so that it notices the loss."""
         self.discovery = Discovery(find_access, self._follow_leader, needs_tokens=needs_tokens)
         self.dialer = Dialer()
         self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
@@ -133,12 +137,19 @@ class ProxyServer:
 
 
 def run(
-    find_access: Callable[[], Access], host: str, port: int | None, on_url: Callable[[str], None], *, is_insecure: bool
+    find_access: Callable[[], Access],
+    host: str,
+    port: int | None,
+    on_url: Callable[[str], None],
+    *,
+    is_insecure: bool,
+    outlasts_resets: bool = False,
 ) -> None:
     """Run a proxy until a termination signal. Raises `SettingsError`, and `Unauthorized` if its token is refused."""
 
     async def serve() -> None:
-        server = ProxyServer(find_access, needs_tokens=not (is_insecure or is_loopback(host)))
+        needs_tokens = not (is_insecure or is_loopback(host))
+        server = ProxyServer(find_access, needs_tokens=needs_tokens, outlasts_resets=outlasts_resets)
         ended = server.discovery.failure
         for number in TERMINATION_SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:

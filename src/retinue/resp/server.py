@@ -178,8 +178,12 @@ class RespServer(Collector):
         self._server = None
         self.node.advertise_resp_port(0)
 
+    def new_connection(self) -> RespConnection:
+        """A connection that has no socket yet."""
+        return RespConnection(self, next(self._ids))
+
     def _connection(self) -> asyncio.Protocol:
-        connection = RespConnection(self, next(self._ids))
+        connection = self.new_connection()
         return connection if self._tls is None else self._tls.accept(connection)
 
     def admit(self, connection: RespConnection) -> bool:

@@ -228,6 +228,11 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Give all further events to another protocol."""
         self._protocol = cast(asyncio.Protocol, protocol)
 
+    @property
+    def socket_transport(self) -> asyncio.Transport:
+        """The transport below this layer. `connection_made` can replace it by another one of the same socket."""
+        return self._socket
+
     def can_write_eof(self) -> bool:
         """Whether `write_eof` works: after the handshake."""
         return self._is_established

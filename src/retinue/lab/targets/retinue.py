@@ -500,7 +500,7 @@ def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> Own
             f"The nodes cannot store their data in {parent} ({error.strerror}): name a directory that you may write to."
         ) from None
     try:
-        return OwnedCluster(folder, ports, shared, is_temporary=True)
+        return OwnedCluster(folder, ports, shared)
     except RetinueError:
         folder.rmdir()
         raise

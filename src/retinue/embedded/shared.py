@@ -1,0 +1,175 @@
+"""The store in a directory, which any number of programs hold open at once.
+
+The first holder starts the nodes, and the last one stops them. If that one is killed, `supervisor.py` does. Each holder
+has a thread that replaces a supervisor which has died, so the store recovers even if all its processes are killed.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import Self
+
+from retinue.cluster import holders, processes
+from retinue.cluster import state as cluster_state
+from retinue.cluster.ports import are_free, free_ports, taken_port
+from retinue.cluster.proxy import HOST, PROXY, ProxyRecord, start_proxy
+from retinue.cluster.sidecars import SUPERVISOR
+from retinue.embedded import shared_node
+from retinue.embedded.control import ControlledCluster
+from retinue.embedded.leftovers import dead_processes, stop_leftovers, stop_proxy, stop_store
+from retinue.embedded.options import ClusterArguments, worded_as_keywords
+from retinue.errors import RetinueError
+
+log = logging.getLogger("retinue")
+
+_WATCH_POLL_S = 1.0
+
+
+class SharedCluster(ControlledCluster):
+    """One holder's view of the store. Raises `SettingsError` and `ClusterError`."""
+
+    _hold: holders.Hold
+    _released: threading.Event
+
+    # --- opening ---
+
+    @classmethod
+    def open(cls, data_dir: Path, options: ClusterArguments) -> Self:
+        """Hold the directory, and start the store unless another program has."""
+        with worded_as_keywords(), holders.locked(data_dir):
+            pids = holders.remaining(data_dir)
+            if running := cls.load(data_dir) if pids else None:
+                options.check_agreement(running, pids)
+            else:
+                stop_leftovers(data_dir)
+            cluster = running or cls(data_dir, _ports(data_dir, options), options.settings)
+            cluster._hold, cluster._released = holders.Hold(data_dir), threading.Event()
+            try:
+                if running is None or running.stopped:
+                    cluster.launch()
+                cluster._start_supervisor()
+                if running is None:
+                    cluster.wait_until_started()
+            except BaseException:
+                cluster._release(for_children=True)
+                raise
+        try:
+            threading.Thread(target=cluster._watch, name="retinue.LocalCluster", daemon=True).start()
+            if running is not None:
+                cluster._wait_until_serving()
+        except BaseException:
+            cluster.end()
+            raise
+        return cluster
+
+    def _wait_until_serving(self) -> None:
+        """A node may be restarting. But one that a test has stopped or paused stays so, and may be needed."""
+        state = cluster_state.read(self.data_dir)
+        if state and all(node.pid and not self.paused(node.name) for node in state.nodes if node.name in self.names):
+            self.wait_for_serving_leader()
+
+    def _start_supervisor(self) -> None:
+        command = [sys.executable, "-Pm", "retinue.embedded.supervisor", SUPERVISOR.name, str(self.data_dir)]
+        SUPERVISOR.start(self.data_dir, command, self._adopt)
+
+    def _watch(self) -> None:
+        """Replace a dead supervisor, and reap the processes that this program has started, also after `end`."""
+        while not self._released.wait(_WATCH_POLL_S):
+            self._reap()
+            with suppress(RetinueError, OSError):  # The next poll tries again.
+                if SUPERVISOR.running(self.data_dir) is None and self._hold.file.exists():
+                    with holders.locked(self.data_dir):
+                        if not self.has_ended:
+                            self._start_supervisor()
+        while self._reap():
+            threading.Event().wait(_WATCH_POLL_S)  # The application's tests may patch `time.sleep`.
+
+    def _reap(self) -> bool:
+        """Forget the children that have exited, and return whether there are others."""
+        for key, child in self._children.copy().items():
+            if not processes.alive(child):
+                del self._children[key]
+        return bool(self._children)
+
+    # --- closing ---
+
+    def end(self, *, is_exiting: bool = False) -> None:
+        """Release the directory, and stop the store if no other program holds it.
+
+        Forked children keep the hold of a program that `is_exiting`.
+        """
+        self.close_clients()
+        try:
+            if self._hold.file.exists():
+                with holders.locked(self.data_dir):
+                    self._release(for_children=not is_exiting)
+            else:  # The directory was removed, with the records of the processes.
+                self.has_ended = True
+                self._hold.release(for_children=True)
+                processes.terminate(list(self._children.copy().values()), 0)
+        finally:
+            self._released.set()
+
+    def _release(self, *, for_children: bool) -> None:
+        self.has_ended = True
+        self._hold.release(for_children=for_children)
+        if not holders.remaining(self.data_dir):
+            SUPERVISOR.stop(self.data_dir)
+            stop_store(self.data_dir)
+
+    # --- restarts, for the supervisor ---
+
+    def restart_node(self, name: str) -> bool:
+        """Start a node that has died. Returns false if another program has stopped or started it meanwhile."""
+        with self._locked():
+            return name in dead_processes(self.data_dir) and bool(self._launch([name]))
+
+    def restart_proxy(self) -> bool:
+        """Like `restart_node`, for the proxy."""
+        if has_died := PROXY.name in dead_processes(self.data_dir):
+            self._start_proxy()
+        return has_died
+
+    # --- the processes ---
+
+    def _command(self) -> list[str]:
+        return shared_node.command(self.data_dir)
+
+    def _start_proxy(self) -> ProxyRecord:
+        previous = PROXY.read(self.data_dir)
+        if previous is not None and taken_port(HOST, [previous.port]) is None:
+            port = previous.port
+        elif running := PROXY.running(self.data_dir):
+            return running
+        else:
+            (port,) = free_ports(1)
+            if previous is not None:
+                log.warning("Port %d is in use, so the proxy of %s moves to %d.", previous.port, self.data_dir, port)
+        return start_proxy(self, port=port, on_spawn=self._adopt)
+
+    def kill_proxy(self) -> None:
+        """Crash the proxy, if it runs. The supervisor leaves it down."""
+        with holders.locked(self.data_dir):
+            super().kill_proxy()
+            stop_proxy(self.data_dir)
+
+
+def _ports(data_dir: Path, options: ClusterArguments) -> list[int]:
+    """The ports that the arguments name, else those of the last start if they are free, else new ones."""
+    count = options.checked_node_count()
+    if options.port:
+        return options.named_ports(count)
+    state = cluster_state.read(data_dir)
+    previous = [node.port for node in state.nodes] if state and len(state.nodes) == count else []
+    if previous and ((state and state.members_changed) or are_free(options.host, previous)):
+        return previous
+    ports = free_ports(count, options.host)
+    if previous and not (state and state.members_changed):  # Then the data fixes the ports, and the start fails.
+        log.warning(
+            "The ports of the store in %s are in use, so it moves from %d to %d.", data_dir, previous[0], ports[0]
+        )
+    return ports

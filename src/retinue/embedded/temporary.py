@@ -1,0 +1,126 @@
+"""A cluster without a directory: its nodes are children of this program, end with it, and can be reset."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+
+import psutil
+
+from retinue.cluster import processes
+from retinue.cluster import state as cluster_state
+from retinue.cluster.owned import OwnedCluster, temporary_directory
+from retinue.cluster.ports import release_ports, reserve_ports
+from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
+from retinue.embedded import program
+from retinue.embedded.control import ControlledCluster
+from retinue.embedded.options import ClusterArguments, worded_as_keywords
+from retinue.errors import EXIT_DONE, ClusterError
+
+_RESET_TIMEOUT_S = 3.0
+_INTENDED_EXITS = (EXIT_DONE, -signal.SIGTERM, -signal.SIGKILL, -program.RESET_SIGNAL, None)
+"""The exit codes of a node that was stopped, killed or reset. They are all `None` if the program ignores SIGCHLD."""
+
+
+class TemporaryCluster(OwnedCluster, ControlledCluster):
+    """The processes, ports and directory of a temporary `LocalCluster`. `cleanup` gives them back.
+
+    Raises `SettingsError` and `ClusterError`.
+    """
+
+    def __init__(self, options: ClusterArguments, cleanup: ExitStack) -> None:
+        count = options.nodes or 1
+        if options.port:
+            ports = options.named_ports(count)
+        else:
+            ports = reserve_ports(count, options.host)
+            cleanup.callback(release_ports, ports)
+        self._unreported: dict[str, psutil.Process] = {}
+        super().__init__(temporary_directory(), ports, options.settings)
+        cleanup.callback(self.end)
+        cleanup.callback(self.close_clients)
+        self._cleanup = cleanup.enter_context(ExitStack())
+        self._proxy_port = 0
+
+    def open(self) -> None:
+        """Start all nodes, and wait for them."""
+        with worded_as_keywords():
+            self.launch()
+        self.wait_until_started()
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether its directory still describes the nodes that it began with."""
+        state = cluster_state.read(self.data_dir)
+        return state is not None and not state.members_changed
+
+    def reset(self, *, keep_clients: bool) -> None:
+        """Replace the cluster by a new one in the same processes, as far as they still run."""
+        self.check_owner()
+        if not keep_clients:
+            self.close_clients()
+        self._stop_for_reset()
+        self.forget_faults()
+        self.launch()
+        # The followers first: a leader whose first call fails tries again only after a pause.
+        for names in (self.names[1:], self.names[:1]):
+            for name in names:
+                self.resume(name)
+            self._wait_for_ports(names)
+        self._wait_for_all()
+
+    def _stop_for_reset(self) -> None:
+        """Stop all nodes, but not their processes, and remove all data and logs. See `program`."""
+        running = [process for name in self.names if (process := self.find_process(name))]
+        processes.send(running, signal.SIGCONT)
+        processes.send(running, program.RESET_SIGNAL)
+        stuck = processes.wait(running, _RESET_TIMEOUT_S, _is_active)
+        processes.send(stuck, signal.SIGKILL)
+        processes.wait(stuck, _RESET_TIMEOUT_S)
+        for name in self.names:
+            shutil.rmtree(self.node_dir(name), ignore_errors=True)
+            self.log_file(name).write_bytes(b"")
+        (self.data_dir / PROXY.log_name).write_bytes(b"")
+
+    def unreported_crashes(self) -> list[str]:
+        """The nodes that have exited by themselves, and were in no `exit_failure` since."""
+        return [
+            name
+            for name, process in self._unreported.copy().items()
+            if name in self.names and _has_crashed(process) and not self.running(name)  # A subcommand may restart it.
+        ]
+
+    def exit_failure(self, names: Sequence[str]) -> ClusterError:
+        """An error that says why these nodes have exited."""
+        for name in names:
+            self._unreported.pop(name, None)
+        return super().exit_failure(names)
+
+    def _command(self) -> list[str]:
+        return program.command()
+
+    def _spawn(self, name: str) -> psutil.Process:
+        process = self._unreported[name] = super()._spawn(name)
+        return process
+
+    def _start_proxy(self) -> ProxyRecord:
+        self.check_owner("the proxy")
+        if not self._proxy_port:
+            (self._proxy_port,) = reserve_ports(1)
+            self._cleanup.callback(release_ports, [self._proxy_port])
+            self._cleanup.callback(PROXY.stop, self.data_dir)
+        return start_proxy(self, port=self._proxy_port, is_child=True)
+
+
+def _has_crashed(process: psutil.Process) -> bool:
+    with suppress(psutil.TimeoutExpired):
+        return process.wait(0) not in _INTENDED_EXITS
+    return False
+
+
+def _is_active(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return processes.alive(process) and process.status() != psutil.STATUS_STOPPED
+    return False
