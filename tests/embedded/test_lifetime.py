@@ -70,14 +70,12 @@ def test_a_failed_start_has_the_log_and_leaves_nothing(tmp_path, monkeypatch):
     assert (list(tmp_path.iterdir()), set(psutil.Process().children()) - before) == ([], set())
 
 
-def test_a_directory_keeps_the_data_for_one_cluster_at_a_time(tmp_path):
+def test_a_directory_keeps_the_data_and_its_protections(tmp_path):
     with LocalCluster(3, directory=tmp_path, require_token=True) as cluster:
         cluster.client().put("a", 1)
         assert cluster.client().request("GET", "/config")["synchronous"] == "FULL"
         with pytest.raises(ClusterError, match="would delete the data"):
             cluster.reset()
-        with pytest.raises(ClusterError, match=f"in use by a running cluster.*{cluster.urls[0]}"):
-            LocalCluster(directory=tmp_path, require_token=True).start()
         cluster.leader.stop()
         cluster.client().put("b", 2)
     with pytest.raises(SettingsError, match=r"has the data of 3\. Leave out nodes"):

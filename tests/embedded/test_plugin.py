@@ -13,6 +13,7 @@ import pytest
 from hatchling.builders.wheel import WheelBuilder
 
 from retinue.cluster import processes
+from tests.embedded.test_page import programs
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -84,13 +85,29 @@ class TestMarked:
 
 def test_after_the_kill(retinue_node):
     assert retinue_node.client().get("a") is None
+
+@pytest.fixture(scope="session")
+def application(retinue_session_node):
+    return retinue_session_node.client()
+
+@pytest.mark.parametrize("attempt", range(2))
+def test_an_application_that_is_built_once(application, retinue_node, attempt):
+    application.put("a", attempt, if_absent=True)
+    assert retinue_node.client().get("a").value == attempt
+
+def create_app(redis_url):
+    import flask, redis
+    app, connection = flask.Flask("visits"), redis.from_url(redis_url)
+    app.get("/visits")(lambda: str(connection.incr("visits")))
+    return app
+
 """
 
 
 def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
-    (tmp_path / "test_suite.py").write_text(SUITE)
+    (tmp_path / "test_suite.py").write_text(SUITE + programs("docs/testing.md")[2])
     output, _ = run_pytest().communicate()
-    assert "1 failed, 6 passed, 1 error" in output
+    assert "1 failed, 9 passed, 1 error" in output
     assert "The marker retinue takes keywords" in output
     assert "Log of retinue_node: leader" in output
     assert "Log of retinue_node: proxy" in output

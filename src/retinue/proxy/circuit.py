@@ -74,6 +74,11 @@ class Circuit:
         return bool(self.round or self.waiting.requests)
 
     @property
+    def is_idle(self) -> bool:
+        """Whether it has no round in flight, no open transaction and no subscription."""
+        return not (self.round or self._transaction or self.subscriptions)
+
+    @property
     def is_blocking(self) -> bool:
         """Whether the next request to be answered may block."""
         requests = self.round or self.waiting.requests
@@ -127,12 +132,9 @@ class Circuit:
         words = frames.VERSION, cluster_id, epoch, self.id.decode(), self._links, "RESUME" if self.has_begun else "NEW"
         return request(b"PROXY", b"OPEN", *[str(word).encode() for word in words])
 
-    def move(self) -> bool:
-        """Prepare to go on in another cluster. False if it has a round, a transaction or a subscription in this one."""
-        if self.round or self._transaction or self.subscriptions:
-            return False
+    def move(self) -> None:
+        """Prepare an idle circuit to go on in another cluster."""
         self._cursor, self._awaits_horizons = 0, True
-        return True
 
     def opened(self) -> None:
         """The leader has accepted the new link."""

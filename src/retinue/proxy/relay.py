@@ -305,17 +305,22 @@ class Relay(asyncio.Protocol):
         assert self._discovery.leader is not None
         self.link = Link(self, self._discovery.leader)
 
+    @property
+    def _may_change_cluster(self) -> bool:
+        return not self._circuit.has_begun or (self._server.outlasts_resets and self._circuit.is_idle)
+
     def opening(self, leader: Leader) -> bytes:
         """The first request of a link. A circuit belongs to the cluster to which it has sent a round."""
-        may_move = self._server.outlasts_resets and leader.cluster_id != self._cluster_id
-        if not self._circuit.has_begun or (may_move and self._circuit.move()):
+        if leader.cluster_id != self._cluster_id and self._may_change_cluster:
             self._cluster_id = leader.cluster_id
+            self._circuit.move()
         return self._circuit.opening(self._cluster_id, leader.epoch)
 
     def opened(self, reply: bytes) -> None:
         """Handle the reply to that request."""
         text, has_begun = reply.decode(errors="replace")[1:].strip(), self._circuit.has_begun
-        must_retry = reply.startswith((_RETRY, _TOO_MANY_CLIENTS if has_begun else _FOREIGN))
+        must_retry = reply.startswith((_RETRY, _TOO_MANY_CLIENTS) if has_begun else _RETRY)
+        must_retry |= reply.startswith(_FOREIGN) and self._may_change_cluster
         self._server.dialer.release(self, has_failed=must_retry)
         if reply == OK:
             self._problem = self._problem if has_begun else ""

@@ -1,0 +1,253 @@
+"""The store in a directory, which several programs hold open."""
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import psutil
+import pytest
+import redis
+
+from retinue import LocalCluster
+from retinue.cluster import processes
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.cluster.proxy import PROXY
+from retinue.cluster.sidecars import SUPERVISOR
+from retinue.errors import ClusterError, SettingsError
+from tests.waiting import wait_until
+
+HOLDER = """
+import sys, retinue
+store = retinue.LocalCluster(directory=sys.argv[1]).start()
+print(store.redis_url, flush=True)
+sys.stdin.read()
+"""
+
+
+def processes_of(directory):
+    """The nodes, the supervisor and the proxy, which have the directory as an argument."""
+    found = psutil.process_iter(["cmdline"])
+    return [each for each in found if {"-Pm", str(directory)} <= {*(each.info["cmdline"] or ())}]
+
+
+@contextmanager
+def program(directory, code=HOLDER):
+    """It ends when its input is closed."""
+    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", code, directory], **options) as started:
+        yield started
+
+
+def run_subcommand(directory, *arguments):
+    environment = os.environ | {"DATA_DIR": str(directory)}
+    subprocess.run([*processes.RETINUE, *arguments], env=environment, check=True, capture_output=True)
+
+
+def wait_for_restart(node, pid):
+    wait_until(lambda: node.pid not in (None, pid), f"{node.name} runs again")
+
+
+@pytest.fixture
+def directory(tmp_path):
+    yield tmp_path / "data"
+    wait_until(lambda: not processes_of(tmp_path / "data"), "no process is left")
+
+
+@pytest.mark.long(unless=["2"])
+@pytest.mark.parametrize("count", [2, 20])
+def test_programs_that_start_together_share_one_store_until_the_last_is_killed(directory, count):
+    with ExitStack() as stack:
+        programs = [stack.enter_context(program(directory)) for _ in range(count)]
+        (url,) = {each.stdout.readline().strip() for each in programs}
+        running = processes_of(directory)
+        assert len(running) == 2, "one node and its supervisor"
+        (first,) = [each for each in programs if each.pid == running[0].ppid()]
+        with redis.from_url(url, single_connection_client=True) as connection:
+            for number, each in enumerate([first, *(each for each in programs if each is not first)], 1):
+                assert connection.incr("count") == number
+                assert processes_of(directory) == running
+                each.kill()
+                each.wait()
+    wait_until(lambda: not processes_of(directory), "the store has ended")
+    with LocalCluster(directory=directory) as store:
+        assert (store.redis_url, store.client().get("count").value) == (url, str(count))
+        assert len(list((directory / "holders").iterdir())) == 1
+
+
+def test_what_dies_is_started_again_but_not_what_a_test_has_killed(directory):
+    with LocalCluster(3, directory=directory, tls=True, require_token=True) as store:
+        store.client().put("a", 1)
+        leader, (killed, other) = store.leader, store.followers
+        killed.kill()
+        os.kill(pid := leader.pid, signal.SIGKILL)
+        wait_for_restart(leader, pid)
+        with LocalCluster(directory=directory) as second:
+            assert (second.urls, second.token) == (store.urls, store.token)
+            second.client().put("b", 2)
+        assert (killed.is_running, other.is_running) == (False, True)
+        killed.start()
+        assert [each.value for each in killed.client().scan()] == [1, 2]
+        assert "leader had died, and was started again" in (directory / "supervisor.log").read_text()
+    assert not processes_of(directory), "the last holder waits for the end"
+
+
+def test_arguments_that_conflict_with_the_running_store(directory):
+    with LocalCluster(directory=directory, max_data_bytes="64MiB") as store:
+        port = urlsplit(store.url).port
+        for keywords, message in [
+            ({"nodes": 3}, "nodes=3 is not allowed: .* running with nodes=1"),
+            ({"port": port + 1}, f"running with port={port}"),
+            ({"tls": True}, "tls=True is not allowed: .* running with tls=False"),
+            ({"max_data_bytes": "1GiB"}, rf"running with max_data_bytes={64 << 20}\. .*process {os.getpid()}"),
+        ]:
+            with pytest.raises(SettingsError, match=message):
+                LocalCluster(directory=directory, **keywords).start()
+        for keywords in {}, {"nodes": 1, "port": port, "max_data_bytes": 64 << 20, "tls": False, "write_quorum": 0}:
+            with LocalCluster(directory=directory, **keywords) as second:
+                assert second.nodes[0].pid == store.nodes[0].pid
+        store.client().put("a", 1)
+
+
+@pytest.mark.long
+def test_the_store_recovers_when_all_its_processes_are_killed(directory):
+    with LocalCluster(directory=directory) as store:
+        url = store.proxy_url
+        store.client().put("a", 1)
+        for _ in range(3):
+            running = processes_of(directory)
+            assert len(running) == 3
+            processes.send(running, signal.SIGKILL)
+            processes.wait(running, 10)
+            wait_until(lambda: PROXY.running(directory), "the proxy runs again")
+            with redis.from_url(url) as connection:
+                assert connection.get("a") == b"1"
+        store.kill_proxy()
+        os.kill(pid := store.nodes[0].pid, signal.SIGKILL)
+        wait_for_restart(store.nodes[0], pid)
+        assert PROXY.running(directory) is None
+    with LocalCluster(directory=directory) as store:
+        assert store.proxy_url == url
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["paused node", "dead supervisor", "removed directory"])
+def test_nothing_outlives_the_last_holder(directory, fault):
+    with program(directory, HOLDER.replace("redis_url", "proxy_url")) as holder:
+        holder.stdout.readline()
+        running = processes_of(directory)
+        holder.send_signal(signal.SIGSTOP)
+        if fault == "paused node":
+            Cluster.load(directory).pause("leader")
+        elif fault == "dead supervisor":
+            SUPERVISOR.kill(directory)
+        else:
+            shutil.rmtree(directory)
+        holder.kill()
+    wait_until(lambda: not any(map(processes.alive, running)), "the store has ended")
+    assert directory.exists() == (fault != "removed directory")
+
+
+FORKING = """
+import os, socket, sys, retinue
+listener = socket.create_server(("127.0.0.1", 0))
+listener.set_inheritable(True)  # as web servers do
+store = retinue.LocalCluster(directory=sys.argv[1]).start()
+port = listener.getsockname()[1]
+listener.close()
+if not os.fork():
+    print(port, flush=True)
+    sys.stdin.readline()
+    print(store.client().put("a", 1).committed, flush=True)
+"""
+
+
+def test_a_forked_child_holds_the_store_which_inherits_no_socket(directory):
+    with program(directory, FORKING) as parent:
+        port = int(parent.stdout.readline())
+        assert parent.wait() == 0
+        socket.create_server(("127.0.0.1", port)).close()
+        parent.stdin.close()
+        assert parent.stdout.readline() == "True\n"
+
+
+@pytest.mark.long
+def test_a_store_moves_with_a_warning_if_its_port_is_taken(directory, caplog):
+    with LocalCluster(directory=directory) as store:
+        store.client().put("a", 1)
+        address, url = store.nodes[0].redis_address, store.url
+    (taken,) = free_ports(1)
+    with socket.create_server(("127.0.0.1", taken)), pytest.raises(SettingsError, match="is in use"):
+        LocalCluster(directory=directory, port=taken).start()
+    with socket.create_server(address), LocalCluster(directory=directory) as store:
+        assert store.client().get("a").value == 1
+        assert f"moves from {urlsplit(url).port} to {urlsplit(store.url).port}" in caplog.text
+
+
+@pytest.mark.long
+def test_the_copy_of_a_running_store_leaves_the_original_alone(directory, tmp_path):
+    with LocalCluster(directory=directory) as store:
+        store.client().put("a", 1)
+        assert store.proxy_url
+        running = processes_of(directory)
+        shutil.copytree(directory, tmp_path / "copy")
+        with LocalCluster(directory=tmp_path / "copy") as copy:
+            copy.client().put("a", 2)
+            assert copy.proxy_url != store.proxy_url
+        assert (processes_of(directory), store.client().get("a").value) == (running, 1)
+
+
+@pytest.mark.long
+def test_subcommands_act_on_the_store_and_their_nodes_end_with_it(directory):
+    with LocalCluster(directory=directory) as store:
+        store.client().put("a", 1)
+        run_subcommand(directory, "member", "add")
+        run_subcommand(directory, "stop")
+        assert not any(node.is_running for node in store.nodes)
+        with LocalCluster(directory=directory) as second:
+            assert (len(second.nodes), second.client().get("a").value) == (2, 1)
+        run_subcommand(directory, "restart")
+        restarted = [Cluster.load(directory).process(name) for name in ("leader", "follower1")]
+    assert not any(map(processes.alive, restarted))
+
+
+@pytest.mark.long
+def test_a_cluster_of_the_command_is_not_shared(directory):
+    with Cluster(directory, free_ports(1)) as cluster:
+        with pytest.raises(ClusterError, match=f"in use by a running cluster.*{cluster.url('leader')}"):
+            LocalCluster(directory=directory).start()
+        assert cluster.running("leader")
+    with LocalCluster(directory=directory) as store:
+        assert store.url == cluster.url("leader")
+
+
+@pytest.mark.long
+def test_a_node_that_cannot_start_is_tried_until_it_can(directory):
+    with LocalCluster(directory=directory) as store:
+        node, log = store.nodes[0], directory / "supervisor.log"
+        supervisor = psutil.Process(SUPERVISOR.running(directory).pid)
+        supervisor.suspend()
+        processes.terminate([psutil.Process(node.pid)], 0)
+        with socket.create_server(("127.0.0.1", urlsplit(node.url).port)):
+            supervisor.resume()
+            wait_until(lambda: "is in use" in log.read_text(), "the supervisor logs why")
+        store.wait_for_leader()
+
+
+@pytest.mark.long
+def test_a_holder_in_another_container_is_refused(directory):
+    unshare = ["unshare", "--map-root-user", "--net"]
+    with suppress(FileNotFoundError):
+        if subprocess.run([*unshare, "true"], check=False).returncode == 0:
+            with LocalCluster(directory=directory):
+                command = [*unshare, sys.executable, "-c", HOLDER, Path(directory)]
+                done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+            assert "in use by a program in another container" in done.stderr
+            return
+    pytest.skip("it needs unshare and user namespaces")
