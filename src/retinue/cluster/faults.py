@@ -11,7 +11,7 @@ import psutil
 
 from retinue.cluster import processes
 from retinue.cluster.health import Health
-from retinue.cluster.holders import is_held
+from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError
 from retinue.files import move
@@ -22,7 +22,7 @@ class FaultInjection(Health):
 
     def kill(self, name: str) -> None:
         """Kill a node with SIGKILL. It stays down until it is started."""
-        is_supervised = is_held(self.data_dir)  # The supervisor restarts a node unless its record is cleared.
+        is_supervised = SUPERVISOR.read(self.data_dir) is not None  # It restarts a node unless its record is cleared.
         with self._locked() if is_supervised else nullcontext():
             process = self.process(name)
             process.kill()

@@ -5,9 +5,9 @@ Each locks a file of its own. The system releases that lock however the program 
 
 from __future__ import annotations
 
+import fcntl
 import os
 import secrets
-import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
@@ -15,9 +15,6 @@ from pathlib import Path
 from retinue.cluster import state as cluster_state
 from retinue.errors import ClusterError
 from retinue.files import PRIVATE
-
-if sys.platform != "win32":  # The command imports this module there too.
-    import fcntl
 
 FOLDER = "holders"
 LOCK_FILE = "holders.lock"
