@@ -184,6 +184,15 @@ class Table(_Rows):
                     row = _detached(row)
                 yield key, row
 
+    def list_lengths(self) -> Iterator[list[tuple[int, str]]]:
+        """The length and the name of each list, in pages as from `key_pages`."""
+        for rows in self._shards if self._small is None else [self._small]:
+            yield [
+                (row.collection.count, key)
+                for key, row in rows.items()
+                if type(row) is CollectionRow and row.encoding == LIST
+            ]
+
     def snapshot(self) -> TableSnapshot:
         """The table as it is now; later writes do not change that."""
         if self._small is not None and self.size_bytes > SMALL_SNAPSHOT_BYTES:

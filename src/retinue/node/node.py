@@ -508,7 +508,7 @@ class Node:
         if not (rows.is_sorted or self.is_loading) and (self._indexing is None or self._indexing.done()):
             self._indexing = self.tasks.run(rows.sort())
 
-    async def _sort_keys(self) -> None:
+    async def sort_keys(self) -> None:
         """Build the table's ordered index, if this is the first list. Raises `NotServing` if no list is allowed."""
         self.refuse_if_shut_out()
         while not self.replica.log.rows.is_sorted:
@@ -521,22 +521,30 @@ class Node:
 
         Raises `NotLeader` for a committed scan on a follower, `NotServing` on a leader that is still recovering.
         """
-        await self._sort_keys()
+        await self.sort_keys()
         if level == "committed":
             self.check_committed_list()
+        database = self.names.databases[db]
+        page = self.page_in(database.text_ranges(prefix), after and database.name_of_text(after), limit)
+        items = [(database.text_of(name) or name, row) for name, row in page.items]
+        return Page(items, page.next and (database.text_of(page.next) or page.next), page.version)
+
+    def page_in(
+        self, ranges: list[tuple[str, str | None]], after: str | None, limit: int, limit_bytes: float = PAGE_BYTES
+    ) -> Page:
+        """Like `scan`, for the names in ranges of a `Database`. Call `sort_keys` first."""
         items: list[tuple[str, Row]] = []
         size_bytes = expired = 0
-        rows, database = self.replica.log.rows, self.names.databases[db]
-        for name in rows.keys_in(database.text_ranges(prefix), after and database.name_of_text(after)):
-            key, row = database.text_of(name) or name, rows[name]
-            if alive(self.replica, name, row) is None:
+        rows = self.replica.log.rows
+        for name in rows.keys_in(ranges, after):
+            if alive(self.replica, name, row := rows[name]) is None:
                 expired += 1
                 if expired >= PAGE_EXPIRED_KEYS:
-                    return Page(items, key, self.replica.log.trusted)
-            elif len(items) >= limit or size_bytes >= PAGE_BYTES:
+                    return Page(items, name, self.replica.log.trusted)
+            elif len(items) >= limit or size_bytes >= limit_bytes:
                 return Page(items, items[-1][0], self.replica.log.trusted)
             else:
-                items.append((key, row))
+                items.append((name, row))
                 size_bytes += len(row.value)
         return Page(items, None, self.replica.log.trusted)
 
@@ -546,8 +554,8 @@ class Node:
         The pages show the state at the end of this call. Raises `NotServing` on a leader that is still recovering, and
         `Overloaded` if `MAX_SNAPSHOTS` stay open. If `db` is `None`, they have the names of all keys.
         """
-        await self._sort_keys()
-        await self.wait_for_snapshot(self._sort_keys)
+        await self.sort_keys()
+        await self.wait_for_snapshot(self.sort_keys)
         if self.replica.leadership is not None:
             self._refuse_unrecovered()
         is_alive, pages = alive_now(self.replica), self.replica.all_rows().sorted_pages()

@@ -49,6 +49,10 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
         copy = Elements(container.garbage, container.order.at_ranks(ranks))
         return ((id_text(field), decode_words(words)) for field, words in copy)
 
+    def encoded_at(self, ranks: range) -> dict[bytes, bytes]:
+        """Like `at_ranks`, with ids and words as they are stored. It takes no longer for large entries."""
+        return self._open().fields_at([ranks])
+
     def _fields_at(self, spans: Sequence[range]) -> Changes:
         return self._open().fields_at(spans)
 
