@@ -144,6 +144,10 @@ class RequestMetrics(Collector):
         self._in_buckets[path, method][bisect_left(DURATION_BUCKETS_S, duration_s)] += 1
         self._sums_s[path, method] += duration_s
 
+    def completed(self, path: str, method: str) -> int:
+        """The number of completed requests of a route."""
+        return sum(self._in_buckets.get((path, method), ()))
+
     def collect(self) -> Iterator[Metric]:
         """Yield requests in flight, request counts and the duration histogram."""
         yield GaugeMetricFamily("retinue_http_requests_in_flight", "HTTP requests in flight", self.in_flight)
