@@ -5,5 +5,5 @@ The page must survive the leader that it kills, so its files, events and actions
 
 `nodes.py` polls the nodes' state; `actions.py` injects faults into local nodes. `writes.py` forwards requests to the
 leader and tracks acknowledged writes, and `load.py` generates load. `events.py` relays the leader's events to the
-viewers, and `ticks.py` adds what only the dashboard knows.
+viewers, and `ticks.py` adds what only the dashboard knows. `replicas.py` reads one key on every node.
 """

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from retinue.dashboard.events import Events
     from retinue.dashboard.load import LoadGenerator
     from retinue.dashboard.nodes import PolledNodes
+    from retinue.dashboard.replicas import Replicas
     from retinue.dashboard.restore import ConfigRestorer
     from retinue.dashboard.writes import Writes
 
@@ -45,6 +46,7 @@ class Dashboard:
     load: LoadGenerator
     restorer: ConfigRestorer
     events: Events
+    replicas: Replicas
     cluster: Cluster | None
     """The processes that actions apply to; `None` if actions are not allowed."""
 
@@ -54,11 +56,14 @@ class Dashboard:
             "/kv": ["GET"],
             "/kv/{key:path}": ["GET", "PUT", "DELETE"],
             "/writes/{version}": ["GET"],
+            "/previews": ["GET"],
+            "/keyspace": ["GET"],
             "/status": ["GET"],
             "/config": ["GET", "PATCH"],
         }
         routes = [
             Route("/events", self._watch),
+            Route("/replicas", self._compare_replicas),
             Route("/load", self._change_load, methods=["PUT"]),
             Route("/nodes/{name}/{action}", self._perform_action, methods=["POST"]),
             *(Route(path, self._forward, methods=methods) for path, methods in forwarded.items()),
@@ -77,6 +82,9 @@ class Dashboard:
         if authenticated and "resumes" in request.query_params:
             await self.restorer.resume()
         return self.events.stream(authenticated=authenticated)
+
+    async def _compare_replicas(self, request: Request) -> Response:
+        return JsonResponse({"nodes": await self.replicas.reports(_target(request))})
 
     async def _change_load(self, request: Request) -> Response:
         rate = (await _document(request)).get("writes_per_second")
@@ -97,15 +105,12 @@ class Dashboard:
         return JsonResponse({"node": name, "pid": self.cluster.pid(name)} | fields)
 
     async def _forward(self, request: Request) -> Response:
-        raw: bytes = request.scope["raw_path"]
-        query: bytes = request.scope["query_string"]
-        path = (raw + b"?" + query if query else raw).decode("latin-1")
         headers = {name: request.headers[name] for name in FORWARDED if name in request.headers}
         body = await _body(request) if request.method in ("PUT", "PATCH") else None
         if request.method == "PATCH":
             response = await self.restorer.change(body, headers)
         else:
-            response = await self.writes.send(request.method, path, body, headers)
+            response = await self.writes.send(request.method, _target(request), body, headers)
         kept = {name: response.headers[name] for name in ("etag", "retry-after") if name in response.headers}
         return Response(response.body, response.status, kept, response.headers.get("content-type"))
 
@@ -121,6 +126,13 @@ async def _handle_http_exception(request: Request, error: Exception) -> Response
     if error.status_code == MethodNotAllowed.status:
         return problem(MethodNotAllowed(f"{request.method} is not allowed here."))
     return problem(NotFound("No such path."))
+
+
+def _target(request: Request) -> str:
+    """The path and the query, as the client has sent them."""
+    raw: bytes = request.scope["raw_path"]
+    query: bytes = request.scope["query_string"]
+    return (raw + b"?" + query if query else raw).decode("latin-1")
 
 
 async def _body(request: Request) -> bytes:

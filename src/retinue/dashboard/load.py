@@ -34,7 +34,8 @@ class LoadGenerator:
     def __init__(self, writes: Writes) -> None:
         self.rate = 0.0
         self._writes = writes
-        self._shades = [0] * len(KEYS)
+        self._shades = [-1] * len(KEYS)
+        """Unknown at first, so that the background is painted too: other keys may be shown there."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self, watched: Callable[[], bool]) -> None:

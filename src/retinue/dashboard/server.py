@@ -27,6 +27,7 @@ from retinue.dashboard.events import Events
 from retinue.dashboard.load import LoadGenerator
 from retinue.dashboard.nodes import PolledNodes
 from retinue.dashboard.process import DashboardRecord
+from retinue.dashboard.replicas import Replicas
 from retinue.dashboard.restore import ConfigRestorer
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
@@ -112,7 +113,7 @@ async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: sock
     can: list[Ability] = ["load"] if controlled is None else ["load", "processes", "promote"]
     page = record.address.partition("/#")[0]
     events = Events(pools, nodes, writes, Ticks(nodes, writes, load), page=page, can=can)
-    app = Dashboard(nodes, writes, load, restorer, events, controlled).app(
+    app = Dashboard(nodes, writes, load, restorer, events, Replicas(pools, nodes), controlled).app(
         port=record.port, token=record.token, closed=bool(token)
     )
     server = _Server(

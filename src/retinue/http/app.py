@@ -26,6 +26,7 @@ from retinue.http.responses import problem
 from retinue.http.routes import PAGE_ROUTES
 from retinue.http.tls import CertificateGauge
 from retinue.live.feed import LiveFeed
+from retinue.node.status.keyspace import LongestLists
 from retinue.node.versions import check_cluster
 from retinue.tokens import Role
 
@@ -57,6 +58,9 @@ class HttpApp:
         self.routes = routes
         self.port = settings.port
         self.feed = LiveFeed(node)
+        self.longest_lists = LongestLists(node)
+        self.redis_commands: Callable[[], int] = lambda: 0
+        """Counts the commands of the node's Redis server, once there is one."""
         self.guard = Guard(settings, node.credentials)
         self.limits = ConnectionLimits(settings, node.limits.http_bytes)
         self.forwarder = Forwarder(node) if settings.forward_writes else None
@@ -69,6 +73,10 @@ class HttpApp:
         self.registry.register(self._metrics)
         if node.credentials.tls:
             self.registry.register(CertificateGauge(node.credentials))
+
+    def http_commands(self) -> int:
+        """The number of completed requests that read or write keys."""
+        return sum([self._metrics.completed(route.path, route.method) for route in self.routes if route.is_command])
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request that uvicorn has parsed."""

@@ -13,6 +13,7 @@ from retinue.http import (
     addresses,
     admin,
     backup,
+    browsing,
     compat,
     credentials,
     keys,
@@ -25,6 +26,7 @@ from retinue.http import (
 )
 from retinue.live.assets import PAGE
 from retinue.live.events import LiveEvent
+from retinue.node.status.previews import PreviewPage
 from retinue.status import Links, Status
 from retinue.tokens import Role
 
@@ -63,7 +65,13 @@ class HttpRoute:
         """Whether an error response must report if anything was written."""
         return self.role in (Role.WRITE, Role.PEER)
 
+    @property
+    def is_command(self) -> bool:
+        """Whether clients read or write keys with it. Monitoring, such as the live page's own, does not count."""
+        return self.role is Role.WRITE or self.path in _KEY_READS
 
+
+_KEY_READS = ("/kv/{key}", "/kv", "/get/{key}", "/read", "/all", "/dump", "/data")
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
 _READ_ERRORS = (404, 409, 422)
@@ -109,6 +117,9 @@ ROUTES: tuple[HttpRoute, ...] = (
     _read("/watch", watch.watch, schemas.ChangeAnswer, query=schemas.WatchQuery, errors=(409, 410)),
     _read("/backup", backup.backup, bytes, query=schemas.BackupQuery),
     _read("/events", live.events, LiveEvent),
+    _read("/previews", browsing.list_previews, PreviewPage, query=browsing.PreviewsQuery),
+    _read("/replicas", browsing.replicas, browsing.ReplicaReports, query=browsing.ReplicasQuery),
+    _read("/keyspace", browsing.describe_keyspace, browsing.Keyspace),
     _read("/writes/{version}", keys.write_state, schemas.VersionAnswer, query=schemas.DatabaseQuery, errors=(404,)),
     _probe("/health", admin.health, schemas.HealthResponse),
     _probe("/livez", admin.live, schemas.LivenessResponse),

@@ -1,13 +1,15 @@
 """Canvas: the 128 keys that the live page shows, each as a shade.
 
-They are the keys `canvas/x,y` in 16 columns and 8 rows. If none of those exists, they are the most recently written
-keys: a new key takes the cell of the least recently written one.
+The keys `canvas/x,y` have fixed cells in 16 columns and 8 rows. The cells of those that do not exist show the most
+recently written other keys: a new key takes the cell of the least recently written one. If the picture leaves them
+less than a row, they take cells from its end.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 
 from zlib_ng.zlib_ng import crc32
 
@@ -18,16 +20,19 @@ from retinue.core.names import is_internal
 from retinue.live.events import CELLS
 
 COLUMNS = 16
-PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
+PAINTED_PREFIX = "canvas/"
+PAINTED = {f"{PAINTED_PREFIX}{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
 
 
 def shade_of(value: bytes) -> int:
-    """The value itself if it is a number from 0 to 3, else two bits of its checksum."""
-    return int(value) if value in (b"0", b"1", b"2", b"3") else crc32(value) & 3
+    """The value itself if it is a number from 1 to 3, else one of those by its checksum. 0 looks like no key."""
+    return int(value) if value in (b"1", b"2", b"3") else 1 + crc32(value) % 3
 
 
-def shade_at(version: int, written: Row | Change) -> int:
+def shade_at(key: str, version: int, written: Row | Change) -> int:
     """The shade of what a version has written. That of a collection follows from the version."""
+    if written.value == b"0" and key in PAINTED:
+        return 0
     return shade_of(written.value if written.encoding < HASH else b"%d " % version)
 
 
@@ -41,9 +46,11 @@ class Canvas:
 
     def __init__(self, leadership: Leadership, is_committed: Callable[[int], bool]) -> None:
         self.cells = PAINTED
-        """The cell of each key that is shown; recent keys are in the order in which they were written."""
+        """The cell of each key that is shown, or would be if it existed."""
         self._leadership = leadership
         self._is_committed = is_committed
+        self._order = [*islice(leadership.log.rows, 2 * CELLS)]
+        """The other keys, the most recently written one last. It starts with any, so that older keys are shown too."""
         self._recent: dict[str, int] = {}
         self._written: list[Entry] = []
         self._rows: list[Row | None] = []
@@ -54,34 +61,40 @@ class Canvas:
 
     def refresh(self) -> None:
         """Read the current row of each cell."""
-        self._assign_recent()
         newest = partial(self._leadership.log.newest, epoch=self._leadership.epoch)
         self._rows = [newest(key) for key in PAINTED]
-        if any(self._rows) or not self._recent:
-            self.cells = PAINTED
-            return
-        self.cells = self._recent
-        self._rows = [None] * CELLS
+        free = [cell for cell, row in enumerate(self._rows) if row is None]
+        borrowed = [cell for cell in reversed(range(CELLS)) if self._rows[cell]][: max(COLUMNS - len(free), 0)]
+        self._assign_recent(free + borrowed)
         for key, cell in self._recent.items():
             self._rows[cell] = newest(key)
+        hidden = {*borrowed} & {*self._recent.values()}
+        self.cells = {key: cell for key, cell in PAINTED.items() if cell not in hidden} | self._recent
 
-    def _assign_recent(self) -> None:
+    def _assign_recent(self, cells: list[int]) -> None:
+        """Give these cells to the keys that were written last. A key keeps its cell as long as it can."""
         written, self._written = self._written, []
-        recent, keys = self._recent, dict[str, None]()
+        keys = dict[str, None]()
         for entry in reversed(written):
             keys |= dict.fromkeys(reversed([*entry.contents()]))
-            if len(keys) >= CELLS:
+            if len(keys) >= 2 * CELLS:
                 break
-        for key in reversed([key for key in keys if not is_internal(key)][:CELLS]):
-            cell = recent.pop(key, None)
-            if cell is None:
-                cell = len(recent) if len(recent) < CELLS else recent.pop(next(iter(recent)))
-            recent[key] = cell
+        keys |= dict.fromkeys(reversed(self._order))
+        self._order = [*islice((key for key in keys if key not in PAINTED and not is_internal(key)), CELLS)][::-1]
+        shown, usable = self._order[-len(cells) :], {*cells}
+        kept = {key: self._recent[key] for key in shown if self._recent.get(key) in usable}
+        unused = usable - {*kept.values()}
+        vacant = (cell for cell in cells if cell in unused)
+        self._recent = {key: kept[key] if key in kept else next(vacant) for key in shown}
 
     @property
     def shades(self) -> str:
         """One digit per key."""
-        return "".join([str(0 if row is None or row.deleted else shade_at(row.version, row)) for row in self._rows])
+        keys = {cell: key for key, cell in self.cells.items()}
+        rows = enumerate(self._rows)
+        return "".join(
+            [str(shade_at(keys[i], row.version, row)) if row and not row.deleted else "0" for i, row in rows]
+        )
 
     def held(self, follower: str) -> str:
         """Bitmap of the keys whose newest version the follower has."""

@@ -138,7 +138,7 @@ class Traces:
             t=wall_ms(sent_ms),
             key=self.leadership.log.names.describe(key),
             cell=self.canvas.cells.get(key),
-            value=shade_at(version, chosen.change),
+            value=shade_at(key, version, chosen.change),
             k=self.leadership.quorum,
             drawn={} if drawn is None else {name: _rounded(ms) for name, ms in drawn.delays_ms.items()},
             acked={},

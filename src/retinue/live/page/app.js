@@ -1,5 +1,6 @@
 // The page is a function of one moment: events fill the history, `Moment` says which moment is shown, `View` draws it.
 
+import { DataPanel } from "./data.js";
 import { Guide } from "./guide.js";
 import { History } from "./history.js";
 import { Latencies } from "./latencies.js";
@@ -8,6 +9,7 @@ import { Moment } from "./moment.js";
 import { Nodes } from "./nodes.js";
 import { Painting } from "./painting.js";
 import { Player } from "./player.js";
+import { Quorums } from "./quorums.js";
 import { Requests } from "./requests.js";
 import { element } from "./rich.js";
 import { Rules } from "./rules.js";
@@ -24,6 +26,8 @@ class App {
   /** `real` is the cluster that this page belongs to, or `null`. */
   constructor(real) {
     this.real = real;
+    this.data = new DataPanel();
+    this.quorums = new Quorums();
     this.#forget();
     this.view = new View(this);
     this.nodes = new Nodes(this);
@@ -93,6 +97,7 @@ class App {
 
   #forget() {
     this.history = new History();
+    this.quorums.forget();
     this.latencies = new Latencies();
     this.moment = new Moment(this.history, this.latencies, () => still.matches);
   }
@@ -102,6 +107,7 @@ class App {
     else if (name === "gone") $("source").textContent = "connection lost, trying again";
     else this.history.add(name, data);
     if (name === "tick") this.moment.heard(data);
+    if (name === "tick") this.quorums.add(data);
   }
 
   #meet(hello) {
@@ -126,8 +132,11 @@ class App {
 addEventListener("hashchange", () => location.hash.includes("token=") && location.reload());
 
 const wanted = /story=(\d)/.exec(location.hash)?.[1] ?? (location.hash === "#free" ? 99 : 1);
+const wantsData = /^#data\b/.test(location.hash);
 const real = await LiveCluster.find();
 const app = new App(real);
 await app.use(real ?? new Simulation());
 app.guide.welcome(wanted - 1);
+if (wantsData) app.data.open();
+else if (real && Number(wanted) === 1) app.data.awaitKeys();
 app.frame(performance.now());

@@ -45,6 +45,7 @@ export class Guide {
   async begin(story, here = false) {
     const turn = (this.#turn = {});
     const { app } = this;
+    app.data.close();
     this.#mark(story);
     this.#clear();
     app.moment.play();
@@ -193,6 +194,7 @@ export class Guide {
 
   #mark(story) {
     this.story = story;
+    document.body.classList.toggle("plays-freely", story >= STORIES.length);
     this.buttons.forEach((button, i) => (button.ariaCurrent = i === story ? "step" : null));
     history.replaceState(null, "", story < STORIES.length ? `#story=${story + 1}` : "#free");
   }

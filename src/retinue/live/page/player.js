@@ -60,6 +60,7 @@ export class Player {
     const { target, key } = event;
     if (event.ctrlKey || event.metaKey || event.altKey || $("help").open) return;
     if (!$("keys-on").checked && target !== $("timeline")) return;
+    if (this.app.data.isOpen && (target.matches("input, select") || !/^[fd?]$/i.test(key))) return; // that view only reads
     if (target.matches("input") && /^Arrow/.test(key)) return;
     if (target.matches("button, [type=radio]") && /^ $|Enter/.test(key)) return;
     const found = KEYS.find(([, test]) => test.test(key));

@@ -79,6 +79,6 @@ export class Rules {
     const [min, max] = this.#ends();
     $("delay-says").textContent = max === 0 ? "no extra time." : min === max ? `always ${min} ms.` : `${min} to ${max} ms.`;
     const rate = RATES[$("load").value] ?? 0;
-    $("load-says").textContent = rate === 0 ? "nothing." : `${grouped(rate)} ${rate === 1 ? "write" : "writes"} a second.`;
+    $("load-says").textContent = rate === 0 ? "no writes." : `${grouped(rate)} ${rate === 1 ? "write" : "writes"} a second.`;
   }
 }

@@ -33,6 +33,7 @@ export class View {
   /** Called with each frame; `all` draws also what has been drawn just now. */
   draw(wall, all = !this.app.moment.live) {
     const { app } = this;
+    if (app.data.isOpen) return;
     const scene = (this.scene = this.#look(wall));
     drawRace(this.sheets.race, scene);
     drawLinks(this.sheets.links, scene);

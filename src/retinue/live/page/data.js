@@ -1,0 +1,76 @@
+// @ts-check
+// The view of the user's own data. It takes the place of the stories, always shows the real cluster, and only reads.
+
+import { Listing } from "./listing.js";
+import { Replicas } from "./replicas.js";
+import { Poll } from "./reports.js";
+import { byId } from "./texts.js";
+import { Usage } from "./usage.js";
+
+/** @import { Keyspace, Status } from "./reports.js" */
+
+const PAUSE_MS = 500;
+
+export class DataPanel {
+  isOpen = false;
+
+  constructor() {
+    const replicas = new Replicas((reports) => usage.showCommands(reports));
+    const usage = new Usage((key) => replicas.watch(key));
+    const listing = new Listing(replicas);
+    /** @type {Poll<Status>} */
+    const status = new Poll(
+      () => "status",
+      PAUSE_MS,
+      (body) => {
+        // While no leader responds, the members are still known, but their lag is not.
+        replicas.status = body ?? (replicas.status && { ...replicas.status, node: "", leader: null, followers: [] });
+        if (body) usage.showSize(body);
+      },
+    );
+    /** @type {Poll<Keyspace>} */
+    this.keyspace = new Poll(
+      () => "keyspace",
+      PAUSE_MS,
+      (body) => {
+        if (!this.isOpen) return this.#openIfUsed(body);
+        if (!body) return;
+        usage.showKeyspace(body);
+        listing.showDatabases(body);
+      },
+    );
+    this.polls = [status, this.keyspace, listing.poll, replicas.poll];
+    byId("data-open").addEventListener("click", () => this.open());
+  }
+
+  /** Open as soon as the cluster has keys that no story has written, unless `close` is called first. */
+  awaitKeys() {
+    this.keyspace.start();
+  }
+
+  open() {
+    for (const current of document.querySelectorAll("nav [aria-current]")) current.ariaCurrent = null;
+    history.replaceState(null, "", "#data");
+    this.#show(true);
+    for (const poll of this.polls) poll.start();
+  }
+
+  close() {
+    this.#show(false);
+    for (const poll of this.polls) poll.stop();
+  }
+
+  /** @param {Keyspace | null} keyspace */
+  #openIfUsed(keyspace) {
+    if (keyspace && keyspace.keys.reduce((sum, count) => sum + count) > keyspace.canvas_keys) this.open();
+  }
+
+  /** @param {boolean} isOpen */
+  #show(isOpen) {
+    this.isOpen = isOpen;
+    byId("data").hidden = !isOpen;
+    byId("story").hidden = isOpen;
+    byId("data-open").ariaCurrent = isOpen ? "page" : null;
+    document.body.classList.toggle("shows-data", isOpen);
+  }
+}

@@ -1,0 +1,110 @@
+// @ts-check
+// What nodes report about their data (docs/http.md), and how the page keeps reading it. It only ever sends GET.
+
+/**
+ * @typedef {object} Preview A key with the beginning of its value, both with escapes for what is not printable.
+ * @property {string} key
+ * @property {string} type
+ * @property {number} size_bytes
+ * @property {number | null} count
+ * @property {number | null} ttl_ms
+ * @property {number} version
+ * @property {string} value
+ * @property {boolean} truncated
+ *
+ * @typedef {{ items: Preview[], next: string | null }} PreviewPage
+ * @typedef {{ db: number, key: string }} Key
+ * @typedef {{ keys: number[], canvas_keys: number, lists: (Key & { length: number })[] }} Keyspace
+ *
+ * @typedef {object} Report What one node has of a key.
+ * @property {string} node
+ * @property {string} [state] Only the dashboard knows it.
+ * @property {undefined} [problem]
+ * @property {string} role
+ * @property {number} epoch
+ * @property {number} uptime_s
+ * @property {number} http_commands
+ * @property {number} redis_commands
+ * @property {Preview | null} item
+ * @property {boolean} committed
+ * @property {string[]} holders
+ *
+ * @typedef {{ node: string, state: string, problem: string }} NoReport
+ * @typedef {{ name: string, url: string, label?: string }} Member
+ *
+ * @typedef {object} Status
+ * @property {string} node
+ * @property {string | null} leader
+ * @property {Member[]} members
+ * @property {{ name: string, state: string, lag_versions: number, lag_ms: number | null }[]} followers
+ * @property {{ versions: number }} lag
+ * @property {number} [data_bytes]
+ * @property {number} [max_data_bytes]
+ */
+
+const TIMEOUT_MS = 3000;
+
+/** @type {Record<number, string>} */
+const PROBLEMS = {
+  401: "Reading the data needs a token: open this page with #token=TOKEN at the end of its address.",
+  404: "The leader's release is too old to list its data: upgrade the nodes.",
+};
+
+/**
+ * Reads one route again and again, one request at a time, while the page is visible.
+ * @template Body
+ */
+export class Poll {
+  /** Why the last request failed; empty if it did not. */
+  problem = "";
+  /** @type {AbortController | null} */
+  #running = null;
+
+  /**
+   * @param {() => string} target the path and the query
+   * @param {number} pauseMs
+   * @param {(body: Body | null) => void} show gets `null` after a failure
+   */
+  constructor(target, pauseMs, show) {
+    this.target = target;
+    this.pauseMs = pauseMs;
+    this.show = show;
+  }
+
+  /** Read now. A response to an earlier target is dropped. */
+  async start() {
+    this.stop();
+    this.#running = new AbortController();
+    const { signal } = this.#running;
+    while (!signal.aborted) {
+      if (!document.hidden) {
+        const [body, problem] = await read(this.target());
+        if (signal.aborted) return;
+        this.problem = problem;
+        this.show(/** @type {Body | null} */ (body));
+      }
+      await new Promise((later) => setTimeout(later, this.pauseMs));
+    }
+  }
+
+  stop() {
+    this.#running?.abort();
+  }
+}
+
+/**
+ * @param {string} target
+ * @returns {Promise<[unknown, string]>} the body, or the problem
+ */
+async function read(target) {
+  const token = sessionStorage.getItem("token");
+  const headers = new Headers(token ? { Authorization: `Bearer ${token}` } : {});
+  try {
+    const response = await fetch(target, { headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (!response.headers.get("content-type")?.includes("json")) return [null, "This page has no cluster to read."];
+    const body = await response.json();
+    return response.ok ? [body, ""] : [null, PROBLEMS[response.status] ?? body.detail];
+  } catch {
+    return [null, "Waiting for the cluster."];
+  }
+}

@@ -1,0 +1,70 @@
+"""The keyspace of a node: how many keys it has, and its longest lists. None of this costs a write anything.
+
+The table counts its lists, but has no index of them. So a task searches it, and the names that it finds are remembered.
+While those are all the lists there are, as with a few queues among many other keys, no further search is needed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import time
+from collections.abc import Generator, Iterable
+
+from retinue.core.collection import LIST
+from retinue.core.entries import CollectionRow
+from retinue.core.names import INTERNAL_NAMES, is_internal
+from retinue.node.node import Node
+from retinue.node.ttl import alive
+
+REMEMBERED = 200
+PAUSE_FACTOR = 20
+"""After a search, the next one waits so many times as long as it has worked."""
+
+
+def counts(node: Node) -> list[int]:
+    """The number of keys in each database."""
+    return [*map(node.replica.log.rows.count_of, node.names.databases)]
+
+
+def count_among(node: Node, names: Iterable[str]) -> int:
+    """How many of these names exist."""
+    return sum([name in node.replica.log.rows for name in names])
+
+
+class LongestLists:
+    """Finds the longest lists. Lengths are always current; a new list may have to wait for the next search."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._names: list[str] = []
+        self._search: asyncio.Future[None] | None = None
+        self._next_search_s = 0.0
+
+    async def find(self, count: int) -> list[tuple[str, int]]:
+        """The names and lengths of up to `count` lists, the longest first."""
+        is_due = time.monotonic() >= self._next_search_s and (self._search is None or self._search.done())
+        if is_due and len(self._known()) < self._node.replica.log.rows.list_count:
+            self._search = self._node.tasks.run(self._searching())
+            await self._search
+        replica = self._node.replica
+        shown = [each for each in self._known() if not is_internal(each[0]) and alive(replica, *each)]
+        return sorted([(name, row.collection.count) for name, row in shown], key=lambda each: -each[1])[:count]
+
+    def _known(self) -> list[tuple[str, CollectionRow]]:
+        find = self._node.replica.log.rows.find
+        rows = ((name, find(name)) for name in sorted({*self._names, *INTERNAL_NAMES}))
+        return [(name, row) for name, row in rows if isinstance(row, CollectionRow) and row.encoding == LIST]
+
+    def _searching(self) -> Generator[None, None, None]:
+        longest: list[tuple[int, str]] = []
+        worked_s, resumed_s = 0.0, time.monotonic()
+        for lengths in self._node.replica.log.rows.list_lengths():
+            for each in lengths:
+                (heapq.heappush if len(longest) < REMEMBERED else heapq.heappushpop)(longest, each)
+            worked_s += time.monotonic() - resumed_s
+            yield
+            resumed_s = time.monotonic()
+        # A queue that has drained is gone from the table, and is likely to return.
+        self._names = [*dict.fromkeys([*(name for _, name in longest), *self._names])][:REMEMBERED]
+        self._next_search_s = time.monotonic() + PAUSE_FACTOR * worked_s

@@ -1,0 +1,194 @@
+r"""Previews: keys and the beginnings of their values, as text that is safe to show. The cost of one is bounded.
+
+A backslash is doubled, and a byte that is not part of a printable character is written `\xNN`, so no key can hide or
+reorder the text around it. A key that is too long for a URL is its beginning, `\#`, and its place in the table.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Generator, Iterator
+from itertools import chain
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from retinue.core.collection import HASH, LIST, SET, TYPE_NAMES, ZSET, Collection
+from retinue.core.datatypes import Hash, List, SortedSet, Stream
+from retinue.core.entries import CollectionRow, Row
+from retinue.core.names import TEXT_KEY_BYTES, Database, Names
+from retinue.core.streams import decode_words, id_text
+from retinue.core.table import place_of
+from retinue.node.node import Node
+from retinue.node.ttl import alive, now_ms
+
+VALUE_CHARACTERS = 200
+_VALUE_BYTES = 4 * (VALUE_CHARACTERS + 1)
+"""So many bytes have more characters than a preview."""
+
+_ELEMENTS = VALUE_CHARACTERS // len(", ") + 2
+"""So have so many elements, even empty ones."""
+
+_ENTRY_BYTES = 64 << 10
+"""A larger entry of a stream is not decoded."""
+
+_ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
+_LONG_KEY = re.compile(r"((?:[^\\]|\\[\\x])*)\\#([0-9a-f]{8})")
+
+
+class Preview(Struct):
+    r"""A key with the beginning of its value. In both, `\\` is a backslash and `\xNN` a byte."""
+
+    key: str
+    type: Annotated[str, Meta(description="`string`, `hash`, `set`, `zset`, `list` or `stream`.")]
+    size_bytes: Annotated[int, Meta(description="The length of a string, or of all elements.")]
+    count: Annotated[int | None, Meta(description="The number of elements; null for a string.")]
+    ttl_ms: Annotated[int | None, Meta(description="The time until it expires; null if it does not.")]
+    version: int
+    value: str
+    truncated: Annotated[bool, Meta(description="Whether the value goes on.")]
+
+
+class PreviewPage(Struct):
+    """A page of previews. `next` is the `after` of the next page; null on the last."""
+
+    items: list[Preview]
+    next: str | None
+
+
+# --- bytes as text ---
+
+
+def escaped(raw: bytes, most_characters: int | None = None) -> str:
+    """These bytes, or their first characters, as printable text."""
+    text = raw.decode(errors="surrogateescape")[:most_characters].replace("\\", "\\\\")
+    return text if text.isprintable() else "".join([each if each.isprintable() else _in_hex(each) for each in text])
+
+
+def _in_hex(character: str) -> str:
+    return "".join([f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape")])
+
+
+def unescaped(text: str) -> bytes:
+    """The inverse of `escaped`. A backslash that begins no escape stands for itself."""
+    return _ESCAPE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1][1:], 16)]), text.encode())
+
+
+def key_text(names: Names, name: str) -> str:
+    """The key with this name, as previews show it and requests give it."""
+    key = names.key_of(name)
+    return escaped(key[:TEXT_KEY_BYTES]) + (f"\\#{place_of(name):08x}" if len(key) > TEXT_KEY_BYTES else "")
+
+
+def _name_of(node: Node, database: Database, text: str) -> str:
+    """The inverse of `key_text`. For a long key that is not here, it is a name that no key has, just before it."""
+    if (found := _LONG_KEY.fullmatch(text)) is None:
+        return database.name_of(unescaped(text))
+    log, place = node.replica.log, int(found[2], 16)
+    start = database.binary_prefix + unescaped(found[1]).decode("latin-1")
+    names = chain(log.rows.page(place, 1)[1], log.versions_of)
+    before = start[:-1] + chr(max(ord(start[-1]) - 1, 0)) + "\u0100"  # The name of such a key is Latin-1.
+    return next((name for name in names if name.startswith(start) and place_of(name) == place), before)
+
+
+# --- values ---
+
+
+def _preview(names: Names, name: str, row: Row) -> Preview:
+    if isinstance(row, CollectionRow):
+        collection = row.collection
+        count = collection.count if row.encoding <= LIST else Stream(collection).length
+        size_bytes, beginning = collection.own_bytes, _joined(_elements(collection))
+    else:
+        size_bytes, count, beginning = len(row.value), None, row.value[:_VALUE_BYTES]
+    return Preview(
+        key=key_text(names, name),
+        type=TYPE_NAMES[row.encoding],
+        size_bytes=size_bytes,
+        count=count,
+        ttl_ms=max(row.expires_ms - now_ms(), 0) if row.expires_ms else None,
+        version=row.version,
+        value=escaped(beginning, VALUE_CHARACTERS),
+        truncated=len(beginning.decode(errors="surrogateescape")) > VALUE_CHARACTERS,
+    )
+
+
+def _joined(elements: Iterator[tuple[bytes, ...]]) -> bytes:
+    """The beginning of a list of these elements, each given in parts."""
+    text = b""
+    for number, parts in enumerate(elements):
+        text += (b", " if number else b"") + b"".join([part[:_VALUE_BYTES] for part in parts])
+        if len(text) >= _VALUE_BYTES:
+            break
+    return text
+
+
+def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
+    """The first elements, in the same order on every node."""
+    ranks = range(min(collection.count, _ELEMENTS))
+    if collection.type == LIST:
+        return ((element,) for element in List(collection).at_ranks(ranks))
+    if collection.type == ZSET:
+        return ((member, b": %.15g" % score) for score, member in SortedSet(collection).at_ranks(ranks))
+    if collection.type in (HASH, SET):
+        _, items = Hash(collection).page(0, _ELEMENTS, collection.size_bytes)
+        return ((field, b": ", value) if collection.type == HASH else (field,) for field, value in sorted(items))
+    entries = Stream(collection).encoded_at(ranks[1:]).items()
+    return ((id_text(id_), b": ", _words(encoded)) for id_, encoded in entries)
+
+
+def _words(encoded: bytes) -> bytes:
+    if len(encoded) > _ENTRY_BYTES:
+        return b"(%d bytes)" % len(encoded)
+    return b" ".join(decode_words(encoded))
+
+
+# --- reads ---
+
+
+async def page(node: Node, db: int, prefix: str, after: str | None, limit: int, without: str = "") -> PreviewPage:
+    """The committed keys with `prefix` above `after`, except the text keys that begin with `without`."""
+    await node.sort_keys()
+    database, wanted = node.names.databases[db], unescaped(prefix)
+    ranges = database.ranges(wanted)
+    if wanted.decode(errors="ignore").encode() != wanted:
+        ranges = [each for each in ranges if each[0].startswith(database.binary_prefix)]
+    if without:
+        ((start, end),) = database.text_ranges(without)
+        ranges = [part for each in ranges for part in _outside(*each, start, end or "")]
+    found = node.page_in(ranges, None if after is None else _name_of(node, database, after), limit, math.inf)
+    following = None if found.next is None else key_text(node.names, found.next)
+    return PreviewPage(await node.tasks.run(_previews(node.names, found.items)), following)
+
+
+def _outside(start: str, end: str | None, gap_start: str, gap_end: str) -> Iterator[tuple[str, str | None]]:
+    """The parts of a range before and after a gap."""
+    if start < gap_start:
+        yield start, gap_start if end is None else min(end, gap_start)
+    if end is None or end > gap_end:
+        yield max(start, gap_end), end
+
+
+def _previews(names: Names, rows: list[tuple[str, Row]]) -> Generator[None, None, list[Preview]]:
+    previews = []
+    for name, row in rows:
+        previews.append(_preview(names, name, row))
+        yield
+    return previews
+
+
+async def local(node: Node, db: int, key: str) -> tuple[Preview | None, bool, list[str]]:
+    """A local read: the newest value, whether it is known to be committed, and on the leader the followers with it."""
+    node.refuse_if_shut_out()
+    if node.is_syncing():
+        await node.driver.synced()
+    replica, name = node.replica, _name_of(node, node.names.databases[db], key)
+    read = replica.read_now(name, local=True)
+    row, leadership = alive(replica, name, read.row), replica.leadership
+    if row is None:  # Which version has deleted it is not recorded.
+        holders = [each.name for each in node.cluster.followers() if each.contiguous >= replica.log.last]
+        return None, read.session is not None, holders
+    followers = () if leadership is None else leadership.progress.values()
+    holders = [each.name for each in followers if each.holds(row.version)]
+    return _preview(node.names, name, row), read.session is not None, holders
