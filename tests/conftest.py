@@ -75,6 +75,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     reasons = " ".join(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
     if "needs a browser" in reasons:
         terminalreporter.write_line("The live page was not tested: no browser (on Debian: apt install chromium).")
+    if "needs npm" in reasons:
+        terminalreporter.write_line("The page's scripts were not linted: no npm (on Debian: apt install nodejs npm).")
     if missing := sorted({*re.findall(r"(\S+) is not installed,? and cannot be", reasons)}):
         terminalreporter.write_line(f"Not tested, because they could not be installed: {', '.join(missing)}")
 

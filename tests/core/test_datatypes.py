@@ -9,6 +9,7 @@ from retinue.core import ranked_list
 from retinue.core.datatypes import Hash, List, NoRoom, Set, SortedSet, Stream, algebra, lists
 from retinue.core.datatypes.algebra import Operand
 from retinue.core.garbage import Garbage
+from retinue.core.streams import encode_words, id_field
 from tests.core.test_collections import built, finish
 
 
@@ -191,3 +192,10 @@ def test_too_many_members_are_refused_and_the_result_is_released(most, results):
     with pytest.raises(algebra.TooManyMembers):
         finish(algebra.combine("UNION", [Operand(set_of(names(200)))], min, most, garbage))
     assert len(garbage.unused) == results
+
+
+def test_entries_of_a_stream_can_be_read_without_decoding_them():
+    stream = Stream.fresh()
+    for id_ in 1, 2:
+        stream.add(id_, [b"field", b"%d" % id_])
+    assert stream.encoded_at(range(2, 3)) == {id_field(2): encode_words([b"field", b"2"])}

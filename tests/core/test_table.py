@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from retinue.core.collection import HASH, LIST, encode_patch
 from retinue.core.entries import Change, Kind, Row, encode_batch, merge_changes
 from retinue.core.table import KEY_OVERHEAD_BYTES, PAGE_KEYS, SHARDS, SMALL_KEYS, Table, TableReplaced, place_of
 
@@ -178,3 +179,11 @@ def test_a_snapshot_of_few_large_values_is_counted_and_keeps_only_what_it_has_no
     assert len(list(snapshot.drain())) == 5
     write(table, dict.fromkeys(table))
     assert not any(snapshot._old.values())
+
+
+@pytest.mark.parametrize("others", [3, LARGE])
+def test_lists_are_found_among_other_keys(others):
+    table = filled(others)
+    for key, type_, changes in ("jobs", LIST, {0: b"a", 1: b"b"}), ("hash", HASH, {b"a": b"b"}):
+        table.apply(Change(Kind.PUT, key, encode_patch((True, changes)), type_).at(2, 1))
+    assert [each for page in table.list_lengths() for each in page] == [(2, "jobs")]

@@ -36,7 +36,8 @@ def test_other_pages_change_and_read_nothing(live: Live, headers: dict[str, str]
     port = live.record.port
     given = {name: text.replace("PORT1", str(port + 1)).replace("PORT", str(port)) for name, text in headers.items()}
     pid = live.cluster.pid("leader")
-    for method, path in (("POST", "/nodes/leader/kill"), ("PUT", "/kv/a"), ("GET", "/kv"), ("GET", "/events")):
+    reads = [("GET", path) for path in ("/kv", "/events", "/previews", "/replicas", "/keyspace")]
+    for method, path in (("POST", "/nodes/leader/kill"), ("PUT", "/kv/a"), *reads):
         assert live(method, path, {"value": 1} if method == "PUT" else None, **given).status == 403
     assert live.cluster.pid("leader") == pid
 

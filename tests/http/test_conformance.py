@@ -109,8 +109,9 @@ def use_keys(nodes):
     send("GET /read", query="?key=a")
     nodes.host.run(put_patch(nodes.running[0].node, "hash", HASH, {b"field": b"\xff"}))
     assert send("GET /kv/{key}", tail="hash").json()["type"] == "hash"
-    for path in "/kv", "/all", "/dump", "/data":
+    for path in "/kv", "/all", "/dump", "/data", "/previews", "/replicas", "/keyspace":
         send(f"GET {path}")
+    send("GET /replicas", query="?key=hash")
     for write, delete in ("POST /set", "DELETE /kv/{key}"), ("POST /write", "DELETE /delete/{key}"):
         send(write, value)
         assert [send(delete, tail="a").status for _ in range(2)] == [200, 404]

@@ -17,6 +17,7 @@ from jsonschema import Draft202012Validator
 from retinue import tokens
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
+from retinue.live.canvas import PAINTED
 from retinue.live.events import HelloEvent, LiveEvent, NoteEvent, TickEvent, WriteEvent
 from retinue.live.feed import UNREAD_LIMIT_BYTES, VIEWERS
 from retinue.live.traces import MINE_PER_TICK
@@ -170,6 +171,24 @@ def test_without_a_canvas_the_keys_written_last_are_shown(own_cluster: Cluster) 
         paint(leader, "after", 2)
         event = viewer.next(WriteEvent, lambda event: event.mine and event.value == 2)
         assert event.cell == tick.keys.index("1")
+
+
+def test_every_key_fills_a_cell_also_beside_the_picture(start_leader: StartLeader) -> None:
+    leader = start_leader()
+
+    def write(values: dict[str, object]) -> None:
+        leader("POST", "/batch", {"writes": [{"key": key, "value": each} for key, each in values.items()]}).checked()
+
+    write({"color": "blue", "zero": 0} | {f"k{number}": f"text {number}" for number in range(8)})
+    with viewing(leader) as viewer:
+        assert viewer.next(TickEvent).keys.count("0") == 118
+        write({"canvas/0,0": 3, "canvas/1,0": 0})
+        assert viewer.next(TickEvent, lambda tick: tick.keys.count("0") == 117).keys.startswith("30")
+    for key in PAINTED:
+        write({key: 0})
+    with viewing(leader) as viewer:
+        keys = viewer.next(TickEvent).keys
+        assert (keys[:118], keys[118:].count("0")) == ("0" * 118, 0)
 
 
 def test_latencies_are_ignored_in_the_warm_up_after_a_config_change(slow: Cluster) -> None:

@@ -51,7 +51,8 @@ export class Listing {
     });
     byId("filter").addEventListener("submit", (event) => {
       event.preventDefault();
-      this.#watch(this.#prefix.value);
+      if (this.#prefix.value) this.#watch(this.#prefix.value);
+      else this.#prefix.focus();
     });
     byId("canvas-keys").addEventListener("click", () => {
       this.#prefix.value = CANVAS;

@@ -156,7 +156,8 @@ function lagOf({ name }, status) {
   const versions = name === status.node ? status.lag.versions : follower?.lag_versions;
   if (versions === undefined) return "lag unknown";
   if (!versions) return "no lag";
-  return `lag ${counted(versions, "version")}${follower?.lag_ms ? `, ${duration(follower.lag_ms)}` : ""}`;
+  const ms = follower?.state === "unreachable" ? 0 : follower?.lag_ms; // that time restarts with each attempt to connect
+  return `lag ${counted(versions, "version")}${ms ? `, ${duration(ms)}` : ""}`;
 }
 
 function makeCard() {

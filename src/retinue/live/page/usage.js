@@ -58,7 +58,7 @@ export class Usage {
       redis += (now.redis_commands - then.redis_commands) / (now.uptime_s - then.uptime_s);
     }
     setText(byId("commands"), grouped(Math.round(http) + Math.round(redis)));
-    setText(byId("commands-by"), `${grouped(http)} HTTP, ${grouped(redis)} Redis`);
+    setText(byId("commands-by"), `(${grouped(http)} HTTP, ${grouped(redis)} Redis)`);
     setText(byId("commands-on"), reports.length === 1 ? ", on this node" : "");
   }
 

@@ -12,9 +12,10 @@ from collections.abc import Generator, Iterator
 from itertools import chain
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, msgpack
 
 from retinue.core.collection import HASH, LIST, SET, TYPE_NAMES, ZSET, Collection
+from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.datatypes import Hash, List, SortedSet, Stream
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import TEXT_KEY_BYTES, Database, Names
@@ -31,7 +32,7 @@ _ELEMENTS = VALUE_CHARACTERS // len(", ") + 2
 """So have so many elements, even empty ones."""
 
 _ENTRY_BYTES = 64 << 10
-"""A larger entry of a stream is not decoded."""
+"""Of a larger entry of a stream, only the first field and value are decoded."""
 
 _ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
 _LONG_KEY = re.compile(r"((?:[^\\]|\\[\\x])*)\\#([0-9a-f]{8})")
@@ -55,6 +56,11 @@ class PreviewPage(Struct):
 
     items: list[Preview]
     next: str | None
+
+
+class _FirstWords(Struct, array_like=True):
+    field: memoryview
+    value: memoryview
 
 
 # --- bytes as text ---
@@ -132,7 +138,8 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
     if collection.type == ZSET:
         return ((member, b": %.15g" % score) for score, member in SortedSet(collection).at_ranks(ranks))
     if collection.type in (HASH, SET):
-        _, items = Hash(collection).page(0, _ELEMENTS, collection.size_bytes)
+        fields = Hash(collection)
+        items = fields.items() if fields.count <= SMALL_ELEMENTS else fields.page(0, _ELEMENTS, _ENTRY_BYTES)[1]
         return ((field, b": ", value) if collection.type == HASH else (field,) for field, value in sorted(items))
     entries = Stream(collection).encoded_at(ranks[1:]).items()
     return ((id_text(id_), b": ", _words(encoded)) for id_, encoded in entries)
@@ -140,7 +147,8 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
 
 def _words(encoded: bytes) -> bytes:
     if len(encoded) > _ENTRY_BYTES:
-        return b"(%d bytes)" % len(encoded)
+        first = msgpack.decode(encoded, type=_FirstWords)
+        return b"%b %b ..." % (first.field[:_VALUE_BYTES], first.value[:_VALUE_BYTES])
     return b" ".join(decode_words(encoded))
 
 

@@ -1,0 +1,186 @@
+"""The view of the user's data, on the dashboard and on a node's own page, and the plot of quorums."""
+
+import re
+from contextlib import closing, contextmanager
+
+import pytest
+import redis
+from playwright.sync_api import expect
+
+from retinue import LocalCluster
+from retinue.client.blocking import call
+from retinue.cluster.ports import free_ports
+from retinue.lab.theory import delay_dist, latency_dist
+from tests.browser.test_page import AXE
+from tests.dashboard.test_process import dashboard
+from tests.releases.test_collections import MixedCluster
+from tests.serving import Cluster
+
+
+@contextmanager
+def dashboard_of(urls, **environment):
+    with dashboard("--url", ",".join(urls), "--port", str(free_ports(1)[0]), **environment) as (port, token):
+        yield f"http://127.0.0.1:{port}/#token={token}"
+
+
+@pytest.fixture(scope="module")
+def cluster(host):
+    started = Cluster(host, write_quorum=1, failover_ms=0)
+    yield started
+    started.stop()
+
+
+@pytest.fixture(scope="module")
+def address(cluster):
+    with dashboard_of([node.http.url for node in (cluster.leader, *cluster.followers)]) as found:
+        yield found
+
+
+@pytest.fixture
+def client(cluster):
+    with closing(redis.Redis(port=cluster.leader.resp.port)) as connected:
+        yield connected
+        cluster.leader("PATCH", "/config", {"cut": []}).checked()
+        connected.flushall()
+
+
+def values(page):
+    return expect(page.locator("#replicas .value"))
+
+
+def listed(page):
+    return expect(page.locator("#key-rows th"))
+
+
+def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(cluster, client, address, open_page):
+    client.mset({f"canvas/{x},{y}": 1 for x in range(16) for y in range(8)})
+    reader = open_page(address)
+    page = reader.page
+    reader.reads("Six questions")
+    cluster.leader("PUT", "/kv/color", {"value": "blue"}).checked()
+    expect(page.locator("#data-text")).to_have_text("color is blue on all 3 nodes.")
+    values(page).to_have_text(["blue"] * 3)
+    listed(page).to_have_text(["color"])
+    expect(page.locator("#replicas .address").first).to_have_text(cluster.leader.http.url)
+
+    cluster.leader("PATCH", "/config", {"cut": ["follower2"]}).checked()
+    client.set("color", "green")
+    values(page).to_have_text(["green", "green", "blue"])
+    expect(page.locator("#replicas .old.fault")).to_contain_text(re.compile(r"follower 2unreachable.*old.*lag 1 "))
+    page.evaluate(AXE)
+    assert page.evaluate("axe.run()")["violations"] == []
+    cluster.leader("PATCH", "/config", {"cut": []}).checked()
+    values(page).to_have_text(["green"] * 3)
+    expect(page.locator("#replicas :is(.old, .fault)")).to_have_count(0)
+
+    page.get_by_role("button", name="Show the 128 keys of the stories").click()
+    listed(page).to_have_count(50)
+    for number in 2, 3:
+        page.get_by_role("button", name="Next page").click()
+        expect(page.locator("#page-number")).to_have_text(f"page {number}")
+    listed(page).to_have_count(28)
+    reader.begin("Free play")
+    expect(page.locator("#data")).to_be_hidden()
+    expect(page.locator("#quorums")).to_be_visible()
+
+
+def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client, address, open_page):
+    odd = {"../a%2F#": "<img src=x>", "<b>x</b>": b"\xff\x00", "a\u202eb": "y" * 100_000, "z" * 5000: "long"}
+    client.mset(odd)
+    page = open_page(address, width=390, height=844).page
+    listed(page).to_have_text(["../a%2F#", "<b>x</b>", r"a\xe2\x80\xaeb", "z" * 1024 + "…"])
+    for place, value in enumerate(["<img src=x>", r"\xff\x00", "y" * 200 + "…", "long"]):
+        page.locator("#key-rows button").nth(place).click()
+        values(page).to_have_text([value] * 3)
+        assert page.evaluate("document.documentElement.scrollWidth") <= 390
+
+    version = cluster.leader.last_version
+    page.keyboard.type("w2")  # Elsewhere these shortcuts write a key, and change the write quorum.
+    page.locator("#prefix").press_sequentially("w2d")
+    expect(page.locator("#key-note")).to_have_text("No key begins with that.")
+    page.keyboard.press("Enter")
+    expect(page.locator("#data-text")).to_contain_text("w2d has no value.")
+    assert cluster.leader.last_version == version
+
+    for change, shown in (("RPUSH jobs a", "1"), ("RPUSH jobs b c", "3"), ("LPOP jobs 2", "1"), ("LPOP jobs", "0")):
+        client.execute_command(*change.split())
+        expect(page.locator("#lists b")).to_have_text(shown)
+    expect(page.locator("#lists li")).to_contain_text("jobsdrained")
+    expect(page.locator("#commands-by")).to_have_text(re.compile(r"\(0 HTTP, \d+ Redis\)"))
+
+
+def test_a_leaders_own_page_shows_which_followers_have_acknowledged(cluster, client, open_page):
+    cluster.leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
+    cluster.leader("PUT", "/kv/size?db=4", {"value": "large"}).checked()
+    page = open_page(cluster.leader.http.url).page
+    expect(page.locator("#data-text")).to_have_text("size of database 4 is large on 2 of 3 nodes.")
+    values(page).to_have_text(["large", "unknown", "large"])
+    expect(page.locator("#replicas .old")).to_contain_text("not acknowledged")
+
+
+@pytest.mark.long
+def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
+    with LocalCluster(3, tls=True, require_token=True) as nodes, nodes.client() as store:
+        store.put("color", "blue")
+        with dashboard_of(nodes.urls, RETINUE_TOKEN=read_token(nodes), RETINUE_CA=str(nodes.ca_file)) as address:
+            page = browser.new_page(ignore_https_errors=True)
+            for place, token in (address.partition("#")[0], address.partition("=")[2]), (nodes.leader.url, nodes.token):
+                page.goto(f"{place}#data")
+                expect(page.locator("#data-text")).to_contain_text("needs a token")
+                assert "blue" not in page.content()
+                page.goto(f"{place}#token={token}")
+                values(page).to_have_text(["blue"] * 3)
+            page.goto(address)
+            values(page).to_have_text(["blue"] * 3)
+            nodes.leader.kill()
+            store.put("color", "green")
+            values(page).to_have_text(["unknown", "green", "green"])
+            expect(page.locator("#replicas .role").first).to_have_text("down")
+            expect(page.locator("#replicas .role", has_text="leader")).to_have_count(1)
+            expect(page.locator("#key-rows .value")).to_have_text("green")
+            page.close()
+
+
+def read_token(nodes):
+    body = {"name": "viewer", "role": "read"}
+    return (
+        call(nodes.leader.url, "POST", "/tokens", body, token=nodes.token, ca=nodes.ca_file).checked().json()["token"]
+    )
+
+
+@pytest.mark.long
+def test_nodes_of_an_older_release_are_named(tmp_path, browser):
+    nodes = MixedCluster(tmp_path, "323a153", failover_ms="0")
+    try:
+        with nodes.old_release():
+            nodes.start()
+        nodes.request("leader", "PUT", "/kv/color", {"value": "blue"}).checked()
+        with dashboard_of(map(nodes.url, nodes.names)) as address, closing(browser.new_page()) as page:
+            page.goto(address)
+            page.get_by_role("button", name="Your data").click()
+            expect(page.locator("#key-note")).to_contain_text("release is too old")
+            expect(page.locator("#replicas .note")).to_contain_text(["release is too old"] * 3)
+            nodes.restart("leader")
+            values(page).to_have_text(["blue", "unknown", "unknown"])
+            listed(page).to_have_text(["color"])
+    finally:
+        nodes.stop()
+
+
+def test_free_play_plots_each_quorum_that_is_tried(files, open_page):
+    page = open_page(f"{files}#free", width=1366, height=680).page
+    plot = expect(page.locator("#quorums"))
+    plot.to_have_attribute("aria-label", re.compile(r"1: not tried, theory 167 ms.* 3: \d+ ms, theory 500 ms"))
+    page.keyboard.press("1")
+    plot.to_have_attribute("aria-label", re.compile(r"1: [\d.]+ ms, theory 167 ms.* 2: not tried.* 3: \d+ ms"))
+    assert page.evaluate("document.documentElement.scrollHeight") <= 680
+
+
+def test_the_mean_in_theory_matches_the_lab(scripts):
+    means = """async (link) => {
+        const { mean } = await import("./quorums.js");
+        return [1, 3, 5].map((quorum) => mean(Array(5).fill(link), quorum));
+    }"""
+    for law in "uniform", "exponential", "lognormal", "fixed":
+        expected = [latency_dist(delay_dist(law, 20, 300), quorum, 5).mean() for quorum in (1, 3, 5)]
+        assert scripts.evaluate(means, {"law": law, "min": 20, "max": 300}) == pytest.approx(expected, rel=1e-3)
