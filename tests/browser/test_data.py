@@ -11,10 +11,12 @@ from retinue import LocalCluster
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.lab.theory import delay_dist, latency_dist
+from retinue.settings import Settings
 from tests.browser.test_page import AXE
 from tests.dashboard.test_process import dashboard
 from tests.releases.test_collections import MixedCluster
 from tests.serving import Cluster
+from tests.waiting import wait_until
 
 
 @contextmanager
@@ -84,6 +86,7 @@ def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(
     expect(page.locator("#quorums")).to_be_visible()
 
 
+@pytest.mark.long
 def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client, address, open_page):
     odd = {"../a%2F#": "<img src=x>", "<b>x</b>": b"\xff\x00", "a\u202eb": "y" * 100_000, "z" * 5000: "long"}
     client.mset(odd)
@@ -109,6 +112,7 @@ def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client,
     expect(page.locator("#commands-by")).to_have_text(re.compile(r"\(0 HTTP, \d+ Redis\)"))
 
 
+@pytest.mark.long
 def test_a_leaders_own_page_shows_which_followers_have_acknowledged(cluster, client, open_page):
     cluster.leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
     cluster.leader("PUT", "/kv/size?db=4", {"value": "large"}).checked()
@@ -116,6 +120,24 @@ def test_a_leaders_own_page_shows_which_followers_have_acknowledged(cluster, cli
     expect(page.locator("#data-text")).to_have_text("size of database 4 is large on 2 of 3 nodes.")
     values(page).to_have_text(["large", "unknown", "large"])
     expect(page.locator("#replicas .old")).to_contain_text("not acknowledged")
+
+
+@pytest.mark.long
+def test_a_node_has_the_operators_name_and_a_follower_shows_its_own_value(host, start_leader, browser):
+    leader, port = start_leader(), free_ports(1)[0]
+    leader("PUT", "/kv/color", {"value": "blue"}).checked()
+    member = {"url": f"http://127.0.0.1:{port}", "label": "attic"}
+    leader("POST", "/members", member).checked()
+    follower = host.start(Settings(role="follower", port=port, memory=True))
+    try:
+        wait_until(lambda: leader("POST", "/members", member).status == 200)
+        with closing(browser.new_page()) as page:
+            page.goto(f"{follower.http.url}/#data")
+            expect(page.locator("#replicas h3")).to_have_text(["leader", "attic"])
+            values(page).to_have_text(["unknown", "blue"])
+            expect(page.locator("#data-text")).to_have_text("color is blue on this node.")
+    finally:
+        host.stop(follower)
 
 
 @pytest.mark.long
@@ -167,6 +189,7 @@ def test_nodes_of_an_older_release_are_named(tmp_path, browser):
         nodes.stop()
 
 
+@pytest.mark.long
 def test_free_play_plots_each_quorum_that_is_tried(files, open_page):
     page = open_page(f"{files}#free", width=1366, height=680).page
     plot = expect(page.locator("#quorums"))

@@ -4,7 +4,7 @@
 import { Poll } from "./reports.js";
 import { element, plain, rich, write } from "./rich.js";
 import { byId, counted, duration, keyText, Rows, setText, valueText } from "./texts.js";
-import { spoken } from "./words.js";
+import { grouped, spoken } from "./words.js";
 
 /** @import { Key, Member, NoReport, Preview, Report, Status } from "./reports.js" */
 
@@ -90,9 +90,15 @@ export class Replicas {
     }
     const same = cards.filter((card) => card.item !== undefined && !card.isOld).length;
     const where = same === cards.length ? `all ${same}` : `${same} of ${cards.length}`;
-    if (!newest.item) return rich`${name} is deleted on ${where} nodes.`;
-    return rich`${name} is *${valueText(newest.item)}* on ${cards.length === 1 ? "the only node" : `${where} nodes`}.`;
+    const isAlone = cards.length === 1 || (newest.role !== "leader" && !newest.state); // a follower's own page
+    return rich`${name} is ${described(newest.item)} on ${isAlone ? "this node" : `${where} nodes`}.`;
   }
+}
+
+/** @param {Preview | null} item */
+function described(item) {
+  if (!item) return "deleted";
+  return item.count === null ? rich`*${valueText(item)}*` : `a ${item.type} of ${grouped(item.count)}`;
 }
 
 /** @param {(Report | NoReport)[]} reports */
