@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import statistics
 import sys
 import time
 from collections.abc import Sequence
@@ -32,7 +31,7 @@ from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.targets.redis import RedisConnection
 
 PATHS = ("/keyspace", "/previews?limit=50", "/replicas?key=queue0")
-REPEATS = 50
+REPEATS = 200
 
 
 async def push_lists(port: int) -> None:
@@ -42,16 +41,18 @@ async def push_lists(port: int) -> None:
             await connection.execute("RPUSH", f"queue{number}", *["job"] * 1000)
 
 
-def request_ms(cluster: Cluster, path: str) -> float:
-    """The time of one request."""
-    began_s = time.perf_counter()
-    cluster.request("leader", "GET", path, timeout_s=TIMEOUT_S).checked()
-    return (time.perf_counter() - began_s) * 1000
+def request_ms(cluster: Cluster, path: str, count: int) -> tuple[float, float]:
+    """The mean time of so many requests, and the node's CPU time for each."""
+    node = cluster.process("leader")
+    began_s, cpu_s = time.perf_counter(), sum(node.cpu_times()[:2])
+    for _ in range(count):
+        cluster.request("leader", "GET", path, timeout_s=TIMEOUT_S).checked()
+    return (time.perf_counter() - began_s) * 1000 / count, (sum(node.cpu_times()[:2]) - cpu_s) * 1000 / count
 
 
 def measure(tools: Tools, keys: int) -> int:
     """Fill a node, and print the times of each route. Raises `ClusterError`."""
-    columns = ["first", "median of later ones", "longest pause"]
+    columns = ["first", "its CPU time", "later", "its CPU time", "longest pause"]
     table, pauses_ms = new_table("request", *columns, right=columns), dict[str, float]()
     settings = {"write_quorum": "0", "min_free_bytes": "0", "synchronous": "NORMAL"}
     with Cluster(tools.data / "data-view", free_ports(1), settings) as cluster:
@@ -62,8 +63,8 @@ def measure(tools: Tools, keys: int) -> int:
         asyncio.run(push_lists(port))
         for path in PATHS:
             with longest_pause(port, pauses_ms, path):
-                first_ms, *later_ms = [request_ms(cluster, path) for _ in range(1 + REPEATS)]
-            table.add_row(path, *(f"{ms:.1f} ms" for ms in (first_ms, statistics.median(later_ms), pauses_ms[path])))
+                times_ms = *request_ms(cluster, path, 1), *request_ms(cluster, path, REPEATS)
+            table.add_row(path, *(f"{ms:.1f} ms" for ms in (*times_ms, pauses_ms[path])))
     console().print(table)
     return EXIT_DONE
 

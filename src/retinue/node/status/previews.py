@@ -148,7 +148,7 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
 def _words(encoded: bytes) -> bytes:
     if len(encoded) > _ENTRY_BYTES:
         first = msgpack.decode(encoded, type=_FirstWords)
-        return b"%b %b ..." % (first.field[:_VALUE_BYTES], first.value[:_VALUE_BYTES])
+        return b" ".join([first.field[:_VALUE_BYTES], first.value[:_VALUE_BYTES], b"..."])
     return b" ".join(decode_words(encoded))
 
 
