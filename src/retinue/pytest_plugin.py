@@ -24,10 +24,13 @@ class ClusterPool:
     def __init__(self) -> None:
         self._clusters: dict[tuple[str, bool], tuple[dict[str, Any], LocalCluster]] = {}
         self._session_clusters: list[LocalCluster] = []
+        self._in_test: list[LocalCluster] = []
 
     def session_cluster(self, fixture: str, nodes: int) -> LocalCluster:
         """The cluster that `fixture` gives to tests without a marker. From now on, its clients survive a reset."""
-        self._session_clusters.append(cluster := self._emptied(fixture, nodes, {}))
+        self._session_clusters.append(cluster := self._cluster(fixture, nodes, {}))
+        if cluster not in self._in_test:
+            self._reset(cluster)
         return cluster
 
     def empty_cluster(self, request: pytest.FixtureRequest, nodes: int) -> LocalCluster:
@@ -38,9 +41,18 @@ class ClusterPool:
                 pytest.fail("The marker retinue takes keywords, such as @pytest.mark.retinue(nodes=5).", pytrace=False)
             marked = dict(marker.kwargs) | marked
         marked = {name: value for name, value in marked.items() if name != "nodes" or nodes > 1}
-        return self._emptied(str(request.fixturename), nodes, marked)
+        cluster = self._cluster(str(request.fixturename), nodes, marked)
+        self._reset(cluster)
+        self._in_test.append(cluster)
+        request.addfinalizer(lambda: self._end_test(cluster))
+        return cluster
 
-    def _emptied(self, fixture: str, nodes: int, marked: dict[str, Any]) -> LocalCluster:
+    def _end_test(self, cluster: LocalCluster) -> None:
+        self._in_test.remove(cluster)
+        if cluster in self._session_clusters:  # The next test may use it through the session's fixture alone.
+            self._reset(cluster)
+
+    def _cluster(self, fixture: str, nodes: int, marked: dict[str, Any]) -> LocalCluster:
         from retinue.embedded.cluster import LocalCluster
 
         key = (fixture, bool(marked))
@@ -48,13 +60,14 @@ class ClusterPool:
             self._clusters.pop(key)[1].stop()
         if key not in self._clusters:
             self._clusters[key] = (marked, LocalCluster(**{"nodes": nodes} | marked))
-        cluster = self._clusters[key][1]
+        return self._clusters[key][1]
+
+    def _reset(self, cluster: LocalCluster) -> None:
         try:
             cluster.reset(keep_clients=cluster in self._session_clusters)
         except BaseException:
             cluster.stop()  # The next test gets new processes.
             raise
-        return cluster
 
     def stop(self) -> None:
         """Stop all clusters."""
@@ -93,7 +106,7 @@ def retinue_cluster(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) 
 
 @pytest.fixture(scope="session")
 def retinue_session_node(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
-    """The cluster of `retinue_node`, for an application that is built once. A test that uses that finds it empty."""
+    """The cluster of `retinue_node`, for an application that is built once."""
     return _fixture_value(request, lambda: _retinue_pool.session_cluster("retinue_node", 1))
 
 

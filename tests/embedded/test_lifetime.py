@@ -205,7 +205,7 @@ def test_an_application_is_left_alone_and_its_nodes_end_with_it(tmp_path):
 
 
 COUNTER = """
-import os, sys, retinue
+import multiprocessing.pool, os, sys, retinue
 cluster = retinue.LocalCluster(directory="data").start()
 client = cluster.client()
 found = client.get("runs")
@@ -213,6 +213,7 @@ client.put("runs", runs := found.value + 1 if found else 1)
 print(runs, cluster.nodes[0].pid, flush=True)
 if runs == 1:
     os.kill(os.getpid(), 9)
+pool = multiprocessing.get_context("fork").Pool(1)  # Its worker ends only after the store's handler of the exit.
 """
 
 

@@ -114,6 +114,33 @@ def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
     assert output.count("it bootstrapped the cluster") == 1, "only the log of the failed test"
 
 
+BUILT_ONCE = """
+import pytest, redis
+
+def test_a_late_request_empties_nothing(retinue_node, request):
+    retinue_node.client().put("a", 1)
+    assert request.getfixturevalue("retinue_session_node").client().get("a").value == 1
+
+@pytest.fixture(scope="session")
+def urls(retinue_session_node):
+    return retinue_session_node.redis_url, retinue_session_node.proxy_url
+
+@pytest.mark.parametrize("fault", ["nodes[0].kill()", None, "stop()", None, "kill_proxy()", None])
+def test_the_addresses_work_after_any_fault(urls, request, fault):
+    if fault:
+        eval(f"request.getfixturevalue('retinue_node').{fault}")
+    else:
+        assert [redis.from_url(url).incr("visits") for url in urls] == [1, 2]
+"""
+
+
+@pytest.mark.long
+def test_a_session_fixture_outlasts_the_faults_of_its_tests(run_pytest, tmp_path):
+    (tmp_path / "test_suite.py").write_text(BUILT_ONCE)
+    output, _ = run_pytest().communicate()
+    assert " 7 passed in " in output, output
+
+
 OWN_PLUGIN = """
 import pytest
 

@@ -105,7 +105,7 @@ def test_arguments_that_conflict_with_the_running_store(directory):
             ({"nodes": 3}, "nodes=3 is not allowed: .* running with nodes=1"),
             ({"port": port + 1}, f"running with port={port}"),
             ({"tls": True}, "tls=True is not allowed: .* running with tls=False"),
-            ({"max_data_bytes": "1GiB"}, rf"running with max_data_bytes={64 << 20}\. .*process {os.getpid()}"),
+            ({"max_data_bytes": "1GiB"}, rf"running with max_data_bytes={64 << 20}\. .*children: this one"),
         ]:
             with pytest.raises(SettingsError, match=message):
                 LocalCluster(directory=directory, **keywords).start()
@@ -191,15 +191,15 @@ def test_a_store_moves_with_a_warning_if_its_port_is_taken(directory, caplog):
 
 
 @pytest.mark.long
-def test_the_copy_of_a_running_store_leaves_the_original_alone(directory, tmp_path):
+@pytest.mark.parametrize("subcommand", [["nodes"], ["restart", "leader"]])
+def test_the_copy_of_a_running_store_leaves_the_original_alone(directory, tmp_path, subcommand):
     with LocalCluster(directory=directory) as store:
         store.client().put("a", 1)
-        assert store.proxy_url
+        run_subcommand(directory, *subcommand)
         running = processes_of(directory)
         shutil.copytree(directory, tmp_path / "copy")
         with LocalCluster(directory=tmp_path / "copy") as copy:
             copy.client().put("a", 2)
-            assert copy.proxy_url != store.proxy_url
         assert (processes_of(directory), store.client().get("a").value) == (running, 1)
 
 
@@ -207,6 +207,11 @@ def test_the_copy_of_a_running_store_leaves_the_original_alone(directory, tmp_pa
 def test_subcommands_act_on_the_store_and_their_nodes_end_with_it(directory):
     with LocalCluster(directory=directory) as store:
         store.client().put("a", 1)
+        url = store.proxy_url
+        run_subcommand(directory, "stop")
+        assert PROXY.read(directory).pid == 0, "the supervisor leaves it down"
+        run_subcommand(directory, "start")
+        assert (store.client().get("a").value, store.proxy_url) == (1, url)
         run_subcommand(directory, "member", "add")
         run_subcommand(directory, "stop")
         assert not any(node.is_running for node in store.nodes)
@@ -251,3 +256,36 @@ def test_a_holder_in_another_container_is_refused(directory):
             assert "in use by a program in another container" in done.stderr
             return
     pytest.skip("it needs unshare and user namespaces")
+
+
+KILLED_WHILE_LAUNCHING = """
+import os, sys, retinue
+
+def kill_before_the_record(event, arguments):
+    if event == "os.posix_spawn" and "follower2" in arguments[2]["RETINUE_DATA_DIR"]:
+        os.kill(os.getpid(), 9)
+
+sys.addaudithook(kill_before_the_record)
+retinue.LocalCluster(directory=sys.argv[1]).start()
+"""
+
+
+@pytest.mark.long
+def test_nodes_that_were_never_recorded_give_way(directory):
+    with LocalCluster(3, directory=directory) as store:
+        urls = store.urls
+    with program(directory, KILLED_WHILE_LAUNCHING) as first:
+        assert first.wait() == -signal.SIGKILL
+    with LocalCluster(directory=directory) as store:
+        assert store.urls == urls
+
+
+@pytest.mark.long
+def test_a_holder_of_a_removed_directory_leaves_the_next_store_alone(directory):
+    with LocalCluster(directory=directory) as old:
+        shutil.rmtree(directory)
+        with LocalCluster(directory=directory) as new:
+            with pytest.raises(ClusterError, match="was removed while"):
+                old.nodes[0].kill()
+            old.stop()
+            new.client().put("a", 1)

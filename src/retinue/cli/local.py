@@ -37,6 +37,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.lookup import DEFAULT_DATA_DIR, data_dir_from
 from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
+from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
@@ -224,7 +225,8 @@ def _start(parsed: argparse.Namespace) -> int:
         return start_home(parsed, home, lambda: home_started(home))
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
-    if before is not None and not before.stopped:
+    # The programs that hold a stopped store open still expect its ports and settings.
+    if before is not None and (not before.stopped or SUPERVISOR.running(options.data_dir)):
         different = options.difference(before)
         if different:
             raise SettingsError(

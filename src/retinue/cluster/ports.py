@@ -7,7 +7,7 @@ import random
 import socket
 from collections import deque
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import cache
 
 from retinue.errors import ClusterError
@@ -63,11 +63,18 @@ def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
     return found
 
 
-def reserve_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Like `free_ports`, but this process does not get them again before `release_ports`."""
+def reserve_ports(count: int, host: str = "127.0.0.1", preferred: Sequence[int] = ()) -> list[int]:
+    """Like `free_ports`, but this process does not get them again before `release_ports`.
+
+    `preferred` are ports that it has released. They come first, unless they are reserved or in use.
+    """
     if taken_port(host, (0,)) is not None:
         raise ClusterError(f"Cannot find {count} free ports on {host}: use an address of this machine.")
     unreserved = _unreserved(os.getpid())
+    for port in reversed(preferred):
+        with suppress(ValueError):
+            unreserved.remove(port)
+            unreserved.appendleft(port)
     found: list[int] = []
     taken: list[int] = []
     try:

@@ -99,15 +99,25 @@ class Sidecar(Generic[R]):
 
     def stop(self, data_dir: Path) -> bool:
         """Stop the sidecar. Return whether it was running."""
-        if process := self._process(self.read(data_dir)):
+        process = self._process(self.read(data_dir))
+        self.clear(data_dir)
+        if process is not None:
             processes.terminate([process], STOP_TIMEOUT_S)
         return process is not None
 
     def kill(self, data_dir: Path) -> None:
         """Crash the sidecar if it is running, and wait until it is gone."""
-        if process := self._process(self.read(data_dir)):
+        process = self._process(self.read(data_dir))
+        self.clear(data_dir)
+        if process is not None:
             processes.send([process], signal.SIGKILL)
             processes.wait([process], STOP_TIMEOUT_S)
+
+    def clear(self, data_dir: Path) -> None:
+        """Take the process out of the record, so that its end does not look like a crash."""
+        if (record := self.read(data_dir)) is not None and record.pid:
+            with suppress(ClusterError):  # A full disk must not prevent a stop.
+                self.write(data_dir, msgspec.convert(msgspec.to_builtins(record) | {"pid": 0}, self.record_type))
 
     def _process(self, record: R | None) -> psutil.Process | None:
         """The record is untrusted, like the state file, and could name any process."""

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
+import logging
 import os
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -12,8 +15,11 @@ import msgspec
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import PRIVATE, make_directory, replace_file
 
+log = logging.getLogger("retinue")
+
 STATE_FILE = "cluster.json"
 LOCK_FILE = "cluster.lock"
+_LOCK_POLL_S, _QUIET_POLLS = 0.01, 3000
 
 
 class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -88,7 +94,15 @@ def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
         message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"
         raise SettingsError(f"{message}: choose a writable directory.") from None
     with lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        for polls in itertools.count():  # Blocking would stop all greenlets of gevent, also the one that has the lock.
+            with suppress(BlockingIOError):
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            if polls == _QUIET_POLLS:
+                log.warning(
+                    "Waiting for %s: another program is starting or stopping nodes, or is suspended.", lock.name
+                )
+            time.sleep(_LOCK_POLL_S)
         try:
             yield
         finally:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
     from retinue.embedded.control import ControlledCluster
+    from retinue.embedded.temporary import TemporaryCluster
 
 
 class LocalCluster:
@@ -44,6 +45,8 @@ class LocalCluster:
         require_posix("retinue.LocalCluster")
         self._options = cluster_arguments(nodes, directory, settings)
         self._cluster: ControlledCluster | None = None
+        self._temporary: TemporaryCluster | None = None
+        """The last temporary cluster, even if it has ended."""
         self._nodes: dict[str, LocalNode] = {}
         self._cleanup = ExitStack()
         self._owner = os.getpid()
@@ -56,7 +59,11 @@ class LocalCluster:
     # --- starting and stopping ---
 
     def start(self) -> Self:
-        """Start the nodes, and return when all have caught up with a leader. Does nothing if it is running."""
+        """Start the nodes, and return when all have caught up with a leader. Does nothing if it is running.
+
+        If another program has started them in the directory, this waits only for a leader, and only if no node has
+        been stopped, killed or paused on purpose.
+        """
         with self._lock:
             if self._cluster is None:
                 with ExitStack() as cleanup:
@@ -72,9 +79,9 @@ class LocalCluster:
         from retinue.embedded.temporary import TemporaryCluster
 
         if self._options.directory is None:
-            temporary = TemporaryCluster(self._options, cleanup)
-            temporary.open()
-            return temporary
+            self._temporary = TemporaryCluster(self._options, cleanup, self._temporary)
+            self._temporary.open()
+            return self._temporary
         shared = SharedCluster.open(self._options.directory, self._options)
         cleanup.callback(lambda: shared.end(is_exiting=self._is_exiting))
         return shared
@@ -94,20 +101,21 @@ class LocalCluster:
         self.stop()
 
     def reset(self, *, keep_clients: bool = False) -> None:
-        """Replace a temporary cluster by an empty one: quickly and on the same ports, unless its members changed.
+        """Replace a temporary cluster by an empty one on the same ports: quickly, unless its members changed.
 
-        Idle Redis connections stay open. The clients that `client` has made end, unless `keep_clients`.
+        Idle Redis connections stay open. The clients that `client` has made end, unless `keep_clients`. That also
+        starts the proxy again if it was killed, for the clients that have its URL.
         """
-        from retinue.embedded.temporary import TemporaryCluster
-
         if self._options.directory is not None:
             raise ClusterError(f"reset would delete the data in {self._options.directory}: leave out directory.")
         with self._lock:
-            if isinstance(self._cluster, TemporaryCluster) and self._cluster.is_reusable:
-                self._cluster.reset(keep_clients=keep_clients)
+            if self._temporary is not None and self.is_running and self._temporary.is_reusable:
+                self._temporary.reset(keep_clients=keep_clients)
             else:
                 self.stop()
                 self.start()
+            if keep_clients and self._temporary is not None and self._temporary.last_proxy_port:
+                self._temporary.proxy_url()
 
     def __enter__(self) -> Self:
         return self.start()

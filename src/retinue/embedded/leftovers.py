@@ -11,11 +11,12 @@ import psutil
 from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
 from retinue.cluster.local import Cluster
-from retinue.cluster.proxy import PROXY, ProxyRecord
-from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
+from retinue.cluster.proxy import PROXY
+from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import NodeRecord
 from retinue.embedded import program, shared_node
 from retinue.errors import ClusterError
+from retinue.settings import PREFIX
 
 
 def dead_processes(data_dir: Path) -> list[str]:
@@ -25,20 +26,14 @@ def dead_processes(data_dir: Path) -> list[str]:
 
 def stop_store(data_dir: Path) -> None:
     """Stop the proxy and the nodes, also those that a subcommand has started."""
-    stop_proxy(data_dir)
+    PROXY.stop(data_dir)
     if (cluster := Cluster.load(data_dir)) and not cluster.stopped:
         cluster.stop()
 
 
-def stop_proxy(data_dir: Path) -> None:
-    """Stop the proxy, and keep only the port in its record."""
-    PROXY.stop(data_dir)
-    _forget_proxy(data_dir)
-
-
 def stop_leftovers(data_dir: Path) -> None:
     """Stop the store of holders that were killed. Raises `ClusterError` if a cluster of another kind is running."""
-    if any(_runs_in_other_directory(process, data_dir) for process in _recorded(data_dir).values() if process):
+    if _is_copy(data_dir):
         _forget_processes(data_dir)
     if not SUPERVISOR.stop(data_dir) and (before := Cluster.load(data_dir)):
         for name in before.names:
@@ -60,22 +55,28 @@ def _recorded(data_dir: Path) -> dict[str, psutil.Process | None]:
     return {name: processes.find(pid, started_s) for name, (pid, started_s) in records.items() if pid > 0}
 
 
-def _runs_in_other_directory(process: psutil.Process, data_dir: Path) -> bool:
-    """Whether it is a node of the store from which `data_dir` was copied."""
-    with suppress(psutil.Error, OSError):
-        arguments = process.cmdline()
-        return shared_node.__name__ in arguments and not data_dir.samefile(arguments[-1])
+def _is_copy(data_dir: Path) -> bool:
+    """Whether the directory records processes that run in another one, from which it was copied."""
+    recorded = _recorded(data_dir)
+    if supervisor := SUPERVISOR.running(data_dir):
+        recorded[SUPERVISOR.name] = processes.find(supervisor.pid, supervisor.started_s)
+    for name, process in recorded.items():
+        with suppress(psutil.Error, OSError, LookupError, ValueError):  # It has ended, or its directory was moved.
+            if process is not None and not data_dir.samefile(_directory_of(name, process)):
+                return True
     return False
 
 
+def _directory_of(name: str, process: psutil.Process) -> Path:
+    if name in (SUPERVISOR.name, PROXY.name):
+        arguments = process.cmdline()
+        return Path(arguments[arguments.index(name) + 1])
+    return Path(process.environ()[f"{PREFIX}DATA_DIR"]).parent
+
+
 def _forget_processes(data_dir: Path) -> None:
-    SUPERVISOR.write(data_dir, ProcessRecord(0, 0.0))
-    _forget_proxy(data_dir)
+    SUPERVISOR.clear(data_dir)
+    PROXY.clear(data_dir)
     if state := cluster_state.read(data_dir):
         nodes = [NodeRecord(node.name, node.port) for node in state.nodes]
         cluster_state.write(data_dir, msgspec.structs.replace(state, nodes=nodes, stopped=True))
-
-
-def _forget_proxy(data_dir: Path) -> None:
-    if (record := PROXY.read(data_dir)) and record.pid:
-        PROXY.write(data_dir, ProxyRecord(record.port))

@@ -48,11 +48,9 @@ class LocalNode:
         cluster = self._running()
         password = f":{cluster.admin_token}@" if cluster.admin_token else ""
         place = f"{password}{join_address(*self.redis_address)}/0"
-        return (
-            f"rediss://{place}?{urlencode({'ssl_ca_certs': cluster.ca_file})}"
-            if cluster.ca_file
-            else f"redis://{place}"
-        )
+        # Celery refuses a URL without `ssl_cert_reqs`.
+        options = urlencode({"ssl_ca_certs": cluster.ca_file, "ssl_cert_reqs": "required"})
+        return f"rediss://{place}?{options}" if cluster.ca_file else f"redis://{place}"
 
     @property
     def pid(self) -> int | None:

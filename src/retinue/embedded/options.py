@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -54,11 +55,12 @@ class ClusterArguments:
 
     def check_agreement(self, running: Cluster, holders: Sequence[int]) -> None:
         """Raise `SettingsError` if an argument differs from the store that runs. One that is left out agrees."""
+        shown = ", ".join("this one" if pid == os.getpid() else str(pid) for pid in holders)
         for name, value, actual in self._differences(running):
             raise SettingsError(
-                f"{name}={value} is not allowed: the store in {running.data_dir} is running with {name}="
-                f"{actual}. Pass that or leave it out. To change it, first end the programs that have the store "
-                f"open (process {', '.join(map(str, holders))})."
+                f"{name}={value} is not allowed: the store in {running.data_dir} is running with {name}={actual}. Pass "
+                "that or leave it out. To change it, first stop each LocalCluster of the directory, or end the "
+                f"processes that have one, with their forked children: {shown}."
             )
 
     def _differences(self, running: Cluster) -> Iterator[tuple[str, object, object]]:

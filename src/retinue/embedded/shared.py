@@ -7,8 +7,10 @@ has a thread that replaces a supervisor which has died, so the store recovers ev
 from __future__ import annotations
 
 import logging
+import multiprocessing
 import sys
 import threading
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -20,9 +22,9 @@ from retinue.cluster.proxy import HOST, PROXY, ProxyRecord, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.embedded import shared_node
 from retinue.embedded.control import ControlledCluster
-from retinue.embedded.leftovers import dead_processes, stop_leftovers, stop_proxy, stop_store
+from retinue.embedded.leftovers import dead_processes, stop_leftovers, stop_store
 from retinue.embedded.options import ClusterArguments, worded_as_keywords
-from retinue.errors import RetinueError
+from retinue.errors import ClusterError, RetinueError
 
 log = logging.getLogger("retinue")
 
@@ -32,8 +34,11 @@ _WATCH_POLL_S = 1.0
 class SharedCluster(ControlledCluster):
     """One holder's view of the store. Raises `SettingsError` and `ClusterError`."""
 
-    _hold: holders.Hold
-    _released: threading.Event
+    def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
+        self._hold: holders.Hold | None = None
+        """`None` in the supervisor, and after `end`."""
+        self._released = threading.Event()
+        super().__init__(data_dir, ports, settings)
 
     # --- opening ---
 
@@ -47,7 +52,7 @@ class SharedCluster(ControlledCluster):
             else:
                 stop_leftovers(data_dir)
             cluster = running or cls(data_dir, _ports(data_dir, options), options.settings)
-            cluster._hold, cluster._released = holders.Hold(data_dir), threading.Event()
+            cluster._hold = holders.Hold(data_dir)
             try:
                 if running is None or running.stopped:
                     cluster.launch()
@@ -55,7 +60,7 @@ class SharedCluster(ControlledCluster):
                 if running is None:
                     cluster.wait_until_started()
             except BaseException:
-                cluster._release(for_children=True)
+                cluster._close(for_children=True)
                 raise
         try:
             threading.Thread(target=cluster._watch, name="retinue.LocalCluster", daemon=True).start()
@@ -81,9 +86,9 @@ class SharedCluster(ControlledCluster):
         while not self._released.wait(_WATCH_POLL_S):
             self._reap()
             with suppress(RetinueError, OSError):  # The next poll tries again.
-                if SUPERVISOR.running(self.data_dir) is None and self._hold.file.exists():
+                if SUPERVISOR.running(self.data_dir) is None and self._is_holding:
                     with holders.locked(self.data_dir):
-                        if not self.has_ended:
+                        if self._is_holding:
                             self._start_supervisor()
         while self._reap():
             threading.Event().wait(_WATCH_POLL_S)  # The application's tests may patch `time.sleep`.
@@ -103,23 +108,31 @@ class SharedCluster(ControlledCluster):
         Forked children keep the hold of a program that `is_exiting`.
         """
         self.close_clients()
+        for_children = not is_exiting or _will_end_children()
         try:
-            if self._hold.file.exists():
+            if self._is_holding:
                 with holders.locked(self.data_dir):
-                    self._release(for_children=not is_exiting)
+                    self._close(for_children=for_children)
             else:  # The directory was removed, with the records of the processes.
-                self.has_ended = True
-                self._hold.release(for_children=True)
                 processes.terminate(list(self._children.copy().values()), 0)
         finally:
-            self._released.set()
+            self._release(for_children=for_children)
 
-    def _release(self, *, for_children: bool) -> None:
-        self.has_ended = True
-        self._hold.release(for_children=for_children)
+    @property
+    def _is_holding(self) -> bool:
+        return (hold := self._hold) is not None and hold.file.exists()
+
+    def _close(self, *, for_children: bool) -> None:
+        self._release(for_children=for_children)
         if not holders.remaining(self.data_dir):
             SUPERVISOR.stop(self.data_dir)
             stop_store(self.data_dir)
+
+    def _release(self, *, for_children: bool) -> None:
+        hold, self._hold, self.has_ended = self._hold, None, True
+        if hold is not None:
+            hold.release(for_children=for_children)
+        self._released.set()
 
     # --- restarts, for the supervisor ---
 
@@ -136,6 +149,12 @@ class SharedCluster(ControlledCluster):
 
     # --- the processes ---
 
+    def reload(self) -> None:
+        """Raises `ClusterError` if the directory was removed: another store may have taken its place."""
+        if self._hold is not None and not self._is_holding:
+            raise ClusterError(f"{self.data_dir} was removed while this LocalCluster had it open: start a new one.")
+        super().reload()
+
     def _command(self) -> list[str]:
         return shared_node.command(self.data_dir)
 
@@ -151,11 +170,11 @@ class SharedCluster(ControlledCluster):
                 log.warning("Port %d is in use, so the proxy of %s moves to %d.", previous.port, self.data_dir, port)
         return start_proxy(self, port=port, on_spawn=self._adopt)
 
-    def kill_proxy(self) -> None:
-        """Crash the proxy, if it runs. The supervisor leaves it down."""
-        with holders.locked(self.data_dir):
-            super().kill_proxy()
-            stop_proxy(self.data_dir)
+
+def _will_end_children() -> bool:
+    """Whether `multiprocessing` has children and ends them all at the exit, as it does those of a pool."""
+    children = multiprocessing.active_children()
+    return bool(children) and all(child.daemon for child in children)
 
 
 def _ports(data_dir: Path, options: ClusterArguments) -> list[int]:
@@ -165,11 +184,10 @@ def _ports(data_dir: Path, options: ClusterArguments) -> list[int]:
         return options.named_ports(count)
     state = cluster_state.read(data_dir)
     previous = [node.port for node in state.nodes] if state and len(state.nodes) == count else []
+    # After a change of the members, the data fixes their ports.
     if previous and ((state and state.members_changed) or are_free(options.host, previous)):
         return previous
     ports = free_ports(count, options.host)
-    if previous and not (state and state.members_changed):  # Then the data fixes the ports, and the start fails.
-        log.warning(
-            "The ports of the store in %s are in use, so it moves from %d to %d.", data_dir, previous[0], ports[0]
-        )
+    if previous:
+        log.warning("A port of the store in %s is in use, so it moves from %d to %d.", data_dir, previous[0], ports[0])
     return ports

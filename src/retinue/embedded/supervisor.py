@@ -7,8 +7,10 @@ names a process that is gone. Whoever stops or kills one on purpose clears that 
 from __future__ import annotations
 
 import logging
+import os
 import sys
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -62,7 +64,14 @@ def supervise(data_dir: Path) -> None:
         except (RetinueError, OSError) as error:
             if problem != str(error):
                 log.error("%s", problem := str(error))
+        _reap_children()
         time.sleep(POLL_S)
+
+
+def _reap_children() -> None:
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
 
 
 def _end_unless_held(data_dir: Path) -> bool:

@@ -27,22 +27,26 @@ _INTENDED_EXITS = (EXIT_DONE, -signal.SIGTERM, -signal.SIGKILL, -program.RESET_S
 class TemporaryCluster(OwnedCluster, ControlledCluster):
     """The processes, ports and directory of a temporary `LocalCluster`. `cleanup` gives them back.
 
-    Raises `SettingsError` and `ClusterError`.
+    It takes the ports of a `previous` cluster that has ended, if it can. Raises `SettingsError` and `ClusterError`.
     """
 
-    def __init__(self, options: ClusterArguments, cleanup: ExitStack) -> None:
+    def __init__(self, options: ClusterArguments, cleanup: ExitStack, previous: TemporaryCluster | None) -> None:
         count = options.nodes or 1
         if options.port:
             ports = options.named_ports(count)
         else:
-            ports = reserve_ports(count, options.host)
+            ports = reserve_ports(count, options.host, previous.first_ports if previous else ())
             cleanup.callback(release_ports, ports)
+        self.first_ports: list[int] = ports
+        """The HTTP ports before any change of the members."""
+        self.last_proxy_port: int = previous.last_proxy_port if previous else 0
+        """0 if no proxy was ever asked for."""
         self._unreported: dict[str, psutil.Process] = {}
         super().__init__(temporary_directory(), ports, options.settings)
         cleanup.callback(self.end)
         cleanup.callback(self.close_clients)
         self._cleanup = cleanup.enter_context(ExitStack())
-        self._proxy_port = 0
+        self._has_proxy_port = False
 
     def open(self) -> None:
         """Start all nodes, and wait for them."""
@@ -107,11 +111,12 @@ class TemporaryCluster(OwnedCluster, ControlledCluster):
 
     def _start_proxy(self) -> ProxyRecord:
         self.check_owner("the proxy")
-        if not self._proxy_port:
-            (self._proxy_port,) = reserve_ports(1)
-            self._cleanup.callback(release_ports, [self._proxy_port])
+        if not self._has_proxy_port:
+            (self.last_proxy_port,) = reserve_ports(1, preferred=[self.last_proxy_port])
+            self._has_proxy_port = True
+            self._cleanup.callback(release_ports, [self.last_proxy_port])
             self._cleanup.callback(PROXY.stop, self.data_dir)
-        return start_proxy(self, port=self._proxy_port, is_child=True)
+        return start_proxy(self, port=self.last_proxy_port, is_child=True)
 
 
 def _has_crashed(process: psutil.Process) -> bool:
