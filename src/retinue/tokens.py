@@ -19,7 +19,7 @@ import time
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from retinue.errors import SettingsError
@@ -75,6 +75,7 @@ class TokenHash:
 
     role: Role
     sha256: bytes
+    line: int = field(default=0, compare=False)
 
 
 def create(file: Path, role: str) -> str:
@@ -180,7 +181,7 @@ def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHas
     tokens, problem = [], _not_private(file, descriptor)
     for number, line in enumerate(re.split(r"\r\n?|\n", content.decode(encoding_of(content), "replace")), 1):
         if match := _LINE.fullmatch(text := line.partition("#")[0].strip()):
-            tokens.append(TokenHash(Role[match[1].upper()], bytes.fromhex(match[2])))
+            tokens.append(TokenHash(Role[match[1].upper()], bytes.fromhex(match[2]), number))
         elif text and not problem:
             problem = (
                 f"Line {number} of {file} is not a role and a hash: delete it, or put a # before it. "
@@ -220,6 +221,11 @@ class TokenFile:
         self._reload_if_changed()
         return role_of(self._tokens, token.decode("utf-8", "surrogateescape"))
 
+    def line_of(self, token: bytes) -> int:
+        """The number of the line of a valid token; 0 for any other."""
+        digest = hashlib.sha256(token).digest()
+        return max((known.line for known in self._tokens if known.sha256 == digest), default=0)
+
     def _reload_if_changed(self) -> None:
         now_s = time.monotonic()
         if now_s - self._checked_at_s < self._recheck_interval_s:
@@ -258,6 +264,11 @@ class Authenticator:
         if role is None and any(hmac.compare_digest(token, operator_token(each).encode()) for each in self._trusted()):
             return Role.ADMIN
         return role
+
+    def name_of(self, token: bytes) -> str:
+        """What to call a valid token: it has no name of its own. No token of the cluster has a colon in its name."""
+        line = 0 if self._file is None else self._file.line_of(token)
+        return f"file:{line}" if line else "secret:operator" if self.role_of(token) else ""
 
 
 def _stamp(path: Path) -> tuple[int, ...]:
