@@ -20,12 +20,13 @@ from retinue.http.access import Guard
 from retinue.http.connection import ConnectionLimits, HttpConnection
 from retinue.http.fast_path import explained
 from retinue.http.forwarding import Forwarder
-from retinue.http.metrics import RequestMetrics, node_registry
+from retinue.http.metrics import ConnectionGauges, RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import PAGE_ROUTES
 from retinue.http.tls import CertificateGauge
 from retinue.live.feed import LiveFeed
+from retinue.node.refusals import CONNECTION_LIMIT, REASONS
 from retinue.node.status.keyspace import LongestLists
 from retinue.node.versions import check_cluster
 from retinue.tokens import Role
@@ -69,8 +70,9 @@ class HttpApp:
         self._cluster_header: tuple[tuple[bytes, bytes], ...] = ()
         self._methods = _index_routes((*routes, *PAGE_ROUTES))
         self.registry = node_registry(node)
-        self._metrics = RequestMetrics()
-        self.registry.register(self._metrics)
+        self.metrics = RequestMetrics()
+        self.registry.register(self.metrics)
+        self.registry.register(ConnectionGauges(self.limits))
         if node.credentials.tls:
             self.registry.register(CertificateGauge(node.credentials))
 
@@ -90,7 +92,7 @@ class HttpApp:
     async def serve(self, request: NodeRequest, deliver: Callable[[Response], Awaitable[None]]) -> None:
         """Serve one request to completion. `deliver` sends the response."""
         started_s, status = time.perf_counter(), 0
-        self._metrics.in_flight += 1
+        self.metrics.in_flight += 1
         try:
             response = await self._respond(request)
             if request.method == "OPTIONS" and request.path_prefix in self._methods:
@@ -102,10 +104,10 @@ class HttpApp:
         except Exception:
             log.exception("failed to send the response to a %s request", request.method)
         finally:
-            self._metrics.in_flight -= 1
+            self.metrics.in_flight -= 1
             request.release()
             path, method = UNROUTED if request.route is None else (request.route.path, request.route.method)
-            self._metrics.count(path, method, status, time.perf_counter() - started_s)
+            self.metrics.count(path, method, status, time.perf_counter() - started_s)
             request.connection.request_done()
 
     async def _send(self, request: NodeRequest, receive: Receive, send: Send, message: Message) -> None:
@@ -138,6 +140,9 @@ class HttpApp:
             else:
                 response = await route.handler(request)
         except RetinueError as error:
+            if error.resp_code in REASONS and not (request.route and request.route.probe):
+                is_at_limit = request.connection.in_reserve
+                self.metrics.refusals[CONNECTION_LIMIT if is_at_limit else REASONS[error.resp_code]] += 1
             response = _error_response(request, error)
         except Exception as error:
             path = "" if request.route is None else request.route.path

@@ -29,6 +29,7 @@ from retinue.errors import BadRequest, HeadersTooLarge, RequestTimeout, RetinueE
 from retinue.http.fast_path import FIRST_LINE, HEAD_BYTES, FastPathCycle, parse_headers, run
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
+from retinue.node.refusals import CONNECTION_LIMIT
 
 if TYPE_CHECKING:
     import asyncio
@@ -128,6 +129,7 @@ class HttpConnection(HttpToolsProtocol):
         limits.open.add(self)
         self.in_reserve = len(limits.open) > limits.max_connections
         if len(limits.open) > limits.max_connections + RESERVE_CONNECTIONS:
+            self._app.metrics.refusals[CONNECTION_LIMIT] += 1
             transport.abort()
         else:
             # The reserve is small, so its idle connections time out sooner.

@@ -13,10 +13,12 @@ from prometheus_client import CollectorRegistry, Metric, disable_created_metrics
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
+from retinue.node.refusals import CONNECTION_LIMIT, REASONS
 from retinue.node.status.reports import cluster_status
 from retinue.status import FollowerStatus, Status, descriptions
 
 if TYPE_CHECKING:
+    from retinue.http.connection import ConnectionLimits
     from retinue.node.node import Node
 
 # From a tenth of a millisecond (a write on one machine) to the longest request timeout.
@@ -83,8 +85,16 @@ class NodeGauges(Collector):
         yield build
 
     def _tolerance(self, status: Status) -> Iterator[Metric]:
-        """Yield the number of members and, on the leader, how many of them may fail."""
+        """Yield the number and names of the members and, on the leader, how many of them may fail."""
         yield GaugeMetricFamily("retinue_members", "Members that this node knows of", len(status.members))
+        names = GaugeMetricFamily(
+            "retinue_member_info",
+            "The operator's name for a member, or else the cluster's, always 1",
+            labels=["member", "name", "self"],
+        )
+        for each in status.members:
+            names.add_metric([each.name, each.label or each.name, str(each.name == status.node).lower()], 1)
+        yield names
         tolerance = status.failures_survivable
         if tolerance is not None and tolerance.elections_now is not None:
             help_text = "Further nodes, the leader among them, that may fail without stopping writes"
@@ -130,10 +140,11 @@ def _follower_gauge(name: str, help_text: str, followers: list[FollowerStatus], 
 
 
 class RequestMetrics(Collector):
-    """Collector of HTTP request counts and durations by route."""
+    """Collector of HTTP request counts and durations by route, and of refusals."""
 
     def __init__(self) -> None:
         self.in_flight = 0
+        self.refusals = dict.fromkeys([*REASONS.values(), CONNECTION_LIMIT], 0)
         self._completed = defaultdict[tuple[str, str, int], int](int)
         self._in_buckets = defaultdict[tuple[str, str], list[int]](lambda: [0] * (len(DURATION_BUCKETS_S) + 1))
         self._sums_s = defaultdict[tuple[str, str], float](float)
@@ -149,7 +160,13 @@ class RequestMetrics(Collector):
         return sum(self._in_buckets.get((path, method), ()))
 
     def collect(self) -> Iterator[Metric]:
-        """Yield requests in flight, request counts and the duration histogram."""
+        """Yield refusals, requests in flight, request counts and the duration histogram."""
+        refusals = CounterMetricFamily(
+            "retinue_http_refusals", "HTTP requests and connections that were refused, by reason", labels=["reason"]
+        )
+        for reason, count in self.refusals.items():
+            refusals.add_metric([reason], count)
+        yield refusals
         yield GaugeMetricFamily("retinue_http_requests_in_flight", "HTTP requests in flight", self.in_flight)
         completed = CounterMetricFamily(
             "retinue_http_requests",
@@ -168,6 +185,19 @@ class RequestMetrics(Collector):
         for route, counts in self._in_buckets.items():
             durations.add_metric(route, list(zip(limits, accumulate(counts), strict=True)), self._sums_s[route])
         yield durations
+
+
+class ConnectionGauges(Collector):
+    """Collector of the open HTTP connections and their limit."""
+
+    def __init__(self, limits: ConnectionLimits) -> None:
+        self._limits = limits
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield both gauges."""
+        limits = self._limits
+        yield GaugeMetricFamily("retinue_http_connections", "HTTP connections that are open", len(limits.open))
+        yield GaugeMetricFamily("retinue_max_connections", "The limit for each protocol", limits.max_connections)
 
 
 def node_registry(node: Node) -> CollectorRegistry:

@@ -29,6 +29,21 @@ from retinue.errors import (
 )
 from retinue.node.naming import RECOVER, UNLABELLED, Naming
 
+CONNECTION_LIMIT = "connection_limit"
+REASONS = {
+    "OOM": "data_limit",
+    "NOAUTH": "authentication",
+    "WRONGPASS": "authentication",
+    "NOPERM": "permission",
+    "READONLY": "not_leader",
+    "NOREPLICAS": "no_quorum",
+    "BUSY": "overloaded",
+    "MISCONF": "disk_low",
+    "LOADING": "not_serving",
+    "MASTERDOWN": "not_serving",
+}
+"""The errors that the metrics of both protocols count as refusals: the label `reason`, by `resp_code`."""
+
 ACCEPT_LOSS = "`retinue promote --accept-loss`"
 
 
