@@ -344,6 +344,10 @@ class Settings:
     step_limit_ms: float = _setting(
         milliseconds(100, 600_000), "maximum CPU time of a command, transaction or script", 30_000.0, unit="ms"
     )
+    slowlog_threshold_ms: float = _setting(
+        milliseconds(0, 600_000), "duration from which `SLOWLOG` keeps a Redis command; 0 for all", 10.0, unit="ms"
+    )
+    slowlog_max_len: int = _setting(integer(0, 4096), "commands that `SLOWLOG` keeps; 0 for none", 128)
     batch_limit: int = _setting(
         integer(1, 1_000_000),
         "maximum writes in an HTTP batch, up to 1024; if set, also in an `MSET`, transaction or script",

@@ -152,6 +152,7 @@ class ClientState(ABC):
         """The client's line in `CLIENT LIST`."""
         # Not the user name that the client sent: any name is accepted with a token, and it may itself be a token.
         user = self.role.name.lower() if self.token else "default"
+        token_name = f" token-name={self.server.token_name(self.token)}" if self.token else ""
         patterns = len(self.subscriptions.patterns)
         queued = len(self.transaction.commands) if self.transaction.begun else -1
         flags = self.type_flag if queued < 0 else self.type_flag.replace("N", "") + "x"
@@ -160,7 +161,7 @@ class ClientState(ABC):
             f"age={int(time.monotonic() - self.connected_at_s)} flags={flags} sub={len(self.subscriptions) - patterns} "
             f"psub={patterns} multi={queued} db={self.view.database.number} {_UNTRACKED} "
             f"cmd={self.last_command} user={user} "
-            f"resp={self.protocol} lib-name={self.library['LIB-NAME']} lib-ver={self.library['LIB-VER']}\n"
+            f"resp={self.protocol} lib-name={self.library['LIB-NAME']} lib-ver={self.library['LIB-VER']}{token_name}\n"
         )
 
     def discard(self) -> None:

@@ -132,6 +132,7 @@ def _stats(server: RespServer) -> Section:
         "total_commands_processed": server.commands_processed,
         "instantaneous_ops_per_sec": round(server.commands_per_s),
         "rejected_connections": server.refused,
+        "total_error_replies": sum(server.errors.values()),
         "expired_keys": server.node.expiry.deleted,
         "evicted_keys": 0,
         "pubsub_channels": len(server.pubsub.channels),
@@ -172,6 +173,14 @@ def _cpu(server: RespServer) -> Section:
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
+def _command_counts(server: RespServer) -> Section:
+    return {f"cmdstat_{name}": f"calls={count}" for name, count in server.calls.items() if count and name != "unknown"}
+
+
+def _error_counts(server: RespServer) -> Section:
+    return {f"errorstat_{code}": f"count={count}" for code, count in server.errors.items() if count}
+
+
 def _keyspace(server: RespServer) -> Section:
     return {
         f"db{number}": f"keys={keys},expires={server.views[number].ttl_count()},avg_ttl=0"
@@ -189,15 +198,19 @@ _SECTIONS: dict[str, Callable[[RespServer], Section]] = {
     "Replication": _replication,
     "CPU": _cpu,
     "Modules": lambda _: {},
+    "Commandstats": _command_counts,
+    "Errorstats": _error_counts,
     "Cluster": lambda _: {"cluster_enabled": 0},
     "Keyspace": _keyspace,
 }
 
 
 def sections(server: RespServer, wanted: Collection[str]) -> str:
-    """The reply to INFO: the sections with these lower-case names, or all."""
-    if not wanted or {"all", "default", "everything"} & set(wanted):
+    """The reply to INFO: the sections with these lower-case names, or all. As in Redis, `default` lacks one."""
+    if {"all", "everything"} & set(wanted):
         wanted = [title.lower() for title in _SECTIONS]
+    elif not wanted or "default" in wanted:
+        wanted = [*wanted, *(title.lower() for title in _SECTIONS if title != "Commandstats")]
     return "\r\n".join(
         f"# {title}\r\n" + "".join([f"{field}:{value}\r\n" for field, value in section(server).items()])
         for title, section in _SECTIONS.items()
@@ -225,5 +238,7 @@ def redis_settings(server: RespServer) -> dict[str, str]:
         "save": "",
         "slave-read-only": "yes",
         "replica-read-only": "yes",
+        "slowlog-log-slower-than": str(round(settings.slowlog_threshold_ms * 1000)),
+        "slowlog-max-len": str(settings.slowlog_max_len),
         "timeout": "0",
     }

@@ -11,9 +11,6 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
-from prometheus_client.registry import Collector
-
 from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
@@ -24,16 +21,16 @@ from retinue.resp.connections.requests import Spools
 from retinue.resp.connections.scheduler import Scheduler
 from retinue.resp.execution.scripts import Scripts
 from retinue.resp.keys import View
+from retinue.resp.metrics import ERROR_CODES, OTHER_CODE, RespMetrics
 from retinue.resp.protocol.replies import OK, CommandError, error
 from retinue.resp.pubsub import PubSub
 from retinue.resp.replication.sentinel import SentinelEvents
+from retinue.resp.slowlog import SlowLog
 from retinue.tls.layer import TlsPort
 from retinue.tokens import Authenticator, Role
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from prometheus_client import CollectorRegistry, Metric
+    from prometheus_client import CollectorRegistry
 
     from retinue.node.node import Node
     from retinue.settings import Settings
@@ -77,7 +74,7 @@ def detect_dead_clients(listener: asyncio.Server) -> None:
                 listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-class RespServer(Collector):
+class RespServer:
     """Serves the Redis clients of `node`, in the node's event loop.
 
     Raises `SettingsError` for an unusable token file.
@@ -102,6 +99,8 @@ class RespServer(Collector):
         self.accepted = 0
         self.refused = 0
         self.calls = {"unknown": 0} | {command.name: 0 for command in COMMANDS.values()}
+        self.errors = dict.fromkeys(ERROR_CODES, 0)
+        self.slowlog = SlowLog(settings)
         secrets = tuple if settings.peer_secret_file is None else lambda: node.credentials.trusted
         self._tokens = Authenticator(settings.token_file, secrets) if settings.needs_token else None
         self._tls = TlsPort(node.credentials.for_clients, error(NEEDS_TLS)) if node.credentials.tls else None
@@ -113,17 +112,7 @@ class RespServer(Collector):
         self._buffered_since_check = 0
         self._all_closed: asyncio.Event | None = None
 
-        registry.register(self)
-
-    def collect(self) -> Iterator[Metric]:
-        """This server's metrics, for `GET /metrics`."""
-        calls = CounterMetricFamily("retinue_resp_commands", "Redis commands received, by command", labels=["command"])
-        for name, count in self.calls.items():
-            calls.add_metric([name], count)
-        yield calls
-        yield CounterMetricFamily("retinue_resp_connections", "Redis connections accepted", self.accepted)
-        yield CounterMetricFamily("retinue_resp_connections_refused", "Refused at max_connections", self.refused)
-        yield GaugeMetricFamily("retinue_resp_connections", "Redis connections that are open", len(self.connections))
+        registry.register(RespMetrics(self))
 
     # --- lifecycle ---
 
@@ -287,6 +276,15 @@ class RespServer(Collector):
         if role is None:
             raise CommandError(WRONG_TOKEN)
         return role
+
+    def token_name(self, token: bytes) -> str:
+        """What to call a token that `role_of` has accepted."""
+        return self.node.tokens.name_of(token) or (self._tokens.name_of(token) if self._tokens else "")
+
+    def count_errors(self, replies: bytes) -> None:
+        """Count an error reply, or several of the same."""
+        code = replies[1:16].split(maxsplit=1)[0].decode("latin-1") if replies[1:2].isupper() else OTHER_CODE
+        self.errors[code if code in self.errors else OTHER_CODE] += replies.count(b"\n")
 
     @property
     def commands_processed(self) -> int:

@@ -54,7 +54,7 @@ class ClusterTokens:
         self._reads = reads
         self._requests = requests
         self._indexed: object = None
-        self._roles: dict[str, Role] = {}
+        self._by_hash: dict[str, tuple[str, Role]] = {}
 
     def by_name(self) -> dict[str, StoredToken]:
         """All tokens, sorted by name."""
@@ -67,12 +67,7 @@ class ClusterTokens:
         """
         if not is_cluster_token(token):
             return None
-        random, _, version = token.partition(b".")
-        replica = self._driver.replica
-        if replica.log.configuration is not self._indexed:
-            self._indexed = replica.log.configuration
-            self._roles = {each.sha256: Role[each.role.upper()] for each in self.by_name().values()}
-        role = self._roles.get(hashlib.sha256(random).hexdigest())
+        replica, version, (_, role) = self._driver.replica, token.partition(b".")[2], self._look_up(token)
         is_candidate = role is None and not replica.serving and version.isdigit() and len(version) <= _VERSION_DIGITS
         if is_candidate and self._driver.store.opened.damage:
             raise NotServing(
@@ -83,6 +78,16 @@ class ClusterTokens:
                 "This node does not know the token yet, or it is of another cluster: use another node, or try again."
             )
         return role
+
+    def name_of(self, token: bytes) -> str:
+        """The name of a token; empty if it is none of these."""
+        return self._look_up(token)[0]
+
+    def _look_up(self, token: bytes) -> tuple[str, Role | None]:
+        if (configuration := self._driver.replica.log.configuration) is not self._indexed:
+            self._indexed = configuration
+            self._by_hash = {each.sha256: (name, Role[each.role.upper()]) for name, each in self.by_name().items()}
+        return self._by_hash.get(hashlib.sha256(token.partition(b".")[0]).hexdigest(), ("", None))
 
     async def create(self, name: str, role: str, request_id: str = "") -> tuple[str, list[str]]:
         """Create a token. Returns it, and the members that do not know it yet.

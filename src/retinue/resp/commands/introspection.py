@@ -1,10 +1,10 @@
-"""Commands that describe the node and the command table."""
+"""Commands that describe the node, its slow log and the command table."""
 
 from __future__ import annotations
 
 from retinue.resp import info
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import SYNTAX_ERROR, printable, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, printable, word_of
 from retinue.resp.commands.table import (
     COMMANDS,
     NO_KEY,
@@ -19,6 +19,7 @@ from retinue.resp.commands.table import (
 from retinue.resp.keys import PATTERN_LIMIT_BYTES, Pattern
 from retinue.resp.protocol.replies import (
     NULLS,
+    OK,
     CommandError,
     array,
     bulk,
@@ -51,6 +52,35 @@ def config(client: ClientState, arguments: list[bytes]) -> bytes:
     # A setting that is requested by name is returned in the client's spelling.
     spellings = {printable(raw.lower()): printable(raw) for raw in arguments[2:]}
     return mapping(client.protocol, {spellings.get(name, name): text(known[name]) for name in wanted})
+
+
+container("slowlog")
+
+
+@command("slowlog|get", -2, READ)
+def slowlog_get(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SLOWLOG GET [count]: the last 10 slow commands, or all for -1: id, time, microseconds, words, address, name."""
+    if len(arguments) > 3:
+        raise CommandError("ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.")
+    bad_count = "ERR count should be greater than or equal to -1"
+    if (count := integer_of(arguments[2], bad_count) if arguments[2:] else 10) < -1:
+        raise CommandError(bad_count)
+    return array(client.server.slowlog.newest(None if count < 0 else count, client.role))
+
+
+@command("slowlog|len", 2, READ)
+def slowlog_len(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SLOWLOG LEN: the number of entries."""
+    return integer(len(client.server.slowlog.entries))
+
+
+@command("slowlog|reset", 2, READ)
+def slowlog_reset(client: ClientState, arguments: list[bytes]) -> bytes:
+    """SLOWLOG RESET: drops all entries."""
+    if client.role < WRITE:
+        raise CommandError("NOPERM this user has no permissions to run the 'slowlog|reset' command")
+    client.server.slowlog.entries.clear()
+    return OK
 
 
 @command("time", 1, READ, in_scripts=True)

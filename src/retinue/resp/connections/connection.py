@@ -66,6 +66,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         "requests",
         "scheduler",
         "slots",
+        "slowlog",
         "state",
         "transport",
         "turns_in_flight",
@@ -81,6 +82,7 @@ class RespConnection(ClientState, asyncio.Protocol):
     def __init__(self, server: RespServer, client_id: int) -> None:
         super().__init__(server, client_id)
         self.state = IDLE
+        self.slowlog = server.slowlog
         self.requests = RequestBuffer(server, client_id)
         self.lane = Lane()
         """The connection's queue of commands in the executor."""
@@ -127,7 +129,8 @@ class RespConnection(ClientState, asyncio.Protocol):
         """Set the client's role, and the request size limits that depend on it."""
         self.role = role
         self.requests.parser.unauthenticated = role is Role.PUBLIC
-        self.unchecked_bytes = self.limits.small_request_bytes if role >= Role.WRITE else 0
+        may_write_fast = role >= Role.WRITE and not self.slowlog.closes_fast_paths
+        self.unchecked_bytes = self.limits.small_request_bytes if may_write_fast else 0
 
     def leave_fast_path(self) -> None:
         """Enter `QUEUED`, and catch up on what the fast path has left out."""
@@ -297,6 +300,8 @@ class RespConnection(ClientState, asyncio.Protocol):
 
     def send_reply(self, reply: bytes) -> None:
         """Send a reply after all earlier ones."""
+        if reply[:1] == b"-":
+            self.server.count_errors(reply)
         if self.slots:
             self.slots.append(Slot(self, reply))
             self.schedule_flush()
@@ -383,6 +388,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.has_failed_write = self.requests.is_rewound = False
         if self.requests.parser.error:
             self.out.append(error(f"ERR {self.requests.parser.error}"))
+            self.server.count_errors(self.out[-1])
             self.closing = True
             self._send()
         if self.closing or self.input_closed:

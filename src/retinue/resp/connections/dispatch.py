@@ -26,6 +26,7 @@ from retinue.resp.execution.transactions import ExecCommand, TransactionState
 from retinue.resp.execution.writes import FlushAll, KeySteps, PutCommand, StepsCommand
 from retinue.resp.protocol.parser import UNAUTHENTICATED_BULK_MAX, Oversized
 from retinue.resp.protocol.replies import INTERNAL_ERROR, LOADING, CommandError, error, read_only, refusal
+from retinue.resp.slowlog import UNTIL_REPLY
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
@@ -57,6 +58,7 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     avoids_rewind = (transaction.buffered_bytes or connection.requests.is_rewound) and not transaction.begun
     if connection.slots and (connection.has_barrier or (avoids_rewind and command.role is not WRITE)):
         return False
+    slots, earlier, begun_s = connection.slots, len(connection.slots), time.monotonic()
     try:
         if command.role is WRITE or (transaction.writes and command.name == "exec"):
             if not _admit_write(connection, command, arguments):
@@ -77,6 +79,12 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         log.exception("the command %s failed", command.name)
         connection.send_reply(error(INTERNAL_ERROR))
     connection.server.calls[command.name] += 1
+    work_s = time.monotonic() - begun_s
+    if len(slots) > earlier and (slot := slots[-1]).reply is None:
+        slot.origin = command, arguments, transaction, begun_s
+        slot.work_s += work_s
+    elif work_s >= connection.slowlog.threshold_s:
+        connection.slowlog.add(connection, (command, arguments, transaction, begun_s), work_s)
     return True
 
 
@@ -98,6 +106,7 @@ def _queue(connection: RespConnection, command: CommandSpec, arguments: list[byt
         raise CommandError(LOADING if replica.is_candidate else read_only(connection.node))
     limit_bytes = connection.limits.transaction_bytes if connection.role else UNAUTHENTICATED_BULK_MAX
     connection.server.track_buffered(connection.transaction.add(command, arguments, limit_bytes))
+    connection.server.calls[command.name] += 1
     connection.send_reply(b"+QUEUED\r\n")
 
 
@@ -229,6 +238,7 @@ def _submit(connection: RespConnection, work: Work) -> None:
     else:
         assert isinstance(work, FlushAll), "a write command returns no reply"
         connection.add_slot(slot := Slot(connection), is_barrier=True)
+        slot.work_s = UNTIL_REPLY
         connection.server.scripts.replicate()
         node.submit_flush(connection.lane, partial(_finish_flush, slot), work.database)
         return

@@ -13,7 +13,8 @@ A fast path that declines has changed nothing, and the input takes the next one 
 | a put such as `SET EX` | no other request | `dispatch.start`, `try_lone_put`, `Node.try_put` | lane |
 | the same, but large | no other request | `dispatch.start`, `try_lone_put`, `Node.submit_alone` | encoding as a batch |
 
-A write that is still alone when it commits also gets its reply without a flush (`states.py`).
+A write that is still alone when it commits also gets its reply without a flush (`states.py`). The routes that save the
+dispatch are not timed, so a very low threshold of the slow log closes them.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from retinue.resp.connections.slots import DeferredSlot, Slot
 from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
 from retinue.resp.execution.writes import KeySteps, StepsCommand
 from retinue.resp.protocol.replies import NULLS, OK, CommandError, bulk
+from retinue.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
@@ -83,7 +85,7 @@ def finish_set(connection: RespConnection, result: Result) -> None:
 
 
 def _try_get(connection: RespConnection, raw_key: bytes) -> bool:
-    if connection.role < READ or connection.node.is_syncing():
+    if connection.role < READ or connection.slowlog.closes_fast_paths or connection.node.is_syncing():
         return False
     view, is_usual = connection.view, raw_key and raw_key.isascii() and raw_key[0] != MARK_BYTE
     try:
@@ -151,6 +153,7 @@ def try_lone_put(connection: RespConnection, change: Change) -> bool:
         return False
     slot, is_large = Slot(connection), len(change.value) >= LARGE_BYTES
     if is_large:
+        slot.work_s = UNTIL_REPLY if len(change.value) > LARGE_WRITE_BYTES else 0.0
         connection.node.submit_alone(connection.lane, (change,), slot.resolve)
     else:
         content = content_of(change.value, change.encoding, change.expires_ms)
@@ -179,7 +182,7 @@ class Increment(StepsCommand):
 
     def __init__(self, connection: RespConnection, arguments: list[bytes], amount: int) -> None:
         self.connection = connection
-        self.reply = None
+        self.reply, self.work_s = None, 0.0
         self.key = connection.view.database.prefix + arguments[1].decode()
         self.keys = [self.key]
         self.commit_reply = b""

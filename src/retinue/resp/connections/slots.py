@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from retinue.node.tasks import Pause
     from retinue.resp.connections.connection import RespConnection
     from retinue.resp.keys import ReplyTask
+    from retinue.resp.slowlog import Origin
 
 log = logging.getLogger("retinue.resp.slots")
 
@@ -25,7 +27,9 @@ _COMMITTED = Outcome.COMMITTED
 class Slot:
     """The position of one reply among a connection's replies."""
 
-    __slots__ = ("connection", "reply", "request")
+    __slots__ = ("connection", "origin", "reply", "request", "work_s")
+    origin: Origin
+    """Set if `dispatch.start` has left the reply pending."""
     request: list[bytes]
     """Set if the request was started in a turn; see `rewind.py`."""
     is_rewindable = False
@@ -35,14 +39,25 @@ class Slot:
         self.connection = connection
         self.reply = reply
         """`None` while the reply is pending."""
+        self.work_s = 0.0
+        """The time that the node has worked on the command, for the slow log."""
 
     def fill(self, reply: bytes, version: int = 0) -> None:
         """Set the reply, and record the version that the command wrote or read."""
         connection = self.connection
+        if reply[:1] == b"-" or self.work_s >= connection.slowlog.threshold_s:
+            self._record(reply)
         self.reply = reply
         if version > connection.written_version:
             connection.written_version = version
         connection.schedule_flush()
+
+    def _record(self, reply: bytes) -> None:
+        """Count an error, and log a slow command, unless the request will start again."""
+        if self.reply is None and reply[:1] == b"-":
+            self.connection.server.count_errors(reply)
+        if self.reply is None and hasattr(self, "origin"):
+            self.connection.slowlog.add(self.connection, self.origin, self.work_s)
 
     def withdraw(self) -> None:
         """Give up the reply, because the request will start again."""
@@ -56,6 +71,8 @@ class Slot:
                 self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)
         elif self.connection.state is LONE_WRITE:
+            if reply[:1] == b"-" or self.work_s >= self.connection.slowlog.threshold_s:
+                self._record(reply)
             self.connection.reply_now(reply, result.version)
         else:
             self.fill(reply * count, result.version)
@@ -66,7 +83,13 @@ class Slot:
         """Step a task while its client is connected, and set its reply."""
         try:
             while not self.connection.closed:
-                yield next(task)
+                begun_s = time.monotonic()
+                try:
+                    pause = next(task)
+                finally:
+                    self.work_s += time.monotonic() - begun_s
+                yield pause
+            self._record(b"")  # The client may have left because the command was slow.
         except StopIteration as done:
             self.fill(done.value)
         except CommandError as failed:

@@ -20,6 +20,7 @@ from retinue.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.resp.execution.writes import sum_of
 from retinue.resp.protocol.replies import error, refusal
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED
+from retinue.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
 
 if TYPE_CHECKING:
     from retinue.resp.commands import CommandSpec
@@ -39,7 +40,7 @@ class AtomicCommand(Slot):
 
     def __init__(self, connection: RespConnection, atomic: Atomic) -> None:
         self.connection = connection
-        self.reply = None
+        self.reply, self.work_s = None, 0.0
         self.keys = atomic.keys if len(atomic.keys) == 1 else list(dict.fromkeys(atomic.keys))
         self._work = atomic.work
         self.commit_reply = b""
@@ -57,6 +58,8 @@ class AtomicCommand(Slot):
         self.needs_confirmation = len(self.keys) > 0 or draft.has_listed_keys  # `PUBLISH` depends on no key.
         self._is_unfinished = draft.is_unfinished
         state.work = (draft.checked_s - draft.begun_s) / ITEM_S
+        is_large = writes and draft.held_bytes > LARGE_WRITE_BYTES
+        self.work_s += UNTIL_REPLY if is_large else draft.checked_s - draft.begun_s
         if len(reply) + draft.message_bytes > SMALL_REPLY_BYTES:
             if connection.reply_budget.held_bytes > BUDGET_BYTES + draft.limits.reply_bytes and not self.is_rewindable:
                 self.commit_reply, self._messages = TOO_MANY_REPLIES, ()

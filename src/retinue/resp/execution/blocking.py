@@ -83,6 +83,7 @@ class BlockedCommand(DeferredSlot):
             return None
         draft = Draft(self.connection, state)
         self.commit_reply, writes = draft.run(self._work)
+        self.work_s += draft.checked_s - draft.begun_s
         if not self.commit_reply:
             return None
         if draft.taken and writes:

@@ -76,6 +76,8 @@ class Draft(View):
         """The scripts to save with the work."""
         self.is_writable = state is not None
         self.changed_elements = 0
+        self.held_bytes = 0
+        """The memory of the keys and changes, at the last `check`."""
         self.taken: list[bytes] = []
         """The elements that were removed from lists and sorted sets, and may be jobs."""
         self.is_unfinished = False
@@ -126,8 +128,8 @@ class Draft(View):
             if self.clock.is_long:
                 self.garbage.unused.clear()  # No task frees the garbage until the work ends.
         limits = self.limits
-        held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
-        if held_bytes + self.message_bytes > limits.step_bytes:
+        self.held_bytes = self._key_bytes + self._changed_bytes + ITEM_BYTES * self.changed_elements
+        if self.held_bytes + self.message_bytes > limits.step_bytes:
             raise StepTooLarge(f"ERR {limits.memory_error}")
         if limits.has_batch_limit and ((keys := len(self._changed)) > 1 or self.changed_elements > 1):
             is_worker = self.changed_elements and 1 < keys <= WORKER_KEYS and self._changed_bytes < limits.worker_bytes

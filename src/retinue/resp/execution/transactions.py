@@ -57,6 +57,8 @@ class TransactionState:
         """One of the commands, such as `SELECT`, may read or change the client's state, so later commands wait."""
         self._selected: Database | None = None
         """The database at the end of the last run, if that was complete."""
+        self._errors: list[bytes] = []
+        """The errors among the replies of that run."""
         self._mark = ""
         """The mark of the first marked name among the watched keys."""
         self._node = node
@@ -156,15 +158,17 @@ class TransactionState:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
         if self.buffered_bytes > LONG_BYTES:
             draft.clock.announce()
-        self._selected = None
+        self._selected, self._errors = None, []
         is_renamed = self._mark not in ("", draft.database.mark)
         if is_renamed or (self._watched.versions and self._watched.is_broken(self._node.cluster.epoch, draft.find)):
             return NO_LIST[draft.client.protocol]
         replies, size_bytes = [], 0
         for command, arguments in self.commands:
-            replies.append(draft.reply(command, arguments))
+            replies.append(reply := draft.reply(command, arguments))
             draft.check()
-            size_bytes += len(replies[-1])
+            size_bytes += len(reply)
+            if reply[:1] == b"-":
+                self._errors.append(reply)
             if size_bytes > draft.limits.reply_bytes:
                 raise reply_too_large(draft.limits, "split the transaction")
         self._selected = draft.database
@@ -175,14 +179,16 @@ class TransactionState:
         try:
             reply, _ = Draft(connection).run(self.run)
             connection.send_reply(reply)
-            self.keep_database(connection)
+            self.conclude(connection)
         finally:
             self.unwatch()
 
-    def keep_database(self, connection: RespConnection) -> None:
-        """Let the connection keep the database that the last run of the transaction has selected."""
+    def conclude(self, connection: RespConnection) -> None:
+        """The last run was the final one: the connection keeps the database that it selected, and its errors count."""
         if self._selected is not None:
             connection.view = connection.server.views[self._selected.number]
+            for reply in self._errors:
+                connection.server.count_errors(reply)
 
 
 class ExecCommand(AtomicCommand):
@@ -200,7 +206,7 @@ class ExecCommand(AtomicCommand):
         self.transaction.unwatch()
         circuit = self.connection.lane.circuit
         if result.outcome is Outcome.COMMITTED:
-            self.transaction.keep_database(self.connection)
+            self.transaction.conclude(self.connection)
         elif self.reply is None and (circuit is None or circuit.is_live):  # Otherwise it will start again.
             self.transaction.note_refusal()
         super().finish(result)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -11,12 +12,14 @@ from retinue.core.collection import HASH, Patch
 from retinue.core.entries import Change, CollectionRow, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Result
 from retinue.core.names import Database
+from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes
 from retinue.resp.connections.reply_budget import BUDGET_BYTES, SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
 from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, error, integer
+from retinue.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
@@ -101,7 +104,11 @@ class PutCommand(Slot):
     def __init__(self, connection: RespConnection, changes: Changes) -> None:
         self.connection = connection
         self.reply = None
-        self.keys = [change.key for change in changes]
+        self.keys, size_bytes = [], 0
+        for change in changes:
+            self.keys.append(change.key)
+            size_bytes += len(change.value) + ITEM_BYTES
+        self.work_s = UNTIL_REPLY if size_bytes > LARGE_WRITE_BYTES else 0.0
         self._writes = [
             (each.key, content_for(StoredValue(each.value, each.encoding, each.expires_ms))) for each in changes
         ]
@@ -121,7 +128,7 @@ class StepsCommand(Slot):
 
     def __init__(self, connection: RespConnection, steps: KeySteps) -> None:
         self.connection = connection
-        self.reply = None
+        self.reply, self.work_s = None, 0.0
         self.keys = steps.keys if len(steps.keys) == 1 else list(dict.fromkeys(steps.keys))
         self._needs_string = steps.needs_string
         self._step = steps.step
@@ -130,6 +137,7 @@ class StepsCommand(Slot):
 
     def run(self, state: State) -> Writes:
         """Run the step on each key."""
+        begun_s = time.monotonic()
         if len(self.keys) == 1:
             key = self.keys[0]
             row = state.get(key)
@@ -144,6 +152,8 @@ class StepsCommand(Slot):
                     return ()
                 self.commit_reply = charge_reply(self.connection, self.commit_reply)
                 rewind_if_over_budget(self)
+            is_large = after is not before and after is not None and len(after.value) > LARGE_WRITE_BYTES
+            self.work_s += UNTIL_REPLY if is_large else time.monotonic() - begun_s
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
@@ -153,6 +163,7 @@ class StepsCommand(Slot):
             if after is not before:
                 writes.append((key, content_for(after)))
         self.commit_reply = sum_of(replies)
+        self.work_s += UNTIL_REPLY if ITEM_BYTES * len(writes) > LARGE_WRITE_BYTES else time.monotonic() - begun_s
         return writes
 
     def finish(self, result: Result) -> None:
