@@ -81,8 +81,8 @@ def test_every_response_forbids_frames_and_foreign_content(live: Live) -> None:
 def test_it_listens_on_loopback_only(live: Live) -> None:
     listening = [
         connection.laddr
-        for connection in psutil.Process(live.record.pid).net_connections("tcp")
-        if connection.status == psutil.CONN_LISTEN
+        for connection in psutil.net_connections("tcp")
+        if connection.pid == live.record.pid and connection.status == psutil.CONN_LISTEN
     ]
     assert listening == [("127.0.0.1", live.record.port)]
     with closing(socket.socket()) as other:

@@ -87,7 +87,8 @@ def _node_in(directory: Path) -> str:
 def _http_address(process: psutil.Process) -> str:
     """The address at which a node's process serves plain HTTP; empty if there is none."""
     try:
-        hosts = {each.laddr[1]: each.laddr[0] for each in process.net_connections() if each.status == "LISTEN"}
+        sockets = process.net_connections() if psutil.version_info >= (6,) else process.connections()
+        hosts = {each.laddr[1]: each.laddr[0] for each in sockets if each.status == "LISTEN"}
     except psutil.Error:
         return ""
     # The likely port comes first, because the other two log a request that is not in their protocol.
