@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, generate_latest
+from prometheus_client.exposition import generate_latest
 from starlette.responses import Response
 
 from retinue.errors import Forbidden, InvalidValue, NotServing, Unauthorized, UnsupportedMediaType
@@ -159,7 +159,7 @@ async def read_document(request: NodeRequest) -> dict[str, object]:
 
 async def metrics(request: NodeRequest) -> Response:
     """Get counters, gauges and histograms in the Prometheus text format."""
-    return Response(generate_latest(request.app.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+    return Response(generate_latest(request.app.registry), media_type="text/plain; version=0.0.4")
 
 
 async def description(request: NodeRequest) -> Response:

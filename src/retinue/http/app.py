@@ -116,7 +116,7 @@ class HttpApp:
         if connection.is_closing:
             return
         if message["type"] == "http.response.start":
-            if _ends_connection(request):
+            if _ends_connection(request) or not connection.cycle.keep_alive:
                 message["headers"].append((b"connection", b"close"))
         elif connection.in_body and not message.get("more_body") and not _ends_connection(request):
             await send({**message, "more_body": True})

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
-from prometheus_client import CollectorRegistry, Metric, disable_created_metrics
+from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
@@ -202,7 +202,6 @@ class ConnectionGauges(Collector):
 
 def node_registry(node: Node) -> CollectorRegistry:
     """Create the metrics registry of one node; its servers register their own collectors."""
-    disable_created_metrics()  # type: ignore[no-untyped-call]
     registry = CollectorRegistry()
     registry.register(NodeGauges(node))
     return registry
