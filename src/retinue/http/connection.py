@@ -354,7 +354,7 @@ class HttpConnection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         """Decide whether the connection stays open. Older releases of uvicorn leave out this check."""
         super().on_headers_complete()
-        if self.cycle and not self.parser.should_keep_alive():
+        if bool(self.cycle) and not self.parser.should_keep_alive():
             self.cycle.keep_alive = False
 
     def send_400_response(self, msg: str) -> None:
