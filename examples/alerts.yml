@@ -51,6 +51,51 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: free some space."
 
+      - alert: RetinueDataNearlyFull
+        expr: max by (job) (retinue_data_bytes / (retinue_max_data_bytes > 0)) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} is at {{ $value | humanizePercentage }} of max_data_bytes: delete keys, or raise it."
+
+      - alert: RetinueDataLimitReached
+        expr: >-
+          max by (job) (
+            increase(retinue_resp_refusals_total{reason="data_limit"}[5m]) > 0
+            or increase(retinue_http_refusals_total{reason="data_limit"}[5m]) > 0
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} refuses writes at max_data_bytes: delete keys, or raise it on every node."
+
+      # The thresholds of retinue doctor. The second factor adds the operator's name for the follower.
+      - alert: RetinueFollowerLagging
+        expr: >-
+          (retinue_follower_lag_seconds > 5 or retinue_follower_lag_versions > 10000)
+          * on (job, instance, follower) group_left (name)
+          label_replace(retinue_member_info, "follower", "$1", "member", "(.*)")
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} lags behind the leader of {{ $labels.job }}: check its disk and network."
+
+      - alert: RetinueConnectionsNearlyFull
+        expr: >-
+          retinue_resp_connections / retinue_max_connections >= 0.8
+          or retinue_http_connections / retinue_max_connections >= 0.8
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is close to max_connections: see CLIENT LIST for a leak, or raise it."
+
+      - alert: RetinueConnectionsRefused
+        expr: >-
+          increase(retinue_resp_refusals_total{reason="connection_limit"}[5m]) > 0
+          or increase(retinue_http_refusals_total{reason="connection_limit"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses clients at max_connections: close some, or raise it."
+
       - alert: RetinueLeaderFlapping
         expr: max by (job) (increase(retinue_leader_changes_seen_total[10m])) >= 3
         labels: {severity: warning}

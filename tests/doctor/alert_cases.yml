@@ -144,3 +144,86 @@ tests:
             exp_annotations:
               summary: "a has found damage in its files: check its disk, and run retinue doctor."
       - {alertname: RetinueDamageFound, eval_time: 2m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_data_bytes{job="retinue",instance="a"}', values: "70 70 85x3"}
+      - {series: 'retinue_max_data_bytes{job="retinue",instance="a"}', values: "100x5"}
+      - {series: 'retinue_data_bytes{job="retinue-unlimited",instance="b"}', values: "70x5"}
+      - {series: 'retinue_max_data_bytes{job="retinue-unlimited",instance="b"}', values: "0x5"}
+    alert_rule_test:
+      - {alertname: RetinueDataNearlyFull, eval_time: 2m}
+      - alertname: RetinueDataNearlyFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: warning}
+            exp_annotations:
+              summary: "retinue is at 85% of max_data_bytes: delete keys, or raise it."
+
+  # First a Redis client is refused, later an HTTP client.
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_resp_refusals_total{job="retinue",instance="a",reason="data_limit"}', values: "0 0 1x20"}
+      - {series: 'retinue_http_refusals_total{job="retinue",instance="a",reason="data_limit"}', values: "0x10 1x10"}
+      - {series: 'retinue_resp_refusals_total{job="retinue",instance="a",reason="not_leader"}', values: "0+5x20"}
+    alert_rule_test:
+      - {alertname: RetinueDataLimitReached, eval_time: 1m}
+      - alertname: RetinueDataLimitReached
+        eval_time: 2m
+        exp_alerts: &data_limit_reached
+          - exp_labels: {job: retinue, severity: critical}
+            exp_annotations:
+              summary: "retinue refuses writes at max_data_bytes: delete keys, or raise it on every node."
+      - {alertname: RetinueDataLimitReached, eval_time: 9m}
+      - {alertname: RetinueDataLimitReached, eval_time: 11m, exp_alerts: *data_limit_reached}
+      - {alertname: RetinueConnectionsRefused, eval_time: 2m}
+
+  # b is behind by time and then by versions, and c only for a moment.
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_follower_lag_seconds{job="retinue",instance="a",follower="leader"}', values: "0 6 6 0 0 0"}
+      - {series: 'retinue_follower_lag_versions{job="retinue",instance="a",follower="leader"}', values: "0 9 9 2e4 0"}
+      - {series: 'retinue_follower_lag_seconds{job="retinue",instance="a",follower="follower2"}', values: "0 0 0 9 0"}
+      - {series: 'retinue_member_info{job="retinue",instance="a",member="leader",name="b",self="false"}', values: "1x5"}
+      - {series: 'retinue_member_info{job="retinue",instance="b",member="leader",name="b",self="true"}', values: "1x5"}
+      - {series: 'retinue_member_info{job="retinue",instance="a",member="follower2",name="c",self="false"}', values: "1x5"}
+    alert_rule_test:
+      - {alertname: RetinueFollowerLagging, eval_time: 2m}
+      - alertname: RetinueFollowerLagging
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, follower: leader, name: b, severity: warning}
+            exp_annotations:
+              summary: "b lags behind the leader of retinue: check its disk and network."
+      - {alertname: RetinueFollowerLagging, eval_time: 4m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_max_connections{job="retinue",instance="a"}', values: "1000x10"}
+      - {series: 'retinue_resp_connections{job="retinue",instance="a"}', values: "700 900x2 700x6"}
+      - {series: 'retinue_http_connections{job="retinue",instance="a"}', values: "700x5 900x4"}
+    alert_rule_test:
+      - {alertname: RetinueConnectionsNearlyFull, eval_time: 2m}
+      - alertname: RetinueConnectionsNearlyFull
+        eval_time: 3m
+        exp_alerts: &connections_nearly_full
+          - exp_labels: {job: retinue, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a is close to max_connections: see CLIENT LIST for a leak, or raise it."
+      - {alertname: RetinueConnectionsNearlyFull, eval_time: 5m}
+      - {alertname: RetinueConnectionsNearlyFull, eval_time: 8m, exp_alerts: *connections_nearly_full}
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_resp_refusals_total{job="retinue",instance="a",reason="connection_limit"}', values: "0 0 1x20"}
+      - {series: 'retinue_http_refusals_total{job="retinue",instance="a",reason="connection_limit"}', values: "0x10 1x10"}
+    alert_rule_test:
+      - {alertname: RetinueConnectionsRefused, eval_time: 1m}
+      - alertname: RetinueConnectionsRefused
+        eval_time: 2m
+        exp_alerts: &connections_refused
+          - exp_labels: {job: retinue, instance: a, reason: connection_limit, severity: critical}
+            exp_annotations:
+              summary: "a refuses clients at max_connections: close some, or raise it."
+      - {alertname: RetinueConnectionsRefused, eval_time: 9m}
+      - {alertname: RetinueConnectionsRefused, eval_time: 11m, exp_alerts: *connections_refused}

@@ -27,8 +27,11 @@ def test_every_rule_has_a_case():
 
 
 def test_a_node_exports_every_metric_of_the_rules():
-    with LocalCluster(tls=True) as cluster:
+    with LocalCluster(nodes=2, tls=True) as cluster:
         text = call(cluster.url, "GET", "/metrics", ca=str(cluster.ca_file)).body.decode()
-    assert set(re.findall(r"retinue_\w+", RULES.read_text())) <= set(re.findall(r"^\w+", text, re.MULTILINE))
+    exported = re.findall(r"^(\w+)(\S*) ", text, re.MULTILINE)
+    # A counter must exist with its label before its first increase, or Prometheus misses that.
+    selectors = {name for name, _ in exported} | {name + labels for name, labels in exported}
+    assert set(re.findall(r"retinue_\w+(?:\{.*?\})?", RULES.read_text())) <= selectors
     assert f'version="{__version__}"}} 1.0' in text
     assert "retinue_writable 1.0" in text
