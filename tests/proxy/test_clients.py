@@ -3,9 +3,12 @@
 import socket
 import subprocess
 from contextlib import closing
+from urllib.parse import urlsplit
 
 import pytest
+import redis
 
+from retinue import LocalCluster
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
 from retinue.core.events import DiskLow
@@ -29,6 +32,24 @@ def conn(proxied):
     conn = proxied.connect()
     assert conn("FLUSHALL") == b"+OK"
     return conn
+
+
+def test_an_operator_sees_tokens_and_slow_commands_with_tls():
+    with LocalCluster(tls=True, require_token=True, slowlog_threshold_ms=1) as cluster, cluster.client() as admin:
+        token = admin.request("POST", "/tokens", {"name": "shop", "role": "write"})["token"]
+        port = urlsplit(cluster.proxy_url).port
+        with (
+            redis.Redis("127.0.0.1", password=token, port=port) as shop,
+            redis.Redis("127.0.0.1", password=cluster.token, port=port) as operator,
+        ):
+            shop.eval("for i = 1, 3e6 do end", 0)
+            shop.set("huge", b"x" * (4 << 20))
+            assert shop.client_info()["token-name"] == "shop"
+            listed = operator.client_list()
+            assert {"shop", "secret:operator"} <= {each.get("token-name") for each in listed}
+            slow = operator.slowlog_get(-1)
+            assert {b"EVAL", b"SET"} <= {entry["command"].split()[0] for entry in slow}
+            assert token[:12] not in repr([listed, slow])
 
 
 def test_records_messages_and_scripts_are_hidden(proxied, conn):

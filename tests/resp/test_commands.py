@@ -158,6 +158,14 @@ CONVERSATION: list[tuple[str, str]] = [
     ("CONFIG GET save", "*2\r\n$4\r\nsave\r\n$0\r\n"),
     ("CONFIG GET appendonly", "*2\r\n$10\r\nappendonly\r\n$2\r\nno"),
     ("CONFIG GET databases nothing", "*2\r\n$9\r\ndatabases\r\n$2\r\n16"),
+    ("CONFIG GET slowlog-log-slower-than", "*2\r\n$23\r\nslowlog-log-slower-than\r\n$5\r\n10000"),
+    ("CONFIG GET slowlog-max-len", "*2\r\n$15\r\nslowlog-max-len\r\n$3\r\n128"),
+    ("SLOWLOG RESET", "+OK"),
+    ("SLOWLOG GET 0", "*0"),
+    ("SLOWLOG GET -2", "-ERR count should be greater than or equal to -1"),
+    ("SLOWLOG GET many", "-ERR count should be greater than or equal to -1"),
+    ("SLOWLOG GET 1 2", "-ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP."),
+    ("SLOWLOG LEN 1", "-ERR wrong number of arguments for 'slowlog|len' command"),
     ("CONFIG SET a b", "-ERR unknown subcommand 'SET'. Try CONFIG HELP."),
     ("WAIT 0 0", ":0"),
     ("WAIT x 0", f"-{INT}"),
@@ -236,7 +244,7 @@ def test_valkey_gives_the_same_replies(
     assert {sent for sent, our, their in replies if our != their} == set(OUR_OWN)
 
 
-@pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT", "PUBSUB", "SCRIPT"])
+@pytest.mark.parametrize("command", ["CLIENT", "COMMAND", "CONFIG", "MEMORY", "OBJECT", "PUBSUB", "SCRIPT", "SLOWLOG"])
 def test_the_help_that_errors_refer_to_exists(conn: Raw, command: str) -> None:
     refused = conn(command, "FOO")
     assert refused.endswith(f"Try {command} HELP.".encode())

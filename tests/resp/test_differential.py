@@ -46,6 +46,7 @@ CLOCK_TOLERANCE_S = 100
 NOT_DATA_COMMANDS = {
     *("auth", "client", "command", "config", "echo", "hello", "info", "ping", "quit", "reset", "time"),
     *("cluster", "psync", "readonly", "readwrite", "replconf", "role", "sentinel", "sync", "wait", "waitaof"),
+    "slowlog",  # in test_slowlog.py
     "proxy",  # in tests/proxy
     *("psubscribe", "publish", "pubsub", "punsubscribe", "subscribe", "unsubscribe"),  # in test_pubsub.py
 }

@@ -169,6 +169,8 @@ def node(client: Any, key: str) -> None:
     equal(client.info()["role"], "master")
     equal(client.info("replication")["role"], "master")
     equal(list(client.config_get("databases")), ["databases"])
+    equal(client.slowlog_len() >= 0, True)
+    equal(all(entry["duration"] >= 0 for entry in client.slowlog_get()), True)
     equal(client.role()[0], "master")
     equal(client.client_getname(), "test")
     equal(client.client_id() > 0, True)

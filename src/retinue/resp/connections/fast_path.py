@@ -166,7 +166,7 @@ def try_lone_put(connection: RespConnection, change: Change) -> bool:
 # --- counters ---
 
 _INCREMENT_ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
-_ZERO = ord("0")
+_ZERO, _COLON = b"0:"
 _DIGITS = 18
 """The sum of two numbers of this length fits into 64 bits."""
 
@@ -198,8 +198,8 @@ class Increment(StepsCommand):
         return number
 
     def finish(self, result: Result) -> None:
-        """Reply: at once, if the command is committed and still alone."""
-        if result.outcome is _COMMITTED and self.connection.state is LONE_WRITE:
+        """Reply: at once, if the command has a number, is committed and still alone."""
+        if result.outcome is _COMMITTED and self.connection.state is LONE_WRITE and self.commit_reply[0] == _COLON:
             self.connection.reply_now(self.commit_reply, result.version)
         else:
             self.resolve(result, self.commit_reply)
