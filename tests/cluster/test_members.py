@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -118,7 +119,14 @@ def test_a_repeated_change_claims_nothing_and_finishes_the_local_part(operate):
     message = retinue(*again, "attic", "--write-quorum", "1")
     assert "not renamed to attic" in message
     assert "was not changed: run `retinue config write_quorum=1`" in message
-    cluster.request("leader", "DELETE", "/members/cellar", timeout_s=20).checked()
+    assert re.search(r"^ *cellar +follower ", retinue("nodes"), re.MULTILINE)
+    assert json.loads(retinue("nodes", "--json"))["nodes"][1]["name"] == "follower1"
+    assert "Stopped cellar." in retinue("stop", "cellar")
+    cluster.stop()
+    assert re.search(r"^ *cellar +none ", retinue("nodes"), re.MULTILINE)
+    cluster.start()
+    assert "node cellar serves" in retinue("logs", "cellar")
+    cluster.request(cluster.leader(), "DELETE", "/members/cellar", timeout_s=20).checked()
     assert "Stopped the local process of follower1" in retinue("member", "remove", "cellar", code=3)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -17,6 +18,7 @@ import pytest
 from retinue import Client
 from retinue.cli import build_parser, main
 from retinue.cli.destination import chosen_home
+from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
 from retinue.errors import Conflict
@@ -93,6 +95,24 @@ def machines(tmp_path, capsys, monkeypatch):
         made.kill(name)
 
 
+def assert_that_output_has_the_operators_names(machines) -> None:
+    """b takes over from a, and hands back."""
+    assert "a has led for" in (status := machines.run("a", "status"))
+    assert "it is the first node of the cluster" in status
+    assert "Epochs jump to 1000000000" in machines.run("b", "promote")
+    rows = [line.split() for line in machines.run("b", "member", "list").splitlines() if "https:" in line]
+    assert sorted((row[0], row[-1]) for row in rows) == [("a", "follower"), ("b", "leader"), ("c", "follower")]
+    config = machines.run("b", "config", 'links={"a": {"loss": 0}}', "--url", machines.home("b").identity().url)
+    assert re.search(r'^node +b\nmembers +\["a", .*\nlinks\n +a\n', config, re.MULTILINE)
+    assert "has links with a, " in machines.run("b", "config", 'cut=["z"]', code=2)
+    home = machines.home("b")
+    metrics = call(home.identity().url, "GET", "/metrics", token=home.operator_token(), ca=home.ca_file).body
+    assert b'retinue_member_info{member="leader",name="a",self="false"} 1.0' in metrics
+    for name in "abc":
+        assert not re.search(r"follower\d|node leader|leader leads", machines.run(name, "logs", name))
+    machines.run("a", "promote")
+
+
 def test_a_cluster_grows_and_outlives_its_first_node(machines) -> None:
     line = machines.create("a", "init")
     assert machines.home("a").path.stat().st_mode & 0o777 == 0o700
@@ -108,7 +128,8 @@ def test_a_cluster_grows_and_outlives_its_first_node(machines) -> None:
     assert machines.members("a") == (["a", "b", "c"], 1)
     assert "c still responds" in machines.refused("d", "join", machines.invite("a", "--replace", "c"))
 
-    assert machines.run("a", "stop") == "Stopped a.\n"
+    assert_that_output_has_the_operators_names(machines)
+    assert machines.run("a", "stop", "a") == "Stopped a.\n"
     assert machines.run("a", "get", "color").strip() == "blue"
 
     def advises_a_ticket() -> bool:

@@ -14,11 +14,13 @@ from typing import Any
 
 from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
+from retinue.cli.labels import labels_of
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
 from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
+from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, RetinueError, TooLarge, Unreachable
+from retinue.node.naming import epoch_note
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import MIB, VALUE_BYTES_MAX, named
 from retinue.text_files import read_at_most
@@ -209,8 +211,7 @@ def _show_status(status: Mapping[str, Any]) -> None:
 
 def _display_name(status: Mapping[str, Any], name: object) -> str:
     """A member's label, if it has one."""
-    labels = {each.get("name"): each.get("label") for each in status.get("members") or ()}
-    return output.format_value(labels.get(name) or name)
+    return output.format_value(labels_of(status.get("members") or ()).get(str(name), name))
 
 
 def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
@@ -231,6 +232,8 @@ def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
         yield f"{node} follows {leader} at {text('leader_url')} in epoch {text('epoch')}"
     else:
         yield f"{node} has no leader in epoch {text('epoch')}"
+    if note := epoch_note(status.get("epoch") or 0):
+        yield note
     if status.get("leader_reason"):
         since_s = status.get("leader_since_s") or 0.0
         yield f"{leader} has led for {since_s:.0f} s: {text('leader_reason')}"
@@ -329,7 +332,22 @@ def _config(parsed: argparse.Namespace) -> int:
             changes[name] = value if isinstance(value, int | float | str) else text
     with _client(parsed, any_node=not changes) as client, waiting_for("the node, and its followers"):
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
-    return output.result(parsed, config, lambda: output.show_mapping(config))
+        labels = {}
+        with suppress(RetinueError):  # An earlier release lacks the route.
+            labels = {} if parsed.json else labels_of(client.request("GET", "/members")["members"])
+    return output.result(parsed, config, lambda: output.show_mapping(_labelled(config, labels)))
+
+
+def _labelled(config: Mapping[str, Any], labels: Mapping[str, str]) -> Mapping[str, Any]:
+    """`GET /config` with the operator's names."""
+    if not labels:
+        return config
+    return {
+        **config,
+        "node": labels.get(config["node"], config["node"]),
+        **{field: [labels.get(name, name) for name in config[field]] for field in ("members", "cut")},
+        "links": {labels.get(name, name): link for name, link in config["links"].items()},
+    }
 
 
 def _promote(parsed: argparse.Namespace) -> int:

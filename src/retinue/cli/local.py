@@ -21,6 +21,7 @@ from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started as home_started
+from retinue.cli.labels import local_labels
 from retinue.cli.options import (
     Subparsers,
     add_home_option,
@@ -39,6 +40,7 @@ from retinue.cluster.lookup import DEFAULT_DATA_DIR, data_dir_from
 from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import STATE_FILE
+from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.home import process, systemd
@@ -206,6 +208,8 @@ def _environment_has_settings() -> bool:
 
 def _home(parsed: argparse.Namespace) -> Home | None:
     """The home that `start`, `restart`, `stop` or `logs` is meant for; `None` for the local cluster."""
+    if parsed.node:
+        parsed.node = _node_called(parsed)
     for_cluster = [*given_settings(parsed), *(name for name in ("node", "follower_count") if vars(parsed).get(name))]
     if parsed.home and for_cluster:
         raise SettingsError(f"{for_cluster[0]} is for the local cluster: with --home, edit retinue.toml there.")
@@ -218,6 +222,16 @@ def _home(parsed: argparse.Namespace) -> Home | None:
     if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:
         home.identity()  # Raises unless it is one.
     return home
+
+
+def _node_called(parsed: argparse.Namespace) -> str | None:
+    """The name of the local node that `NODE` means; `None` if it is the operator's name for this machine's node."""
+    given: str = parsed.node
+    if not parsed.home and (cluster := _existing(parsed)) is not None:
+        labels = {} if given in cluster.names else local_labels(cluster)
+        return next((name for name, label in labels.items() if label == given), given)
+    home = None if is_member_name(given) else chosen_home(parsed, has_local_cluster=False)
+    return None if home is not None and home.identity().name == given else given
 
 
 def _start(parsed: argparse.Namespace) -> int:
@@ -316,14 +330,15 @@ def _stop(parsed: argparse.Namespace) -> int:
         stopped = [home.identity().name] if stop_node(home) else []
         if systemd.is_installed(home):
             output.note(f"Its unit starts it again at boot. `{process.command_for(home, 'leave')}` ends it for good.")
-        return _show_stopped(parsed, stopped)
+        return _show_stopped(parsed, stopped, (), {})
     cluster = _existing(parsed)
+    labels = local_labels(cluster) if cluster else {}
     with spinner("stopping"):
         sidecars = _stop_sidecars(cluster.data_dir) if cluster is not None and parsed.node is None else []
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
     if cluster is not None and parsed.node is None:
         precedence.record_stop(cluster, has_preceded=not names_local_cluster(parsed) and default_home().exists())
-    return _show_stopped(parsed, stopped, sidecars)
+    return _show_stopped(parsed, stopped, sidecars, labels)
 
 
 def _stop_sidecars(data_dir: Path) -> list[str]:
@@ -331,8 +346,10 @@ def _stop_sidecars(data_dir: Path) -> list[str]:
     return [sidecar.name for sidecar in (dashboard.DASHBOARD, PROXY) if sidecar.stop(data_dir)]
 
 
-def _show_stopped(parsed: argparse.Namespace, stopped: list[str], sidecars: Sequence[str] = ()) -> int:
-    ended = [*stopped, *(f"the {name}" for name in sidecars)]
+def _show_stopped(
+    parsed: argparse.Namespace, stopped: list[str], sidecars: Sequence[str], labels: Mapping[str, str]
+) -> int:
+    ended = [*(labels.get(name, name) for name in stopped), *(f"the {name}" for name in sidecars)]
     message = f"Stopped {', '.join(ended)}." if ended else "Nothing was running."
     return output.result(parsed, {"stopped": stopped}, lambda: output.print_line(message))
 
@@ -344,8 +361,12 @@ def _nodes(parsed: argparse.Namespace) -> int:
     proxy = PROXY.running(cluster.data_dir) if cluster else None
 
     def show() -> None:
-        if nodes:
-            output.show_rows([_node_fields(node) for node in nodes])
+        if cluster is not None and nodes:
+            labels = local_labels(cluster)
+            output.show_rows([_node_fields(node) | {"name": labels.get(node.name, node.name)} for node in nodes])
+        elif (home := chosen_home(parsed, has_local_cluster=False)) is not None and home.exists():
+            listing = process.command_for(home, "member list")
+            output.print_line(f"No local cluster exists here. This machine is {home.identity().name}: see `{listing}`.")
         else:
             output.print_line("No cluster exists here yet: start one with `retinue start`.")
         if page is not None:
@@ -394,7 +415,8 @@ def _log_files(parsed: argparse.Namespace, home: Home | None) -> dict[str, Path]
         raise ClusterError("No cluster exists here yet: start one with `retinue start`.")
     if parsed.node == PROXY.name:
         return {PROXY.name: cluster.data_dir / PROXY.log_name}
-    return {name: cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
+    labels = local_labels(cluster)
+    return {labels.get(name, name): cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
 
 
 def _logs(parsed: argparse.Namespace) -> int:
@@ -470,10 +492,12 @@ def show_started(
     def show() -> None:
         if page is not None:
             output.print_line(f"Watch it in a browser: {page.address}")
-        output.print_line(f"Started {', '.join(started)}." if started else "All nodes were already running.")
+        labels = local_labels(cluster)
+        called = ", ".join(labels.get(name, name) for name in started)
+        output.print_line(f"Started {called}." if started else "All nodes were already running.")
         for node in nodes:
             state = node.state if node.pid else "not running"
-            output.print_line(f"  {node.name:<10}  {node.role:<9}  {node.url}  {state}")
+            output.print_line(f"  {labels.get(node.name, node.name):<10}  {node.role:<9}  {node.url}  {state}")
         if proxy is not None:
             password = " (the password is a token)" if cluster.leader_settings.needs_token else ""
             output.print_line(f"Proxy for Redis clients{password}: {proxy.url()}")

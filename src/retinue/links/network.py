@@ -221,7 +221,7 @@ class Network:
         """
         own, cut = {} if patch.links is None else dict(self._overrides), set(self._cut)
         for peer, link in (patch.links or {}).items():
-            _check_peer(peer, peers)
+            check_peer(peer, peers)
             if link is None:
                 own.pop(peer, None)
                 cut.discard(peer)
@@ -232,7 +232,7 @@ class Network:
                 own[peer] = own.get(peer, {}) | changes
         if patch.cut is not UNSET:
             for peer in patch.cut:
-                _check_peer(peer, peers)
+                check_peer(peer, peers)
             cut = set(patch.cut)
         self._apply(_changed(self.shared, _conditions_in(patch)), own, cut)
         if patch.held_back is not UNSET:
@@ -294,6 +294,7 @@ def _changed(conditions: LinkConditions, changes: Mapping[str, Any], peer: str |
     return changed
 
 
-def _check_peer(name: str, peers: Collection[str]) -> None:
+def check_peer(name: str, peers: Collection[str]) -> None:
+    """Raise `InvalidValue` unless `name` is among the `peers`."""
     if name not in peers:
         raise InvalidValue(f"There is no link with a member {name!r}: this node has links with {', '.join(peers)}.")

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from retinue.core.quorum import MAX_MEMBERS, WIDE_EPOCHS
+
 
 class Naming(NamedTuple):
     """The default is for a cluster without labels and homes."""
@@ -18,6 +20,13 @@ class Naming(NamedTuple):
         """Join members as `a, b and c`."""
         *others, last = map(self.name, members)
         return f"{', '.join(others)} {conjunction} {last}" if others else last
+
+
+def epoch_note(epoch: int) -> str:
+    """Why the epoch has jumped, if this is the first one after the jump; else empty."""
+    if not WIDE_EPOCHS <= epoch < WIDE_EPOCHS + MAX_MEMBERS:
+        return ""
+    return f"Epochs jump to {WIDE_EPOCHS} when a member that joined later first leads; only their order matters."
 
 
 UNLABELLED = Naming()

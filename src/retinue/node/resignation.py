@@ -43,7 +43,7 @@ async def resign(node: Node) -> None:
             offer_s = now_s + OFFER_INTERVAL_S
             node.driver.post(Stopping(candidates))
         await asyncio.sleep(POLL_S)
-    log.info("transferred the leadership to %s", replica.leader)
+    log.info("transferred the leadership to %s", node.naming.name(replica.leader or ""))
     await asyncio.sleep(REDIRECT_S)
 
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from copy import copy
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from retinue.core.events import ConfigureRequested, Outcome, PromoteRequested
 from retinue.errors import InvalidValue, SettingsConflict
-from retinue.links.network import NetworkPatch
+from retinue.links.network import NetworkPatch, check_peer
 from retinue.node.admin.change_errors import change_error
 from retinue.node.driver.driver import Driver
 from retinue.node.memory import MemoryMonitor
+from retinue.node.naming import epoch_note
 from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error
 from retinue.node.view import ClusterView
 from retinue.parsing import acknowledgements
@@ -20,6 +23,22 @@ from retinue.parsing import acknowledgements
 CONFIGURE_TIMEOUT_MS = 10_000.0
 PROMOTE_TIMEOUT_MS = 5_000.0
 POLL_S = 0.02
+
+
+def _by_member_names(patch: NetworkPatch, names: Mapping[str, str]) -> NetworkPatch:
+    """Replace the labels in a patch with the `names` that they stand for. Raises `InvalidValue` for an unknown one."""
+
+    def name_of(peer: str) -> str:
+        if peer not in names.values():
+            check_peer(peer, names)
+        return names.get(peer, peer)
+
+    links, cut = patch.links, patch.cut
+    return replace(
+        patch,
+        links={name_of(peer): link for peer, link in links.items()} if isinstance(links, dict) else links,
+        cut=[*map(name_of, cut)] if isinstance(cut, list) else cut,
+    )
 
 
 class Control:
@@ -53,6 +72,7 @@ class Control:
         """
         self._driver.adopt_delays()  # Adopted later, they would undo this change.
         peers = tuple(member.name for member in self._cluster.members if member.name != self._cluster.name)
+        network = _by_member_names(network, {self._cluster.naming.name(name): name for name in peers})
         copy(self._driver.network).configure(network, peers)
         if write_quorum is not UNSET:
             await self._set_quorum(acknowledgements(write_quorum, len(peers)), len(peers))
@@ -95,6 +115,7 @@ class Control:
         """The message of a successful promotion, which ended at `version`."""
         replica, leadership = self._driver.replica, self._driver.replica.leadership
         parts = [f"Node {self._cluster.display_name} leads in epoch {replica.epoch}."]
+        parts += filter(None, [epoch_note(replica.epoch)])
         configuration = replica.log.configuration
         if (
             configuration is not None

@@ -104,7 +104,7 @@ class Keyring:
             replica = self._driver.replica
             followed = owner_of(replica.promised, replica.nodes) if replica.promised else None
             if not is_member_name(link.peer) or number_of(link.peer) != followed:
-                raise Conflict(f"It does not follow {link.peer}.")
+                raise Conflict(f"It does not follow {self._driver.directory.naming.name(link.peer)}.")
             reply = await self._take_step(link, request)
         except RetinueError as error:
             reply = RotationReply(problem=error.detail)

@@ -644,7 +644,7 @@ class Driver:
         if self.settings.role == "leader" and self.replica.leadership is None:
             log.warning(
                 "write_quorum=%d is not applied by this node, because %s leads: set it there with PATCH /config.",
-                *(self._wanted_quorum, self.replica.leader or "another node"),
+                *(self._wanted_quorum, self.directory.naming.name(self.replica.leader or "another node")),
             )
         self._wanted_quorum = None
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 
+from retinue.core.quorum import WIDE_EPOCHS
 from retinue.core.replica import Replica
 from retinue.core.takeover import Mode
 from retinue.node.naming import RECOVER, UNLABELLED, Naming
@@ -40,12 +41,22 @@ class Leaders:
         self._replica = replica
         self._naming = naming
         self._epoch = 0
+        self._is_news = False
         self._logged: str | None = None
 
     @property
     def reason(self) -> str | None:
         """Why the current leader leads; `None` if there is none, or the reason is not known here."""
-        return _REASONS.get(self._replica.led_by) if self.leader is not None else None
+        replica = self._replica
+        if self.leader is None:
+            return None
+        # `retinue init` creates the data and then starts the node, so even a new cluster has had a take-over.
+        is_start = replica.led_by == Mode.ELECTION.value or (
+            replica.led_by == Mode.RESUME.value and self._naming.is_in_home
+        )
+        if is_start and replica.nodes == 1 and replica.promised < WIDE_EPOCHS:
+            return "it is the first node of the cluster, and no other has led"
+        return _REASONS.get(replica.led_by)
 
     def poll(self) -> None:
         """Detect and log a leader change. Called at each tick."""
@@ -54,6 +65,7 @@ class Leaders:
         if leader is not None and replica.promised != self._epoch:
             self.changes += 1
         elif leader == self.leader:
+            self._log_leader()
             self._log_why_nobody_leads()
             return
         self.leader, self.since_s = leader, time.monotonic()
@@ -62,8 +74,17 @@ class Leaders:
         elif leader is None:
             log.warning("lost leader %s: no heartbeat, or it cannot write", named(replica.leader or "(unknown)"))
         else:
-            self._epoch, self._logged = replica.promised, None
-            log.info("%s leads in epoch %d%s", named(leader), self._epoch, f": {self.reason}" if self.reason else "")
+            self._epoch, self._logged, self._is_news = replica.promised, None, True
+            self._log_leader()
+
+    def _log_leader(self) -> None:
+        """Log a new leader. A machine that joins waits until it has the roster, with the operator's names."""
+        if not self._is_news or self.leader is None:
+            return
+        name = self._naming.name(self.leader)
+        if name != self.leader or not self._naming.is_in_home or self._replica.trusted_configuration.roster:
+            self._is_news = False
+            log.info("%s leads in epoch %d%s", name, self._epoch, f": {self.reason}" if self.reason else "")
 
     def _log_why_nobody_leads(self) -> None:
         message = self.why_nobody_leads()
