@@ -260,6 +260,6 @@ def slices_of(rows: Iterable[Any], first: int) -> Iterator[Slice]:
             continue
         try:
             contents, requests = _decode_state(state)
-        except ValueError:
+        except (ValueError, msgspec.DecodeError):
             raise DamagedRow(f"slice {number} of the state", "its checksum is wrong") from None
         yield Slice({key: make_row(at, 0, content) for key, (at, content) in contents.items()}, requests)

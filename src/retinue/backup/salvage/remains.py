@@ -62,7 +62,7 @@ class Remains:
                 try:
                     if self._add(record):
                         break
-                except (DamagedRow, ValueError):
+                except (DamagedRow, ValueError, msgspec.DecodeError):
                     continue
         floor = max([hard.floor for hard in self.states], default=0)
         for parts in self._parts.values():

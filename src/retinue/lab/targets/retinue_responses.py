@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -12,6 +12,8 @@ from retinue.core.events import Outcome
 from retinue.errors import NOT_WRITTEN, UNKNOWN
 from retinue.lab.targets.contract import Acknowledgement, Written
 from retinue.lab.targets.dialects import MS, error_message
+
+_T = TypeVar("_T")
 
 
 class _Row(msgspec.Struct):
@@ -65,12 +67,19 @@ def _outcome(response: Response, wanted_acks: int | None) -> tuple[Outcome, str]
 
 def cell_from(response: Response) -> Cell | None:
     """Parse the response to a read. Raises `ValueError` with a message for the user if it failed."""
-    return None if response.status == 404 else msgspec.json.decode(_body(response), type=_Row).cell()
+    return None if response.status == 404 else _decoded(response, _Row).cell()
 
 
 def cells_from(response: Response) -> dict[str, Cell]:
     """Parse the response to `GET /dump`. Raises `ValueError` with a message for the user if it failed."""
-    return {key: row.cell() for key, row in msgspec.json.decode(_body(response), type=dict[str, _Row]).items()}
+    return {key: row.cell() for key, row in _decoded(response, dict[str, _Row]).items()}
+
+
+def _decoded(response: Response, schema: type[_T]) -> _T:
+    try:
+        return msgspec.json.decode(_body(response), type=schema)
+    except msgspec.DecodeError as error:
+        raise ValueError(str(error)) from None
 
 
 def _body(response: Response) -> bytes:

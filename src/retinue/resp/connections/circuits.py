@@ -120,7 +120,7 @@ class CircuitConnection(RespConnection):
                     self._begin(header)
                 self._is_receiving = not is_last
                 self._add_input(chunk)
-        except ValueError as malformed:
+        except (ValueError, msgspec.DecodeError) as malformed:
             log.warning("the proxy at %s has sent a wrong frame (%s): closed", self.address, malformed)
             self.transport.abort()
 

@@ -142,7 +142,10 @@ class FrameReader(Generic[_Header]):
                     self._rest += data[position:]
                     break
                 position = start + header_bytes
-                header = self._decode(data[start:position])
+                try:
+                    header = self._decode(data[start:position])
+                except msgspec.DecodeError as error:
+                    raise ValueError(str(error)) from None
             chunk = data[position : position + self._missing_bytes]
             position += len(chunk)
             self._missing_bytes -= len(chunk)
