@@ -19,7 +19,7 @@ from retinue.cli.options import Subparsers, add_subcommand, add_url_option, give
 from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, RetinueError, TooLarge, Unreachable
+from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
 from retinue.node.naming import epoch_note
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import MIB, VALUE_BYTES_MAX, named
@@ -332,9 +332,8 @@ def _config(parsed: argparse.Namespace) -> int:
             changes[name] = value if isinstance(value, int | float | str) else text
     with _client(parsed, any_node=not changes) as client, waiting_for("the node, and its followers"):
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
-        labels = {}
-        with suppress(RetinueError):  # An earlier release lacks the route.
-            labels = {} if parsed.json else labels_of(client.request("GET", "/members")["members"])
+        has_members = not parsed.json and "members" in config
+        labels = labels_of(client.status().get("members") or ()) if has_members else {}
     return output.result(parsed, config, lambda: output.show_mapping(_labelled(config, labels)))
 
 

@@ -26,7 +26,7 @@ from retinue.resp.connections.slots import DeferredSlot, Slot
 from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
 from retinue.resp.execution.blocking import BlockedCommand, BlockedRead
 from retinue.resp.keys import ReplyTask
-from retinue.resp.protocol.replies import error
+from retinue.resp.protocol.replies import ERROR_BYTE, error
 from retinue.resp.replication.psync import PsyncReplica
 from retinue.resp.replication.waits import FollowerWait
 from retinue.settings import join_address
@@ -300,7 +300,7 @@ class RespConnection(ClientState, asyncio.Protocol):
 
     def send_reply(self, reply: bytes) -> None:
         """Send a reply after all earlier ones."""
-        if reply[:1] == b"-":
+        if reply and reply[0] == ERROR_BYTE:
             self.server.count_errors(reply)
         if self.slots:
             self.slots.append(Slot(self, reply))

@@ -36,7 +36,7 @@ from retinue.resp.connections import dispatch
 from retinue.resp.connections.slots import DeferredSlot, Slot
 from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
 from retinue.resp.execution.writes import KeySteps, StepsCommand
-from retinue.resp.protocol.replies import NULLS, OK, CommandError, bulk
+from retinue.resp.protocol.replies import ERROR_BYTE, NULLS, OK, CommandError, bulk
 from retinue.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ def try_lone_put(connection: RespConnection, change: Change) -> bool:
 # --- counters ---
 
 _INCREMENT_ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
-_ZERO, _COLON = b"0:"
+_ZERO = ord("0")
 _DIGITS = 18
 """The sum of two numbers of this length fits into 64 bits."""
 
@@ -198,8 +198,8 @@ class Increment(StepsCommand):
         return number
 
     def finish(self, result: Result) -> None:
-        """Reply: at once, if the command has a number, is committed and still alone."""
-        if result.outcome is _COMMITTED and self.connection.state is LONE_WRITE and self.commit_reply[0] == _COLON:
+        """Reply: at once, if the command is committed without an error, and still alone."""
+        if result.outcome is _COMMITTED and self.connection.state is LONE_WRITE and self.commit_reply[0] != ERROR_BYTE:
             self.connection.reply_now(self.commit_reply, result.version)
         else:
             self.resolve(result, self.commit_reply)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from retinue.core.events import Outcome, Reason, Result
 from retinue.resp.connections.states import LONE_WRITE
-from retinue.resp.protocol.replies import INTERNAL_ERROR, OK, CommandError, error, refusal
+from retinue.resp.protocol.replies import ERROR_BYTE, INTERNAL_ERROR, OK, CommandError, error, refusal
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -45,7 +45,7 @@ class Slot:
     def fill(self, reply: bytes, version: int = 0) -> None:
         """Set the reply, and record the version that the command wrote or read."""
         connection = self.connection
-        if reply[:1] == b"-" or self.work_s >= connection.slowlog.threshold_s:
+        if (reply and reply[0] == ERROR_BYTE) or self.work_s >= connection.slowlog.threshold_s:
             self._record(reply)
         self.reply = reply
         if version > connection.written_version:
@@ -71,7 +71,7 @@ class Slot:
                 self.connection.scheduler.note_timeout()
             self.fill(refusal(self.connection.node, result) * count)
         elif self.connection.state is LONE_WRITE:
-            if reply[:1] == b"-" or self.work_s >= self.connection.slowlog.threshold_s:
+            if (reply and reply[0] == ERROR_BYTE) or self.work_s >= self.connection.slowlog.threshold_s:
                 self._record(reply)
             self.connection.reply_now(reply, result.version)
         else:

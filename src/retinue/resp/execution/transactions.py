@@ -16,7 +16,7 @@ from retinue.resp.execution.atomic import AtomicCommand
 from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.keys import View
 from retinue.resp.protocol.parser import ARGUMENT_OVERHEAD_BYTES
-from retinue.resp.protocol.replies import NO_LIST, CommandError, array, reply_too_large
+from retinue.resp.protocol.replies import ERROR_BYTE, NO_LIST, CommandError, array, reply_too_large
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -167,7 +167,7 @@ class TransactionState:
             replies.append(reply := draft.reply(command, arguments))
             draft.check()
             size_bytes += len(reply)
-            if reply[:1] == b"-":
+            if reply and reply[0] == ERROR_BYTE:
                 self._errors.append(reply)
             if size_bytes > draft.limits.reply_bytes:
                 raise reply_too_large(draft.limits, "split the transaction")

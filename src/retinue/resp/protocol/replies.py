@@ -18,6 +18,9 @@ ONE = b":1\r\n"
 NULLS = {2: b"$-1\r\n", 3: b"_\r\n"}
 NO_LIST = {2: b"*-1\r\n", 3: NULLS[3]}
 
+ERROR_BYTE = ord("-")
+"""The first byte of an error. Every reply is tested for it, and an index costs less than a slice."""
+
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 
 
