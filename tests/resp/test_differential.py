@@ -74,6 +74,7 @@ DIFFERENCES = {
     "`OBJECT`, `MEMORY USAGE`": ["SET k 1; OBJECT ENCODING k", "SET k 1; MEMORY USAGE k"],
     "`SCAN`, `KEYS`": ["SCAN +0"],
     "`INFO`": ["INFO commandstats"],
+    "`SLOWLOG`": ["SLOWLOG HELP"],
     "`CONFIG GET`": ["CONFIG GET hz"],
     "`COMMAND`": ["COMMAND LIST FILTERBY ACLCAT string"],
     "`CLIENT`": ["CLIENT LIST USER default"],

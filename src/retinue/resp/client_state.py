@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from retinue.resp.keys import ReplyTask, View
     from retinue.resp.replication.psync import PsyncReplica
     from retinue.resp.server import RespServer
+    from retinue.resp.slowlog import SlowLog
 
 # redis-py 5 cannot parse CLIENT INFO without these fields, which are not tracked here.
 _UNTRACKED = "idle=0 ssub=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 obl=0 oll=0 omem=0 tot-mem=0 events=r"
@@ -46,6 +47,7 @@ class ClientState(ABC):
         "reset_at_s",
         "role",
         "server",
+        "slowlog",
         "subscriptions",
         "supports_eof",
         "token",
@@ -62,6 +64,8 @@ class ClientState(ABC):
     """The selected database as reads see it. While a transaction runs, this includes its own changes."""
     limits: StepLimits
     """The node's limits on a value and a step."""
+    slowlog: SlowLog
+    """The server's slow log."""
     id: int
     """The id in `CLIENT ID` and `CLIENT LIST`."""
     address: str
@@ -109,6 +113,7 @@ class ClientState(ABC):
     def __init__(self, server: RespServer, client_id: int) -> None:
         self.server = server
         self.node = server.node
+        self.slowlog = server.slowlog
         self.id = client_id
         self.address = self.local_address = ""
         self.connected_at_s = time.monotonic()

@@ -65,13 +65,13 @@ def slowlog_get(client: ClientState, arguments: list[bytes]) -> bytes:
     bad_count = "ERR count should be greater than or equal to -1"
     if (count := integer_of(arguments[2], bad_count) if arguments[2:] else 10) < -1:
         raise CommandError(bad_count)
-    return array(client.server.slowlog.newest(None if count < 0 else count, client.role))
+    return array(client.slowlog.newest(None if count < 0 else count, client.role))
 
 
 @command("slowlog|len", 2, READ)
 def slowlog_len(client: ClientState, arguments: list[bytes]) -> bytes:
     """SLOWLOG LEN: the number of entries."""
-    return integer(len(client.server.slowlog.entries))
+    return integer(len(client.slowlog.entries))
 
 
 @command("slowlog|reset", 2, READ)
@@ -79,7 +79,7 @@ def slowlog_reset(client: ClientState, arguments: list[bytes]) -> bytes:
     """SLOWLOG RESET: drops all entries."""
     if client.role < WRITE:
         raise CommandError("NOPERM this user has no permissions to run the 'slowlog|reset' command")
-    client.server.slowlog.entries.clear()
+    client.slowlog.entries.clear()
     return OK
 
 

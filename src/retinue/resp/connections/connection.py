@@ -66,7 +66,6 @@ class RespConnection(ClientState, asyncio.Protocol):
         "requests",
         "scheduler",
         "slots",
-        "slowlog",
         "state",
         "transport",
         "turns_in_flight",
@@ -82,7 +81,6 @@ class RespConnection(ClientState, asyncio.Protocol):
     def __init__(self, server: RespServer, client_id: int) -> None:
         super().__init__(server, client_id)
         self.state = IDLE
-        self.slowlog = server.slowlog
         self.requests = RequestBuffer(server, client_id)
         self.lane = Lane()
         """The connection's queue of commands in the executor."""
