@@ -78,7 +78,7 @@ class HttpApp:
 
     def http_commands(self) -> int:
         """The number of completed requests that read or write keys."""
-        return sum([self._metrics.completed(route.path, route.method) for route in self.routes if route.is_command])
+        return sum([self.metrics.completed(route.path, route.method) for route in self.routes if route.is_command])
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request that uvicorn has parsed."""
