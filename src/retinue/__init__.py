@@ -38,7 +38,7 @@ __all__ = [
     "__version__",
     "redis_access",
 ]
-__version__ = "0.12.1"
+__version__ = "0.13.0"
 
 _MODULES = {
     "AsyncClient": "client.asynchronous",
