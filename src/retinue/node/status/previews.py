@@ -12,7 +12,7 @@ from collections.abc import Generator, Iterator
 from itertools import chain
 from typing import Annotated
 
-from msgspec import Meta, Struct, msgpack
+from msgspec import Meta, Raw, Struct, msgpack
 
 from retinue.core.collection import HASH, LIST, SET, TYPE_NAMES, ZSET, Collection
 from retinue.core.containers import SMALL_ELEMENTS
@@ -36,6 +36,8 @@ _ENTRY_BYTES = 64 << 10
 
 _ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
 _LONG_KEY = re.compile(r"((?:[^\\]|\\[\\x])*)\\#([0-9a-f]{8})")
+_HEADER_BYTES = {0xC4: 2, 0xC5: 3, 0xC6: 5}
+"""The length of the header of a byte string in MessagePack, by its first byte."""
 
 
 class Preview(Struct):
@@ -59,8 +61,10 @@ class PreviewPage(Struct):
 
 
 class _FirstWords(Struct, array_like=True):
-    field: memoryview
-    value: memoryview
+    """They stay encoded, so that a large one is not copied."""
+
+    field: Raw
+    value: Raw
 
 
 # --- bytes as text ---
@@ -148,7 +152,8 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
 def _words(encoded: bytes) -> bytes:
     if len(encoded) > _ENTRY_BYTES:
         first = msgpack.decode(encoded, type=_FirstWords)
-        return b" ".join([first.field[:_VALUE_BYTES], first.value[:_VALUE_BYTES], b"..."])
+        words = [memoryview(word) for word in (first.field, first.value)]
+        return b" ".join([*(word[_HEADER_BYTES[word[0]] :][:_VALUE_BYTES] for word in words), b"..."])
     return b" ".join(decode_words(encoded))
 
 
