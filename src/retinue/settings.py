@@ -79,6 +79,7 @@ CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-sec
 # Variables that are not node settings: those of the command, the image, the Compose file and the tests.
 _OTHER_VARIABLES = (
     "TOKEN",
+    "CLIENT_TOKEN_FILE",
     "URL",
     "CA",
     "HOME",
@@ -88,6 +89,7 @@ _OTHER_VARIABLES = (
     "CONTAINERS",
     "CONTAINER_SETUP",
     "IN_IMAGE",
+    "ADDRESS_FILE",
 )
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
