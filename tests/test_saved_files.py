@@ -51,12 +51,12 @@ def test_an_edit_revokes_a_token_and_another_can_be_added(file, way):
     assert (restarted.role_of(b"kept"), restarted.role_of(new)) == (Role.WRITE, Role.READ)
 
 
-@pytest.mark.parametrize("fault", ["a typo", "readable by others"])
+@pytest.mark.parametrize("fault", ["a typo", "writable by others"])
 def test_a_faulty_file_revokes_tokens_but_adds_none_until_it_is_corrected(file, fault, caplog):
     file.write_text(f"{KEPT}\n{line('revoked')}\n")
     known, edited = tokens.TokenFile(file, 0), f"{KEPT}\n{line('added')}\n"
     file.write_text(edited + "oops\n" * (fault == "a typo"))
-    file.chmod(0o600 if fault == "a typo" else 0o644)
+    file.chmod(0o600 if fault == "a typo" else 0o646)
     assert [known.role_of(token) for token in (b"kept", b"revoked", b"added")] == [Role.WRITE, None, None]
     assert ("Line 3" if fault == "a typo" else "chmod 600") in caplog.text
     file.write_text(edited) if fault == "a typo" else file.chmod(0o600)

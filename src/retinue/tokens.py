@@ -25,12 +25,15 @@ from pathlib import Path
 from retinue.errors import SettingsError
 from retinue.files import replace_file, sync_directory, sync_stream
 from retinue.parsing import unquoted
-from retinue.platforms import file_system_type
+from retinue.platforms import IS_WINDOWS, file_system_type
 from retinue.text_files import encoding_of, read_at_most
 
 log = logging.getLogger("retinue.tokens")
 
 RECHECK_INTERVAL_S = 1.0
+
+CLIENT_FILE_VARIABLE = "RETINUE_CLIENT_TOKEN_FILE"
+"""Names a file with a client's token. `RETINUE_TOKEN_FILE` is the node's setting."""
 
 ROLES = ("read", "write", "admin")
 """The names of the roles that a token can have."""
@@ -58,8 +61,33 @@ _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 
 
 def from_environment() -> str:
-    """The token in `RETINUE_TOKEN`; empty if unset. Raises `SettingsError` as `checked` does."""
-    return checked(unquoted(os.environ.get("RETINUE_TOKEN", "")))
+    """The token in `RETINUE_TOKEN`, else in the file of `CLIENT_FILE_VARIABLE`, else empty. Raises `SettingsError`."""
+    if token := unquoted(os.environ.get("RETINUE_TOKEN", "")):
+        return checked(token)
+    name = unquoted(os.environ.get(CLIENT_FILE_VARIABLE, ""))
+    return read_token(Path(os.path.expanduser(name)), CLIENT_FILE_VARIABLE) if name else ""  # noqa: PTH111 - never raises
+
+
+def read_token(file: Path, source: str) -> str:
+    """Read a file that holds one token. Raises `SettingsError`."""
+    try:
+        with file.open("rb") as opened:
+            content = read_at_most(opened)
+    except FileNotFoundError:  # Its name is not shown, because that may be a misplaced token.
+        raise SettingsError(f"{source} names no file: give the path of a file that holds a token.") from None
+    except OSError as error:
+        raise SettingsError(f"{source}={file} cannot be read: {_why_unreadable(error)}.") from None
+    token = content.decode(encoding_of(content), "replace").strip()
+    if not re.fullmatch(r"[!-~]+", token):
+        raise SettingsError(f"{source}={file} does not hold one token: give a file with only that, and no hashes.")
+    return token
+
+
+def _why_unreadable(error: OSError) -> str:
+    """A mounted file keeps the owner that it has on the host, who is seldom the user of the container."""
+    if isinstance(error, PermissionError) and not IS_WINDOWS:
+        return f"{error.strerror}. Let user {os.geteuid()} or group {os.getegid()} read it"
+    return str(error.strerror)
 
 
 def checked(token: str) -> str:
@@ -78,20 +106,24 @@ class TokenHash:
     line: int = field(default=0, compare=False)
 
 
-def create(file: Path, role: str) -> str:
+def create(file: Path, role: str, name: str = "") -> str:
     """Create a token, append its hash to `file` (created with mode 0600), and return the token.
 
+    A `name` becomes the comment of its line, and an earlier token with that comment is revoked.
     The file is not replaced, because a container that has it mounted would go on reading the old one.
-    Raises `SettingsError` if the file cannot be written, is malformed, or other users can access it.
+    Raises `SettingsError` if the file cannot be written, is malformed, or other users can write to it.
     """
     token = secrets.token_urlsafe(TOKEN_BYTES)
-    line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}\n"
+    comment = f" # {name}" if name else ""
+    line = f"{role} {hashlib.sha256(token.encode()).hexdigest()}{comment}\n"
     is_new = not os.path.lexists(file)
     try:
         with os.fdopen(os.open(file, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600), "r+b", buffering=0) as lines:
             content = read_at_most(lines)
             if problem := _parsed(file, lines.fileno(), content)[1]:
                 raise SettingsError(problem)
+            if name:
+                _revoke(file, content, comment)
             added = _continuation(content, line)
             if (written := lines.write(added)) < len(added):  # Half a line would make the whole file unusable.
                 lines.truncate(lines.tell() - written)
@@ -108,9 +140,24 @@ def create(file: Path, role: str) -> str:
     return token
 
 
+def _revoke(file: Path, content: bytes, comment: str) -> None:
+    """Turn the lines with this comment into comments. They keep their size, so no other line is ever at risk."""
+    encoding = _codec(content)
+    text = content.decode(encoding, "surrogateescape")
+    with file.open("r+b", buffering=0) as lines:
+        for match in re.finditer(rf"{_LINE.pattern}{re.escape(comment)}(?![^\r\n])", text):
+            lines.seek(len(text[: match.start()].encode(encoding, "surrogateescape")))
+            lines.write("# revoked".ljust(match.end(2) - match.start()).encode(encoding))
+
+
+def _codec(content: bytes) -> str:
+    """The codec of a text that neither adds nor drops a byte order mark."""
+    return {BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}.get(content[:2], "utf-8")
+
+
 def _continuation(content: bytes, line: str) -> bytes:
     """The bytes that add a line to a text, in its encoding and on a line of their own."""
-    encoding = {BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}.get(content[:2], "utf-8")
+    encoding = _codec(content)
     newline = "\n".encode(encoding)
     return (newline if content and not content.endswith(newline) else b"") + line.encode(encoding)
 
@@ -136,7 +183,7 @@ def read_secret(file: Path) -> bytes:
         with file.open("rb") as opened:
             secret = read_at_most(opened).strip()
     except OSError as error:
-        raise SettingsError(f"peer_secret_file={file} cannot be read: {error.strerror}.") from None
+        raise SettingsError(f"peer_secret_file={file} cannot be read: {_why_unreadable(error)}.") from None
     if len(secret) < MIN_SECRET_BYTES:
         raise SettingsError(f"peer_secret_file={file} holds fewer than {MIN_SECRET_BYTES} bytes: use a longer secret.")
     return secret
@@ -150,7 +197,7 @@ def operator_token(secret: bytes) -> str:
 def load(file: Path) -> tuple[TokenHash, ...]:
     """Read a token file, skipping blank lines and what follows a `#`.
 
-    Raises `SettingsError` if the file is unreadable, malformed, or accessible to other users.
+    Raises `SettingsError` if the file is unreadable, malformed, or writable by other users.
     """
     tokens, problem = _read(file)
     if problem:
@@ -163,7 +210,7 @@ def _read(file: Path) -> tuple[tuple[TokenHash, ...], str]:
         with file.open("rb") as opened:
             return _parsed(file, opened.fileno(), read_at_most(opened))
     except OSError as error:
-        raise SettingsError(f"The token file {file} cannot be read: {error.strerror}.") from None
+        raise SettingsError(f"The token file {file} cannot be read: {_why_unreadable(error)}.") from None
 
 
 def role_of(tokens: tuple[TokenHash, ...], token: str) -> Role | None:
@@ -178,7 +225,7 @@ def role_of(tokens: tuple[TokenHash, ...], token: str) -> Role | None:
 
 def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHash, ...], str]:
     """The tokens on the valid lines of an open file, and its first problem, if it has one."""
-    tokens, problem = [], _not_private(file, descriptor)
+    tokens, problem = [], _writable_by_others(file, descriptor)
     for number, line in enumerate(re.split(r"\r\n?|\n", content.decode(encoding_of(content), "replace")), 1):
         if match := _LINE.fullmatch(text := line.partition("#")[0].strip()):
             tokens.append(TokenHash(Role[match[1].upper()], bytes.fromhex(match[2]), number))
@@ -190,16 +237,17 @@ def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHas
     return tuple(tokens), problem
 
 
-def _not_private(file: Path, descriptor: int) -> str:
-    if not stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
+def _writable_by_others(file: Path, descriptor: int) -> str:
+    """Whoever can write to the file can grant any role. Reading it reveals only hashes."""
+    if not os.fstat(descriptor).st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         return ""
-    cure = f"run `chmod 600 {file}`."
+    cure = f"run `chmod 600 {file}`, or `chmod 644` if another user runs the node."
     if file_system_type(file) in _WINDOWS_DRIVES:
         cure += (
             " On a Windows drive in WSL, such as /mnt/c, that has no effect by default: move the file to your Linux"
             " home directory first."
         )
-    return f"The token file {file} is accessible to other users: {cure}"
+    return f"Other users can write to the token file {file}: {cure}"
 
 
 class TokenFile:

@@ -32,7 +32,7 @@ def test_tokens_are_shown_once_and_stored_as_hashes(tmp_path: Path, capsys: pyte
     known = tokens.load(file)
     assert [tokens.role_of(known, entry["token"]) for entry in created] == [tokens.Role.READ, tokens.Role.ADMIN]
     assert tokens.role_of(known, "guess") is None
-    file.chmod(0o644)
+    file.chmod(0o664)
     assert cli.main(["token", "create", "--role", "read", "--file", str(file)]) == 2
     with pytest.raises(errors.SettingsError, match="chmod 600"):
         tokens.load(file)
