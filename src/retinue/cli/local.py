@@ -44,7 +44,7 @@ from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.home import process, systemd
-from retinue.home.files import Home, default_home, named_home
+from retinue.home.files import Home, default_home, image_home, named_home
 from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect
 
@@ -192,8 +192,10 @@ def _serve(parsed: argparse.Namespace) -> int:
 
     warn_of_unknown_variables(os.environ)
     flags = given_settings(parsed)
-    is_configured = bool(parsed.config or flags or (not parsed.home and _environment_has_settings()))
-    if (parsed.home or not is_configured) and (home := named_home(parsed.home)) is not None:
+    home = named_home(parsed.home) if parsed.home else None
+    if not (parsed.home or parsed.config or flags):
+        home = image_home() if _environment_has_settings() else named_home()
+    if home is not None:
         from retinue.home import serving
 
         if parsed.config:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
+import stat
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -229,11 +231,22 @@ class Home:
             if aside.contents(self.path) and (self.exists() or not marker.exists()):
                 raise DataDirError(f"{self.path} is not empty: move it away, or choose another --home.")
             self._empty()
-            self.path.chmod(0o700)
+            self._restrict()
             marker.touch(0o600)  # A temporary file would pass for the user's if this were killed.
             sync_directory(self.path)
         except OSError as error:
             raise DataDirError(f"{self.path} cannot be written ({error.strerror}): choose another --home.") from None
+
+    def _restrict(self) -> None:
+        """Close the directory to others. A volume of another user keeps its mode; the files in it are private."""
+        try:
+            self.path.chmod(0o700)
+        except PermissionError:
+            if self.path.stat().st_mode & stat.S_IWOTH:
+                raise DataDirError(
+                    f"Every user can replace the files in {self.path}, and only its owner can change that: choose a "
+                    f"directory within it, as in --home {shlex.quote(str(self.path / 'node'))}."
+                ) from None
 
     def _empty(self) -> None:
         delete_file(self.identity_file)  # first, so that no part of a home passes for a whole one
@@ -259,6 +272,17 @@ def named_home(given: str | None = None) -> Home | None:
         return Home(_normalized(Path(path(text)))) if cleaned(text) else None
     except ValueError as error:
         raise SettingsError(f"{source}={text} is not allowed: {error}.") from None
+
+
+def image_home() -> Home | None:
+    """The existing home that the image's `serve` means, although the image itself sets `PORT` and `DATA_DIR`."""
+    from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
+
+    given = collect({}, os.environ)[0] if "RETINUE_IN_IMAGE" in os.environ else {}
+    if given.keys() != {"port", "data_dir"} or os.access(given["data_dir"] / DATABASE_NAME, os.F_OK):
+        return None
+    home = named_home() or Home(given["data_dir"].absolute())
+    return home if home.exists() else None
 
 
 def _normalized(directory: Path) -> Path:
