@@ -25,7 +25,7 @@ MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel
 MAY_WRITE_PLAINLY = {
     "it syncs by itself": {
         *("files.py", "platforms.py", "backup/seeding.py:_move_database", "home/files.py:_claim", "tokens.py:create"),
-        "storage/watermark.py",
+        *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "storage/watermark.py", "tokens.py:_revoke"),
     },
     "a lock, a log or the null device": {
         *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/temporary.py"),

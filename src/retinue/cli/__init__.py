@@ -49,7 +49,10 @@ _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, *([errno
 HEADINGS = {
     "Try it on this machine": ("start", "stop", "restart", "nodes", "logs", "up", "dashboard"),
     "Read and write keys": ("put", "get", "delete", "scan", "watch"),
-    "Run it on several machines": ("init", "join", "invite", "leave", "serve", "member", "token", "rotate", "ca"),
+    "Run it on several machines": (
+        *("init", "join", "invite", "leave", "serve", "member"),
+        *("token", "secrets", "rotate", "ca"),
+    ),
     "Operate it": ("status", "doctor", "config", "promote", "verify", "proxy", "settings", "version"),
     "Back up and repair": ("backup", "restore", "salvage", "resync", "move", "recover"),
     "Learn and measure": ("check", "lab", "simulate", "bench"),

@@ -1,4 +1,4 @@
-"""`retinue token create | list | revoke`, and `retinue rotate`."""
+"""`retinue token create | list | revoke`, `retinue secrets` and `retinue rotate`."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from pathlib import Path
 from retinue import tokens
 from retinue.cli import destination, output
 from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader
-from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option, option_value
 from retinue.client.cluster_url import ClusterUrl
 from retinue.client.exchange import quoted
 from retinue.errors import Conflict, SettingsError
+from retinue.parsing import path
 from retinue.platforms import require_posix
 
 
@@ -32,6 +33,10 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     listing = add_subcommand(actions, "list", _list, "show the tokens of the whole cluster")
     revoke = add_subcommand(actions, "revoke", _revoke, "revoke a token of the whole cluster")
     revoke.add_argument("name", metavar="NAME")
+    secrets = add_subcommand(subcommands, "secrets", _secrets, "create the secrets that containers mount, if missing")
+    secrets.add_argument("directory", metavar="DIR", help="gets peer-secret, ca.pem, and tokens for token_file")
+    secrets.add_argument("clients", metavar="NAME=ROLE", nargs="*", help="also create a token, in the file NAME.token")
+    secrets.set_defaults(needs_posix=True)
     rotate = add_subcommand(subcommands, "rotate", _rotate, "change the peer secret and the CA of a running cluster")
     rotate.add_argument("--finish", action="store_true", help="use only the new secret, once clients have the new CA")
     for each in create, listing, revoke, rotate:
@@ -83,6 +88,15 @@ def _create_in_file(parsed: argparse.Namespace) -> int:
         output.note(f"The token is shown only once; {parsed.file} stores its hash.")
 
     return output.result(parsed, {"token": token, "role": parsed.role, "file": str(parsed.file)}, show)
+
+
+def _secrets(parsed: argparse.Namespace) -> int:
+    from retinue.home import mounted_secrets  # not at the top: it imports cryptography
+
+    directory = option_value("DIR", parsed.directory, path)
+    created = mounted_secrets.create(directory, mounted_secrets.parse_roles(parsed.clients))
+    message = f"Created {', '.join(created)} in {directory}." if created else f"All secrets in {directory} exist."
+    return output.result(parsed, {"directory": str(directory), "created": created}, lambda: output.print_line(message))
 
 
 def _list(parsed: argparse.Namespace) -> int:
