@@ -70,6 +70,11 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     restore.add_argument(
         "--ignore-changes", action="store_true", help="import a Redis even if its keys change meanwhile"
     )
+    restore.add_argument(
+        "--for-serve",
+        action="store_true",
+        help="start nothing: fill the data directory of the leader that `serve` runs with these settings",
+    )
     restore.set_defaults(needs_posix=True, node=None)
     add_home_option(restore, may_be_bare=True)
     home.add_node_options(restore)
@@ -130,6 +135,10 @@ def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None
 
 def _restore(parsed: argparse.Namespace) -> int:
     has_node_option = parsed.address or parsed.name or parsed.background or parsed.foreground
+    if parsed.for_serve:
+        if parsed.home is not None or has_node_option or parsed.follower_count:
+            raise SettingsError("--for-serve takes only the settings of `retinue serve`: leave out the other options.")
+        return _restore_for_serve(parsed)
     if parsed.home is not None or has_node_option or (named_home() and not names_local_cluster(parsed)):
         return _restore_home(parsed)
     options = local.read_options(parsed, os.environ)
@@ -195,6 +204,21 @@ def _announce(parsed: argparse.Namespace, restored: Restored, imported: dict[str
     return document | (imported or {"backup": _header_fields(restored.header)})
 
 
+def _restore_for_serve(parsed: argparse.Namespace) -> int:
+    from retinue.cli.role import load_with_role  # not at the top: Windows has no store
+
+    settings = load_with_role(given_settings(parsed), os.environ)
+    if settings.role != "leader" or settings.memory:
+        raise SettingsError(
+            "--for-serve needs the settings of a leader with a data directory: restore there, and start its followers "
+            "empty."
+        )
+    with interruptible():
+        document = _announce(parsed, *_fill(parsed, settings, {}))
+    message = f"The data is in {settings.data_dir}. Start this node, and its followers with empty data directories."
+    return output.result(parsed, document, lambda: output.print_line(message))
+
+
 def _restore_home(parsed: argparse.Namespace) -> int:
     from retinue.home import founding  # not at the top: Windows has no store
 
@@ -220,7 +244,7 @@ def _restore_home(parsed: argparse.Namespace) -> int:
         output.note("This backup was restored here before. The data stays as it is now.")
         return home.start(parsed, target, lambda: home.initialized(target))
     identity = new_identity(parsed.name, parsed.address, parsed.port)
-    fill = partial(_fill_home, parsed)
+    fill = partial(_fill, parsed)
     restored, document = founding.create_home(target, identity, fill, lambda done: _origin(done[0].header))
     document = _announce(parsed, restored, document)
 
@@ -231,16 +255,18 @@ def _restore_home(parsed: argparse.Namespace) -> int:
     return home.start(parsed, target, invite)
 
 
-def _fill_home(
+def _fill(
     parsed: argparse.Namespace, settings: Settings, meta: Mapping[str, str]
 ) -> tuple[Restored, dict[str, object]]:
     from retinue.backup.restoring import restore_into  # not at the top: Windows has no store
 
+    nodes, quorum = len(settings.members), settings.write_quorum
+
     def restore(source: Path | Source, progress: reading.OnProgress | None) -> Restored:
-        return restore_into(settings.data_dir, source, nodes=1, write_quorum=0, progress=progress, meta=meta)
+        return restore_into(settings.data_dir, source, nodes=nodes, write_quorum=quorum, progress=progress, meta=meta)
 
     if is_url(parsed.file):
-        return _import(parsed, settings, 1, restore)
+        return _import(parsed, settings, nodes, restore)
     with key_progress() as stage, waiting_for(_READING):
         return restore(_file(parsed), stage("restoring")), {}
 
