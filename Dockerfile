@@ -21,25 +21,53 @@ COPY --from=packages /opt/retinue /opt/retinue
 ENV PATH=/opt/retinue/bin:$PATH
 # The base image has no bytecode and a node cannot cache it. Compile now, or compiling would dominate its start time.
 RUN python -c 'import socket, retinue.cli, retinue.server, retinue.cli.role'
+# Each container has its own /dev/shm, which is writable beside a read-only root, and empty at each start.
 ENV PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
     RETINUE_IN_IMAGE=1 \
+    RETINUE_ADDRESS_FILE=/dev/shm/retinue-address \
     PORT=8000 \
     DATA_DIR=/data
 USER retinue
 WORKDIR /data
 VOLUME /data
 STOPSIGNAL SIGTERM
-# This runs every second in every container, so it imports only modules written in C. The engine records the output.
-# A node in a long step does not respond, so a silent one is unhealthy only after ten timeouts: over three minutes.
-HEALTHCHECK --interval=1s --timeout=20s --retries=10 --start-period=30s CMD ["python", "-I", "-S", "-c", "\
+# The check must cost less than an idle node, so it imports only modules written in C. It tries PORT on loopback, then
+# the address in RETINUE_ADDRESS_FILE, which the node writes. It sends no secret, and so verifies no certificate.
+# A node in a long step does not respond, so a silent one is unhealthy only after three timeouts: over three minutes.
+# There is no --start-interval, which engines before 25 refuse.
+HEALTHCHECK --interval=10s --timeout=60s --retries=3 --start-period=30s CMD ["python", "-I", "-S", "-c", "\
 import _socket, posix, sys\n\
-node = _socket.socket()\n\
-node.settimeout(19)\n\
-node.connect(('127.0.0.1', int(posix.environ[b'PORT'])))\n\
-node.sendall(b'GET /health HTTP/1.0\\r\\n\\r\\n')\n\
-response = b''.join(iter(lambda: node.recv(65536), b''))\n\
+class Socket(_socket.socket): pass\n\
+def connect():\n\
+    node = Socket()\n\
+    node.settimeout(59)\n\
+    if not node.connect_ex(('127.0.0.1', int(posix.environ[b'PORT']))):\n\
+        return node\n\
+    try:\n\
+        url = open(posix.environ.get(b'RETINUE_ADDRESS_FILE', b''), 'rb').read()\n\
+        host, _, port = url.partition(b'//')[2].rpartition(b':')\n\
+        family, *_, address = _socket.getaddrinfo(host.strip(b'[]'), port)[0]\n\
+        node = Socket(family)\n\
+        node.settimeout(59)\n\
+        node.connect(address)\n\
+        return node\n\
+    except OSError:\n\
+        sys.exit('No node accepts connections in this container.')\n\
+def ask(send, receive):\n\
+    send(b'GET /health HTTP/1.0\\r\\n\\r\\n')\n\
+    return b''.join(iter(lambda: receive(65536), b''))\n\
+node = connect()\n\
+response = ask(node.sendall, node.recv)\n\
+if b'This port uses TLS' in response:\n\
+    import _ssl\n\
+    node = connect()\n\
+    tls = _ssl._SSLContext(_ssl.PROTOCOL_TLS_CLIENT)\n\
+    tls.check_hostname, tls.verify_mode = False, _ssl.CERT_NONE\n\
+    tls = tls._wrap_socket(node, False)\n\
+    tls.do_handshake()\n\
+    response = ask(tls.write, tls.read)\n\
 print(response.partition(b'\\r\\n\\r\\n')[2].decode())\n\
-sys.exit(response.split()[1] != b'200')\n"]
+sys.exit(response.split()[1:2] != [b'200'])\n"]
 ENTRYPOINT ["retinue"]
 CMD ["serve"]

@@ -7,11 +7,6 @@ name: retinue
 x-node: &node
   image: ${RETINUE_IMAGE:-retinue}
   pull_policy: never # built locally by the leader service; a registry may have another image of this name
-  healthcheck: # the command is defined in the image
-    interval: 1s
-    timeout: 20s
-    retries: 10
-    start_period: 30s
   # A killed node stays down until it is started by hand, which fault experiments rely on.
   restart: "no"
   stop_grace_period: 15s
@@ -119,12 +114,8 @@ services:
       - --published-port=${DASHBOARD_PORT:-7900}
       - --url=http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
     ports: ["127.0.0.1:${DASHBOARD_PORT:-7900}:7900"]
-    healthcheck: &listening
-      test: [CMD, python, -ISc, "import socket; socket.create_connection(('127.0.0.1', 7900), 4).close()"]
-      interval: 1s
-      timeout: 5s
-      retries: 10
-      start_period: 30s
+    healthcheck: # at the image's interval
+      test: [CMD, python, -ISc, "import _socket; _socket.socket().connect(('127.0.0.1', 7900))"]
 
   # Its URL on the host: echo "redis://$(docker compose port proxy 6390)/0"
   # Its URL in other containers: redis://proxy:6390/0
@@ -139,8 +130,7 @@ services:
     # Without PROXY_PORT, Docker picks a free host port. A fixed default would fail the start wherever it is taken.
     ports: ["127.0.0.1:${PROXY_PORT:-}:6390"]
     healthcheck:
-      <<: *listening
-      test: [CMD, python, -ISc, "import socket; socket.create_connection(('127.0.0.1', 6390), 4).close()"]
+      test: [CMD, python, -ISc, "import _socket; _socket.socket().connect(('127.0.0.1', 6390))"]
 
 volumes:
   leader:

@@ -9,7 +9,7 @@ import pytest
 
 from retinue.cluster.ports import free_ports
 from tests.containers.compose import SERVICES, Project, docker
-from tests.containers.engine import EngineMissingError, engine
+from tests.containers.engine import ROOT, EngineMissingError, engine
 
 MIN_DELAY_MS, MAX_DELAY_MS = 20.0, 40.0
 
@@ -21,6 +21,14 @@ def docker_engine() -> Iterator[None]:
             yield
     except EngineMissingError as missing:
         pytest.skip(str(missing))
+
+
+@pytest.fixture(scope="module")
+def image(docker_engine: None) -> Iterator[str]:
+    name = f"retinue-image-{os.getpid()}"
+    docker("build", "--tag", name, str(ROOT), timeout_s=900)
+    yield name
+    docker("image", "rm", "--force", name)
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,6 @@
 """The exercise on a real engine, by a user who does what the messages say."""
 
 import json
-import os
 import re
 
 import pytest
@@ -10,18 +9,10 @@ import yaml
 from retinue.cli import main
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_USAGE
-from tests.containers.compose import FOLLOWERS, SERVICES, Project, docker, until
+from tests.containers.compose import FOLLOWERS, SERVICES, Project, until
 from tests.containers.engine import ROOT
 
 pytestmark = pytest.mark.timeout(1500)
-
-
-@pytest.fixture(scope="module")
-def image(docker_engine):
-    name = f"retinue-exercise-{os.getpid()}"
-    docker("build", "--tag", name, str(ROOT), timeout_s=900)
-    yield name
-    docker("image", "rm", "--force", name)
 
 
 @pytest.fixture
