@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.home.test_hosts import Network, namespace, network, run  # noqa: F401
+from tests.home.test_hosts import PAGE, Network, namespace, network, run  # noqa: F401
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
@@ -186,6 +186,44 @@ def test_from_empty_machines_to_one_that_has_left(hosts) -> None:
     assert "b has joined: 3 nodes" in hosts.type("b", "retinue join TICKET")
     assert hosts.type("b", "retinue get visits") == "many"
     check_changes_of_supervisor(hosts)
+
+
+@pytest.mark.parametrize("hosts", ["root"], indirect=True)
+def test_the_unit_of_the_proxy_outlasts_a_failover_a_crash_and_a_reboot(hosts) -> None:
+    """The application's machine is `d`."""
+    hosts.follow("Running on several machines")
+    section = PAGE.split("# A proxy beside the application\n")[1].split("\n## ")[0]
+    (url,) = re.findall(r"`(redis://\S+)`", section)
+    program = f"import redis; print(redis.from_url('{url.replace('TOKEN', hosts.token)}', socket_timeout=60).incr('n'))"
+    create, enable = re.findall(r"^\w+\$ (.*)", section, re.MULTILINE)
+    variables, unit = (hosts.root("d") / path for path in re.findall(r"`/(etc/\S+)`", section))
+    variables.touch(0o600)
+    variables.write_text(hosts.type("a", create))
+    unit.write_text(re.findall(r"```ini\n(.*?)```", section, re.DOTALL)[0])
+    # DynamicUser hides /tmp, where only this test has installed retinue.
+    (drop_ins := unit.with_suffix(".service.d")).mkdir()
+    (drop_ins / "test.conf").write_text(f"[Service]\nBindReadOnlyPaths={hosts.folder}/venv\n")
+
+    def increment(starts: int) -> int:
+        def has_started() -> bool:
+            logged = hosts.as_root("d", "journalctl -b -u retinue-proxy")
+            assert "code=exited" not in logged, logged
+            return logged.count("Connect Redis clients") == starts
+
+        wait_until(has_started, "the proxy listens", timeout_s=WAIT_S, poll_s=0.5)
+        return int(hosts.as_root("d", shlex.join([f"{hosts.folder}/venv/bin/python", "-c", program])))
+
+    hosts.type("d", enable)
+    assert increment(starts=1) == 1
+    hosts.switch_off(leader(hosts))
+    assert increment(starts=1) == 2
+    hosts.as_root("d", "systemctl kill --signal=KILL retinue-proxy")
+    assert increment(starts=2) == 3
+    hosts.switch_off("d")
+    hosts.boot("d")
+    hosts.await_boot("d")
+    assert increment(starts=1) == 4
+    assert hosts.token not in hosts.as_root("d", "journalctl; systemctl show retinue-proxy")
 
 
 def leader(hosts) -> str:
