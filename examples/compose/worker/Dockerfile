@@ -1,0 +1,6 @@
+FROM python:3.12-slim
+RUN pip install --no-cache-dir 'celery[redis]==5.6.3'
+WORKDIR /app
+COPY --chown=nobody tasks.py .
+USER nobody
+CMD ["celery", "--app", "tasks", "worker", "--loglevel", "info"]
