@@ -139,6 +139,9 @@ def test_no_token_is_logged_and_a_lower_role_sees_only_keys(start_leader, connec
         ("SENTINEL", "SET", "mymaster", "auth-pass", "secret5"),
         ("CONFIG", "SET", "requirepass", "secret6"),
         ("ECHO", "x" * 120 + write),
+        ("SET", "url", f"{'x' * 110}://{read}@host"),
+        ("EVAL", f"return redis.pcall('auth', '{read}')", 0),
+        ("CLIENT", "SETNAME", read),
         *[("MULTI",), ("AUTH", write), ("SET", "queued", "private"), ("EXEC",)],
         ("EVAL", "return 1", 1, "public", "private"),
     ):

@@ -278,7 +278,7 @@ class RespServer:
         return role
 
     def token_name(self, token: bytes) -> str:
-        """What to call a token that `role_of` has accepted."""
+        """What to call a token; empty if it is not valid."""
         return self.node.tokens.name_of(token) or (self._tokens.name_of(token) if self._tokens else "")
 
     def count_errors(self, replies: bytes) -> None:

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import math
+import re
 import time
 from collections import Counter, deque
 from itertools import islice
@@ -35,6 +36,10 @@ FAST_PATH_S = 0.001
 
 SHOWN_ARGUMENTS, SHOWN_BYTES = 32, 128
 REDACTED = b"(redacted)"
+
+_LONGEST_TOKEN = 64
+_TOKEN_LIKE = re.compile(rb"[\w-]{43,%d}" % _LONGEST_TOKEN)
+"""The tokens that retinue creates. That of a cluster is recognized without its dot and version."""
 
 
 class _Entry(NamedTuple):
@@ -70,8 +75,9 @@ class SlowLog:
         else:
             words, public = _words(command, arguments)
         head = integer(self.counts.total()), integer(int(time.time())), integer(int(duration_s * 1e6))
-        tail = text(client.address), text(client.name[:SHOWN_BYTES])
-        replies = [array([*head, _shortened(each, count, client.token), *tail]) for each in (words, public)]
+        name = client.name.encode()
+        tail = text(client.address), bulk(REDACTED if _shows_token(name, client) else name[:SHOWN_BYTES])
+        replies = [array([*head, _shortened(each, count, client), *tail]) for each in (words, public)]
         self.entries.appendleft(_Entry(client.role, *replies))
         self.counts[command.name] += 1
         self.seconds += duration_s
@@ -96,13 +102,20 @@ def _words(command: CommandSpec, arguments: list[bytes]) -> tuple[list[bytes], l
     return public if has_secrets else words, public
 
 
-def _shortened(words: list[bytes], count: int, token: bytes) -> bytes:
-    """The first words of `count`, cut as Valkey cuts them, and without the client's own token."""
+def _shows_token(word: bytes, client: ClientState) -> bool:
+    """Whether a valid token, of this client or another, begins in the part of a word that an entry has."""
+    if client.token and client.token in word[: SHOWN_BYTES + len(client.token)]:
+        return True
+    return any(map(client.server.token_name, _TOKEN_LIKE.findall(word, 0, SHOWN_BYTES + _LONGEST_TOKEN)))
+
+
+def _shortened(words: list[bytes], count: int, client: ClientState) -> bytes:
+    """The first words of `count`, cut as Valkey cuts them, and without tokens."""
     if count > SHOWN_ARGUMENTS:
         words = [*words[: SHOWN_ARGUMENTS - 1], b"... (%d more arguments)" % (count - SHOWN_ARGUMENTS + 1)]
     shown = []
     for word in words:
-        if token and token in word[: SHOWN_BYTES + len(token)]:
+        if _shows_token(word, client):
             shown.append(REDACTED)
         elif len(word) > SHOWN_BYTES:
             shown.append(b"%b... (%d more bytes)" % (word[:SHOWN_BYTES], len(word) - SHOWN_BYTES))
