@@ -39,6 +39,7 @@ class ClusterLayout:
         self.settings = dict(settings or {})
         self._ports = dict(zip(names_of(len(ports) - 1), ports, strict=True))
         self.members_changed = False
+        self.labels: dict[str, str] = {}
         self.token = ""
         self._joining = ""
         self._children: dict[tuple[int, float], psutil.Process] = {}
@@ -60,6 +61,7 @@ class ClusterLayout:
         ports = {record.name: record.port for record in state.nodes if is_member_name(record.name)}
         if not state.stopped or any(any((self.data_dir / name).glob("*.db")) for name in ports):
             self._ports, self.members_changed, self._joining = ports, state.members_changed, state.joining
+            self.labels = state.labels
 
     def _has_recorded_distances(self) -> bool:
         """Whether the state file has these distances, for as many nodes."""
@@ -72,6 +74,10 @@ class ClusterLayout:
     def names(self) -> tuple[str, ...]:
         """The names of the nodes."""
         return tuple(self._ports)
+
+    def display_name(self, name: str) -> str:
+        """The operator's name for a node, or else the cluster's."""
+        return self.labels.get(name, name)
 
     @property
     def stopped(self) -> bool:

@@ -75,6 +75,7 @@ class Members(Health):
         self._terminate({name: process for name in gone if (process := self.find_process(name))})
         self._ports = {name: port for name, port in self._ports.items() if name not in gone}
         self.members_changed = listed["changed"]
+        self.labels |= {each["name"]: each["label"] for each in listed["members"] if each.get("label")}
         if self.members_changed and self.settings.get("write_quorum") not in QUORUM_RULES:
             self.settings.pop("write_quorum", None)  # The log has it, and the old number may be too high by now.
         self._write_state({}, stopped=False)

@@ -54,6 +54,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     """Whether the nodes differ from the founders. Their data then fixes their names and ports."""
     joining: str = ""
     """The node of an unfinished `member add`, which may or may not become a member."""
+    labels: dict[str, str] = {}
+    """The operator's names of nodes, where they have one."""
 
     def record(self, name: str) -> NodeRecord | None:
         """The record of a node."""

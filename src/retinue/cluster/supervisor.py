@@ -183,5 +183,6 @@ class Supervisor(ClusterLayout):
             else:
                 records.append(NodeRecord(name, self._ports[name]))
         cluster_state.write(
-            self.data_dir, ClusterState(self.settings, records, stopped, self.members_changed, self._joining)
+            self.data_dir,
+            ClusterState(self.settings, records, stopped, self.members_changed, self._joining, self.labels),
         )
