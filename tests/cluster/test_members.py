@@ -124,10 +124,14 @@ def test_a_repeated_change_claims_nothing_and_finishes_the_local_part(operate):
     assert "Stopped cellar." in retinue("stop", "cellar")
     cluster.stop()
     assert re.search(r"^ *cellar +none ", retinue("nodes"), re.MULTILINE)
+    with subprocess.Popen([*processes.RETINUE, "up"], stdout=subprocess.PIPE, text=True) as up:
+        lines = [up.stdout.readline() for _ in cluster.names]
+        up.terminate()
+    assert [line.partition(":")[0] for line in lines] == ["leader", "cellar"]
     cluster.start()
     assert "node cellar serves" in retinue("logs", "cellar")
     cluster.request(cluster.leader(), "DELETE", "/members/cellar", timeout_s=20).checked()
-    assert "Stopped the local process of follower1" in retinue("member", "remove", "cellar", code=3)
+    assert "Stopped the local process of cellar" in retinue("member", "remove", "cellar", code=3)
 
 
 def test_a_dead_machine_is_replaced_under_a_new_address_under_load(operate, tmp_path):

@@ -14,7 +14,6 @@ from typing import Any
 
 from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
-from retinue.cli.labels import labels_of
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
 from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
@@ -211,7 +210,11 @@ def _show_status(status: Mapping[str, Any]) -> None:
 
 def _display_name(status: Mapping[str, Any], name: object) -> str:
     """A member's label, if it has one."""
-    return output.format_value(labels_of(status.get("members") or ()).get(str(name), name))
+    return output.format_value(_labels(status).get(str(name), name))
+
+
+def _labels(status: Mapping[str, Any]) -> dict[str, str]:
+    return {each["name"]: each["label"] for each in status.get("members") or () if each.get("label")}
 
 
 def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
@@ -333,7 +336,7 @@ def _config(parsed: argparse.Namespace) -> int:
     with _client(parsed, any_node=not changes) as client, waiting_for("the node, and its followers"):
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
         has_members = not parsed.json and "members" in config
-        labels = labels_of(client.status().get("members") or ()) if has_members else {}
+        labels = _labels(client.status()) if has_members else {}
     return output.result(parsed, config, lambda: output.show_mapping(_labelled(config, labels)))
 
 

@@ -21,7 +21,6 @@ from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started as home_started
-from retinue.cli.labels import local_labels
 from retinue.cli.options import (
     Subparsers,
     add_home_option,
@@ -230,8 +229,7 @@ def _node_called(parsed: argparse.Namespace) -> str | None:
     """The name of the local node that `NODE` means; `None` if it is the operator's name for this machine's node."""
     given: str = parsed.node
     if not parsed.home and (cluster := _existing(parsed)) is not None:
-        labels = {} if given in cluster.names else local_labels(cluster)
-        return next((name for name, label in labels.items() if label == given), given)
+        return next((name for name in cluster.names if cluster.display_name(name) == given), given)
     home = None if is_member_name(given) else chosen_home(parsed, has_local_cluster=False)
     return None if home is not None and home.identity().name == given else given
 
@@ -334,13 +332,12 @@ def _stop(parsed: argparse.Namespace) -> int:
             output.note(f"Its unit starts it again at boot. `{process.command_for(home, 'leave')}` ends it for good.")
         return _show_stopped(parsed, stopped, (), {})
     cluster = _existing(parsed)
-    labels = local_labels(cluster) if cluster else {}
     with spinner("stopping"):
         sidecars = _stop_sidecars(cluster.data_dir) if cluster is not None and parsed.node is None else []
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
     if cluster is not None and parsed.node is None:
         precedence.record_stop(cluster, has_preceded=not names_local_cluster(parsed) and default_home().exists())
-    return _show_stopped(parsed, stopped, sidecars, labels)
+    return _show_stopped(parsed, stopped, sidecars, cluster.labels if cluster else {})
 
 
 def _stop_sidecars(data_dir: Path) -> list[str]:
@@ -364,8 +361,7 @@ def _nodes(parsed: argparse.Namespace) -> int:
 
     def show() -> None:
         if cluster is not None and nodes:
-            labels = local_labels(cluster)
-            output.show_rows([_node_fields(node) | {"name": labels.get(node.name, node.name)} for node in nodes])
+            output.show_rows([_node_fields(node) | {"name": cluster.display_name(node.name)} for node in nodes])
         elif (home := chosen_home(parsed, has_local_cluster=False)) is not None and home.exists():
             listing = process.command_for(home, "member list")
             output.print_line(f"No local cluster exists here. This machine is {home.identity().name}: see `{listing}`.")
@@ -417,8 +413,7 @@ def _log_files(parsed: argparse.Namespace, home: Home | None) -> dict[str, Path]
         raise ClusterError("No cluster exists here yet: start one with `retinue start`.")
     if parsed.node == PROXY.name:
         return {PROXY.name: cluster.data_dir / PROXY.log_name}
-    labels = local_labels(cluster)
-    return {labels.get(name, name): cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
+    return {cluster.display_name(name): cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
 
 
 def _logs(parsed: argparse.Namespace) -> int:
@@ -494,12 +489,11 @@ def show_started(
     def show() -> None:
         if page is not None:
             output.print_line(f"Watch it in a browser: {page.address}")
-        labels = local_labels(cluster)
-        called = ", ".join(labels.get(name, name) for name in started)
+        called = ", ".join(map(cluster.display_name, started))
         output.print_line(f"Started {called}." if started else "All nodes were already running.")
         for node in nodes:
             state = node.state if node.pid else "not running"
-            output.print_line(f"  {labels.get(node.name, node.name):<10}  {node.role:<9}  {node.url}  {state}")
+            output.print_line(f"  {cluster.display_name(node.name):<10}  {node.role:<9}  {node.url}  {state}")
         if proxy is not None:
             password = " (the password is a token)" if cluster.leader_settings.needs_token else ""
             output.print_line(f"Proxy for Redis clients{password}: {proxy.url()}")

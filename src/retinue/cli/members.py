@@ -144,4 +144,5 @@ def _report(parsed: argparse.Namespace, to: ChosenCluster, response: Mapping[str
 def _stop_removed(to: ChosenCluster) -> None:
     if (cluster := _local_cluster(to)) is not None:
         for name in cluster.follow_members():
-            output.note(f"Stopped the local process of {name}. Its data is still in {cluster.data_dir / name}.")
+            called = cluster.display_name(name)
+            output.note(f"Stopped the local process of {called}. Its data is still in {cluster.data_dir / name}.")

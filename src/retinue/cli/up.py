@@ -81,7 +81,7 @@ def _watch_live(cluster: Cluster, stop: threading.Event) -> None:
     with _single_keys() as next_key, Live(auto_refresh=False) as live:
         while not stop.is_set():
             nodes = cluster.status()
-            table = output.table(COLUMNS, [_cells(number, node) for number, node in enumerate(nodes)])
+            table = output.table(COLUMNS, [_cells(cluster, number, node) for number, node in enumerate(nodes)])
             live.update(Group(table, Text(output.safe(message))), refresh=True)
             key = next_key(REFRESH_S)
             if key == "q":
@@ -90,9 +90,9 @@ def _watch_live(cluster: Cluster, stop: threading.Event) -> None:
                 message = _restart(cluster, nodes[int(key)].name)
 
 
-def _cells(number: int, node: NodeStatus) -> list[str]:
+def _cells(cluster: Cluster, number: int, node: NodeStatus) -> list[str]:
     values = (node.trusted, node.lag_versions, node.url, node.pid)
-    return [str(number), node.name, node.role, node.state, *map(output.format_value, values)]
+    return [str(number), cluster.display_name(node.name), node.role, node.state, *map(output.format_value, values)]
 
 
 def _watch_lines(cluster: Cluster, stop: threading.Event, *, as_json: bool) -> None:
@@ -103,7 +103,8 @@ def _watch_lines(cluster: Cluster, stop: threading.Event, *, as_json: bool) -> N
             state = (node.state, node.role, node.pid)
             if last_states.get(node.name) != state:
                 last_states[node.name] = state
-                text = f"{node.name}: {node.state}, {node.role}, {node.url}, pid {output.format_value(node.pid)}"
+                name, pid = cluster.display_name(node.name), output.format_value(node.pid)
+                text = f"{name}: {node.state}, {node.role}, {node.url}, pid {pid}"
                 encoded = output.safe_json(msgspec.structs.asdict(node) | {"role": json_role(node)}, indent=None)
                 print(encoded if as_json else output.safe(text), flush=True)
         stop.wait(REFRESH_S)
@@ -114,7 +115,7 @@ def _restart(cluster: Cluster, name: str) -> str:
         cluster.launch([name])
     except RetinueError as error:
         return error.detail
-    return f"{name} was restarted."
+    return f"{cluster.display_name(name)} was restarted."
 
 
 @contextmanager
