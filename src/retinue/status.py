@@ -130,6 +130,9 @@ class Status(Struct, frozen=True, kw_only=True):
     max_data_bytes: Annotated[
         int, _about("Size of the data above which writes that add to it are refused; 0 for no limit")
     ] = 0
+    data_limit_refusal_s: Annotated[
+        float | None, _about("Seconds since this node last refused a write at max_data_bytes; null if it never has")
+    ] = None
     pending_writes: Annotated[int, _about("Writes waiting for their quorum")] = 0
     watchers: Annotated[int, _about("Open watches on this node")] = 0
     write_quorum: Annotated[int, _about("Followers that must acknowledge a write")]

@@ -121,6 +121,11 @@ class MemoryMonitor:
         """The limit in force; 0 for none."""
         return self._limit.max_bytes
 
+    @property
+    def since_refusal_s(self) -> float | None:
+        """The time since the limit last refused a write; `None` if it never has."""
+        return None if self._limit.refused_at_s is None else round(time.monotonic() - self._limit.refused_at_s, 3)
+
     def _set_limit(self) -> None:
         driver = self._driver
         self._members = driver.members

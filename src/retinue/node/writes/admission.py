@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 
 from retinue.core.collection import encode_patch
@@ -98,7 +100,11 @@ class Admission:
         for _, content in writes:
             if isinstance(content, PatchContent):
                 content.patch.base.open()  # Undo a large patch now, while the step is announced.
-        return Reason.TOO_LARGE if is_too_large else Reason.DATA_LIMIT
+        return Reason.TOO_LARGE if is_too_large else self._refuse_at_data_limit()
+
+    def _refuse_at_data_limit(self) -> Reason:
+        self._data_limit.refused_at_s = time.monotonic()
+        return Reason.DATA_LIMIT
 
     def check_solo(self, write: SoloWrite, leadership: Leadership) -> Result | None:
         """Charge a solo write, or return its refusal."""
@@ -107,7 +113,10 @@ class Admission:
         elif self._data_limit.admit_solo(write):
             return None
         else:  # A leader without its quorum may have a successor with room.
-            reason = leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum) or Reason.DATA_LIMIT
+            reason = (
+                leadership.reason_to_refuse(None, leadership.reachable, leadership.quorum)
+                or self._refuse_at_data_limit()
+            )
         self._host.on_refused(1)
         return leadership.refusal(reason, leadership.quorum)
 

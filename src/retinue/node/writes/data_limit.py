@@ -43,6 +43,8 @@ class DataLimit:
         """The limit; 0 for none. A change takes effect at the next `recount`."""
         self.spare_bytes = 0
         """What may be charged before the limit is near; negative from then on. The fast paths charge it directly."""
+        self.refused_at_s: float | None = None
+        """When the limit last refused a write, by the monotonic clock."""
         self._replica = replica
         self._near_bytes = 0
         self._recounted_bytes = 0
