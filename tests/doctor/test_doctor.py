@@ -12,14 +12,14 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 import pytest
 
-from retinue import LocalCluster
+from retinue import Client, LocalCluster
 from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from retinue.errors import Unreachable
+from retinue.errors import DataLimitReached, Unreachable
 from tests.cluster.conftest import start_cluster  # noqa: F401
 from tests.releases.test_rolling_upgrade import old_source  # noqa: F401
 from tests.waiting import wait_until
@@ -140,6 +140,23 @@ def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, setting
     )
     [message] = [each.message for each in diagnose(survey) if each.check == check]
     assert "follower2" in message
+
+
+def test_a_store_that_refuses_writes_at_its_data_limit_is_not_called_ok(start_cluster, doctor, capsys):  # noqa: F811
+    url = start_cluster(0, max_data_bytes=1 << 20).url("leader")
+    with Client(url) as client:
+        client.put("large", "x" * 990_000)
+        assert doctor(url)[1].startswith("ok ")
+        with pytest.raises(DataLimitReached):
+            client.put("more", "x" * 100_000)
+        code, text = doctor(url)
+        assert code == 7
+        assert re.match(r"FULL .*; writes that add data are refused\nwarn .* refused a write \d+ s ago", text)
+        assert doctor(url, "--wait", "20")[0] == main(["status", "--url", url]) == 0
+        assert "last write refused at max_data_bytes" in capsys.readouterr().out
+        client.delete("large")
+    code, text = doctor(url)
+    assert (code, text[:3]) == (0, "ok ")
 
 
 def test_halfway_through_a_change_of_a_setting_the_cure_goes_on_and_ends_with_the_leader(start_cluster):  # noqa: F811

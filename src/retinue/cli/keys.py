@@ -278,6 +278,8 @@ def _problem_lines(status: Mapping[str, Any]) -> Iterator[str]:
         yield str(status["cluster_conflict"])
     if status.get("why_not_serving"):
         yield str(status["why_not_serving"])
+    if status.get("data_limit_refusal_s") is not None:
+        yield f"last write refused at max_data_bytes: {status['data_limit_refusal_s']:.0f} s ago"
     if status.get("disk_low"):
         yield "low disk space: writes are refused"
 

@@ -12,7 +12,7 @@ import msgspec
 from retinue import parsing
 from retinue.cli import destination, output, precedence
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
-from retinue.cli.doctor.diagnosis import diagnose, summary
+from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.lookup import DEFAULT_URL, running_cluster
@@ -105,7 +105,9 @@ def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str
 
 
 def _show(survey: Survey, findings: list[Finding]) -> None:
-    if all(finding.level != "wrong" for finding in findings):
+    if is_store_full(survey):
+        print(output.safe(f"FULL   {summary(survey)}"))
+    elif all(finding.level != "wrong" for finding in findings):
         print(output.safe(f"ok     {summary(survey)}"))
     for finding in findings:
         print(output.safe(f"{'WRONG' if finding.level == 'wrong' else 'warn':<7}{finding.problem}"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from retinue.cli.doctor.availability import check_availability
 from retinue.cli.doctor.cures import Finding
 from retinue.cli.doctor.gathering import Survey
-from retinue.cli.doctor.risks import check_risks
+from retinue.cli.doctor.risks import check_risks, is_full
 from retinue.cli.doctor.survivors import voters_needed
 
 
@@ -25,4 +25,10 @@ def summary(survey: Survey) -> str:
     return (
         f"{len(survey.nodes)} of {len(survey.members)} nodes, {' and '.join(releases)}, "
         f"{'encrypted' if is_encrypted else 'not encrypted'}; {spare or 'none'} may fail"
+        + ("; writes that add data are refused" if is_store_full(survey) else "")
     )
+
+
+def is_store_full(survey: Survey) -> bool:
+    """Whether the leader refuses writes at its data limit."""
+    return any(is_full(report.status) for report in survey.nodes.values())
