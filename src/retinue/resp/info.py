@@ -174,7 +174,12 @@ def _cpu(server: RespServer) -> Section:
 
 
 def _command_counts(server: RespServer) -> Section:
-    return {f"cmdstat_{name}": f"calls={count}" for name, count in server.calls.items() if count and name != "unknown"}
+    """Monitoring agents fail on a line without the times, which are not measured here."""
+    return {
+        f"cmdstat_{name}": f"calls={count},usec=0,usec_per_call=0.00"
+        for name, count in server.calls.items()
+        if count and name != "unknown"
+    }
 
 
 def _error_counts(server: RespServer) -> Section:
