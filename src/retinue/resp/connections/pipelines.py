@@ -26,7 +26,7 @@ def take_turn(connection: RespConnection, ends_s: float) -> None:
     requests = connection.requests
     backlog, parser = requests.backlog, requests.parser
     while not connection.closed:
-        while backlog and (_start_again if requests.restarts else dispatch.start)(connection, backlog[0]):
+        while backlog and dispatch.start(connection, backlog[0]):
             connection.scheduler.turn_ends_s = ends_s
             if backlog:  # Closing the connection empties the backlog.
                 request = backlog.popleft()
@@ -46,18 +46,6 @@ def take_turn(connection: RespConnection, ends_s: float) -> None:
         connection.resume_reading()
     if not (connection.slots or backlog or requests.unparsed):
         connection.schedule_flush()
-
-
-def _start_again(connection: RespConnection, arguments: list[bytes]) -> bool:
-    """Start a request that was rewound, without counting it a second time."""
-    server = connection.server
-    calls, errors = server.calls.copy(), server.errors.copy()
-    if not dispatch.start(connection, arguments):
-        return False
-    server.calls.update(calls)
-    if connection.requests.restarts.pop():
-        server.errors.update(errors)
-    return True
 
 
 def _take_chunk(connection: RespConnection, ends_s: float) -> bool:

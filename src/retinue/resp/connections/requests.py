@@ -23,7 +23,7 @@ NO_INPUT = memoryview(b"")
 class RequestBuffer:
     """What one client has sent, and has not started yet."""
 
-    __slots__ = ("_client_id", "_server", "backlog", "in_flight_bytes", "is_rewound", "parser", "restarts", "unparsed")
+    __slots__ = ("_client_id", "_server", "backlog", "in_flight_bytes", "is_rewound", "parser", "unparsed")
 
     def __init__(self, server: RespServer, client_id: int) -> None:
         self._server, self._client_id = server, client_id
@@ -35,9 +35,7 @@ class RequestBuffer:
         self.in_flight_bytes = 0
         """Bytes parsed for the requests in flight; an upper bound, reset when none is left."""
         self.is_rewound = False
-        """The current pipeline was rewound (`rewind.py`). That happens only once, since each start costs work."""
-        self.restarts: list[bool] = []
-        """For each rewound request, the next one last: whether its first start has counted an error."""
+        """The current pipeline was rewound (`rewind.py`). Once is enough, since the statistics count each start."""
 
     def parse(self, size_bytes: int) -> None:
         """Move about so much of the unparsed input to the backlog."""

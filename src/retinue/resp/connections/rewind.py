@@ -29,7 +29,6 @@ def rewind_if_over_budget(current: Slot) -> None:
     for slot in rewound:
         if hasattr(slot, "request"):
             connection.requests.backlog.appendleft(slot.request)
-            connection.requests.restarts.append((slot.reply or b"").startswith(b"-"))
             slot.withdraw()
     slots.extend(slot for slot in later[first:] if not hasattr(slot, "request"))  # Messages to a subscriber stay.
     connection.discard()
