@@ -37,9 +37,8 @@ def test_commands_and_errors_are_counted_on_every_route(start_leader, connect, o
     assert counts(served, "max_connections") == {"": 1000}
 
     client = open_client(served)
-    assert client.info("commandstats")["cmdstat_set"] == {"calls": 7, "usec": 0, "usec_per_call": 0}
     info = client.info()
-    assert (info["errorstat_WRONGTYPE"], "cmdstat_set" in info) == ({"count": 3}, False)
+    assert info["errorstat_WRONGTYPE"] == {"count": 3}
     assert info["total_error_replies"] == sum(counts(served, "resp_errors_total").values())
 
 

@@ -173,15 +173,6 @@ def _cpu(server: RespServer) -> Section:
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
-def _command_counts(server: RespServer) -> Section:
-    """Monitoring agents fail on a line without the times, which are not measured here."""
-    return {
-        f"cmdstat_{name}": f"calls={count},usec=0,usec_per_call=0.00"
-        for name, count in server.calls.items()
-        if count and name != "unknown"
-    }
-
-
 def _error_counts(server: RespServer) -> Section:
     return {f"errorstat_{code}": f"count={count}" for code, count in server.errors.items() if count}
 
@@ -203,7 +194,6 @@ _SECTIONS: dict[str, Callable[[RespServer], Section]] = {
     "Replication": _replication,
     "CPU": _cpu,
     "Modules": lambda _: {},
-    "Commandstats": _command_counts,
     "Errorstats": _error_counts,
     "Cluster": lambda _: {"cluster_enabled": 0},
     "Keyspace": _keyspace,
@@ -211,11 +201,9 @@ _SECTIONS: dict[str, Callable[[RespServer], Section]] = {
 
 
 def sections(server: RespServer, wanted: Collection[str]) -> str:
-    """The reply to INFO: the sections with these lower-case names, or all. As in Redis, `default` lacks one."""
-    if {"all", "everything"} & set(wanted):
+    """The reply to INFO: the sections with these lower-case names, or all."""
+    if not wanted or {"all", "default", "everything"} & set(wanted):
         wanted = [title.lower() for title in _SECTIONS]
-    elif not wanted or "default" in wanted:
-        wanted = [*wanted, *(title.lower() for title in _SECTIONS if title != "Commandstats")]
     return "\r\n".join(
         f"# {title}\r\n" + "".join([f"{field}:{value}\r\n" for field, value in section(server).items()])
         for title, section in _SECTIONS.items()
