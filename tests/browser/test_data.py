@@ -11,6 +11,7 @@ from retinue import LocalCluster
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.lab.theory import delay_dist, latency_dist
+from retinue.live.canvas import PAINTED
 from retinue.settings import Settings
 from tests.browser.test_page import AXE
 from tests.dashboard.test_process import dashboard
@@ -55,7 +56,7 @@ def listed(page):
 
 
 def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(cluster, client, address, open_page):
-    client.mset({f"canvas/{x},{y}": 1 for x in range(16) for y in range(8)})
+    client.mset(dict.fromkeys(PAINTED, 1))
     reader = open_page(address)
     page = reader.page
     reader.reads("Six questions")
@@ -84,6 +85,21 @@ def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(
     reader.begin("Free play")
     expect(page.locator("#data")).to_be_hidden()
     expect(page.locator("#quorums")).to_be_visible()
+
+
+@pytest.mark.long
+def test_after_a_story_the_view_waits_for_the_first_write_and_not_for_a_key_of_the_picture(client, address, open_page):
+    client.mset(dict.fromkeys(PAINTED, 1))
+    reader = open_page(address)
+    page = reader.page
+    reader.begin("Free play")
+    with page.expect_request(re.compile("previews")) as first:
+        page.get_by_role("button", name="Your data").click()
+    assert "canvas=0" in first.value.url
+    expect(page.locator("#key-note")).to_have_text("No keys here.")
+    expect(page.locator("#data-text")).to_contain_text("color has no value.")
+    client.set("canvas/logo", "mine")
+    listed(page).to_have_text(["canvas/logo"])
 
 
 @pytest.mark.long

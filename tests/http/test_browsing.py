@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from retinue.core.collection import LIST
 from retinue.core.names import TAKEN_JOBS_NAME
+from retinue.live.canvas import PAINTED
 from retinue.node.status.keyspace import REMEMBERED
 from retinue.node.status.previews import VALUE_CHARACTERS, escaped, unescaped
 from tests.http.patches import put_patch
@@ -119,12 +120,15 @@ def test_a_page_may_begin_after_a_long_key_that_is_gone(served, client):
     assert report(served, key=long_key)["item"] is None
 
 
-def test_the_keys_of_the_stories_can_be_left_out(served, client):
-    client.mset(dict.fromkeys(["a", "canvas", "canvas/0,0", "canvas/1,0", "canvas0", "color"], 1))
-    assert keys(served, canvas=0) == ["a", "canvas", "canvas0", "color"]
-    assert keys(served, canvas=0, prefix="ca", after="canvas") == ["canvas0"]
-    assert keys(served, prefix="canvas/") == ["canvas/0,0", "canvas/1,0"]
-    assert get(served, "/keyspace")["canvas_keys"] == 2
+def test_the_keys_of_the_stories_can_be_left_out_and_hide_no_others(served, client):
+    own = ["a", "canvas", "canvas/1.png", "canvas/logo", "canvas0", "color"]
+    client.mset(dict.fromkeys([*own, *PAINTED], 1))
+    assert keys(served, canvas=0) == own
+    pages = [get(served, "/previews", canvas=0, limit=2, after=after) for after in ("A", "canvas", "canvas/logo")]
+    assert [item["key"] for page in pages for item in page["items"]] == own
+    assert [page["next"] for page in pages] == ["canvas", "canvas/logo", None]
+    assert keys(served, prefix="canvas/1,", limit=2) == ["canvas/1,0", "canvas/1,1"]
+    assert get(served, "/keyspace")["canvas_keys"] == len(PAINTED)
 
 
 def test_internal_rows_stay_hidden_and_reading_writes_nothing(host, served, client):

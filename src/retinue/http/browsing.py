@@ -13,7 +13,7 @@ from msgspec import UNSET, Meta, Struct
 from retinue.http.keys import PAGE_DEFAULT
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, NodeRole
-from retinue.live.canvas import PAINTED, PAINTED_PREFIX
+from retinue.live.canvas import PAINTED
 from retinue.node.status import keyspace, previews
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class PreviewsQuery(DatabaseQuery):
     prefix: Maybe[Escaped] = UNSET
     after: Maybe[Escaped] = UNSET
     limit: Maybe[Annotated[int, Meta(ge=1, le=PAGE_LIMIT)]] = UNSET
-    canvas: Maybe[Annotated[Literal[0, 1], Meta(description="0: leave out the keys below `canvas/`.")]] = UNSET
+    canvas: Maybe[Annotated[Literal[0, 1], Meta(description="0: leave out the live page's picture.")]] = UNSET
 
 
 class ReplicasQuery(DatabaseQuery):
@@ -80,7 +80,7 @@ class Keyspace(Struct):
 async def list_previews(request: NodeRequest) -> Response:
     """List all kinds of keys in order, each with the beginning of its value as text."""
     query = request.query(PreviewsQuery)
-    without = "" if query.get("canvas", 1) else PAINTED_PREFIX
+    without = frozenset[str]() if query.get("canvas", 1) else PAINTED.keys()
     prefix, limit = query.get("prefix", ""), query.get("limit", PAGE_DEFAULT)
     return JsonResponse(await previews.page(request.node, request.db, prefix, query.get("after"), limit, without))
 

@@ -20,8 +20,7 @@ from retinue.core.names import is_internal
 from retinue.live.events import CELLS
 
 COLUMNS = 16
-PAINTED_PREFIX = "canvas/"
-PAINTED = {f"{PAINTED_PREFIX}{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
+PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
 
 
 def shade_of(value: bytes) -> int:

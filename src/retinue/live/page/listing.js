@@ -67,7 +67,7 @@ export class Listing {
 
   /** The stories' keys would fill the first pages, so they are listed only when their prefix is given. */
   get #foldsCanvas() {
-    return this.#canvasKeys > 0 && this.#db === 0 && !this.#prefix.value.startsWith(CANVAS);
+    return this.#db === 0 && !this.#prefix.value.startsWith(CANVAS);
   }
 
   /**
@@ -122,7 +122,7 @@ export class Listing {
     setText(byId("page-number"), `page ${this.#afters.length + 1}`);
     const none = prefix ? "No key begins with that." : "No keys here.";
     setText(byId("key-note"), this.poll.problem || (items.length ? "" : none));
-    byId("canvas-keys").hidden = !(page && this.#foldsCanvas && CANVAS.startsWith(prefix));
+    byId("canvas-keys").hidden = !(page && this.#canvasKeys && this.#foldsCanvas && CANVAS.startsWith(prefix));
     setText(byId("canvas-keys"), `Show the ${counted(this.#canvasKeys, "key")} of the stories, in ${CANVAS}`);
   }
 

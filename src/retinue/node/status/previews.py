@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Set
 from itertools import chain
 from typing import Annotated
 
@@ -160,27 +160,21 @@ def _words(encoded: bytes) -> bytes:
 # --- reads ---
 
 
-async def page(node: Node, db: int, prefix: str, after: str | None, limit: int, without: str = "") -> PreviewPage:
-    """The committed keys with `prefix` above `after`, except the text keys that begin with `without`."""
+async def page(
+    node: Node, db: int, prefix: str, after: str | None, limit: int, without: Set[str] = frozenset()
+) -> PreviewPage:
+    """The committed keys with `prefix` above `after`, except those with the few names in `without`."""
     await node.sort_keys()
     database, wanted = node.names.databases[db], unescaped(prefix)
     ranges = database.ranges(wanted)
     if wanted.decode(errors="ignore").encode() != wanted:
         ranges = [each for each in ranges if each[0].startswith(database.binary_prefix)]
-    if without:
-        ((start, end),) = database.text_ranges(without)
-        ranges = [part for each in ranges for part in _outside(*each, start, end or "")]
-    found = node.page_in(ranges, None if after is None else _name_of(node, database, after), limit, math.inf)
-    following = None if found.next is None else key_text(node.names, found.next)
-    return PreviewPage(await node.tasks.run(_previews(node.names, found.items)), following)
-
-
-def _outside(start: str, end: str | None, gap_start: str, gap_end: str) -> Iterator[tuple[str, str | None]]:
-    """The parts of a range before and after a gap."""
-    if start < gap_start:
-        yield start, gap_start if end is None else min(end, gap_start)
-    if end is None or end > gap_end:
-        yield max(start, gap_end), end
+    after_name = None if after is None else _name_of(node, database, after)
+    found = node.page_in(ranges, after_name, limit + len(without), math.inf)
+    rows = [(name, row) for name, row in found.items if name not in without]
+    last = rows[limit - 1][0] if len(rows) > limit else found.next
+    following = None if last is None else key_text(node.names, last)
+    return PreviewPage(await node.tasks.run(_previews(node.names, rows[:limit])), following)
 
 
 def _previews(names: Names, rows: list[tuple[str, Row]]) -> Generator[None, None, list[Preview]]:
