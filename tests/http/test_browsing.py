@@ -73,6 +73,7 @@ def test_every_type_has_a_preview(served, client):
     assert (string["size_bytes"], string["version"]) == (7, get(served, "/kv/string")["version"])
     assert 500_000 < string["ttl_ms"] <= 600_000
     assert (items["hash"]["size_bytes"], items["hash"]["ttl_ms"]) == (4, None)
+    assert items["zset"]["size_bytes"] == len("first" + "last") + 2 * 8
     assert not any(item["truncated"] for item in items.values())
 
 

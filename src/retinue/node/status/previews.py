@@ -34,6 +34,8 @@ _ELEMENTS = VALUE_CHARACTERS // len(", ") + 2
 _ENTRY_BYTES = 64 << 10
 """Of a larger entry of a stream, only the first field and value are decoded."""
 
+_SCORE_BYTES = 8
+
 _ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
 _LONG_KEY = re.compile(r"((?:[^\\]|\\[\\x])*)\\#([0-9a-f]{8})")
 _HEADER_BYTES = {0xC4: 2, 0xC5: 3, 0xC6: 5}
@@ -45,7 +47,7 @@ class Preview(Struct):
 
     key: str
     type: Annotated[str, Meta(description="`string`, `hash`, `set`, `zset`, `list` or `stream`.")]
-    size_bytes: Annotated[int, Meta(description="The length of a string, or of all elements.")]
+    size_bytes: Annotated[int, Meta(description="The length of a string, or of all elements; a score has 8 bytes.")]
     count: Annotated[int | None, Meta(description="The number of elements; null for a string.")]
     ttl_ms: Annotated[int | None, Meta(description="The time until it expires; null if it does not.")]
     version: int
@@ -109,7 +111,8 @@ def _preview(names: Names, name: str, row: Row) -> Preview:
     if isinstance(row, CollectionRow):
         collection = row.collection
         count = collection.count if row.encoding <= LIST else Stream(collection).length
-        size_bytes, beginning = collection.own_bytes, _joined(_elements(collection))
+        size_bytes = collection.own_bytes + (count * _SCORE_BYTES if row.encoding == ZSET else 0)
+        beginning = _joined(_elements(collection))
     else:
         size_bytes, count, beginning = len(row.value), None, row.value[:_VALUE_BYTES]
     return Preview(
