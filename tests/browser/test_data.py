@@ -67,6 +67,7 @@ def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(
     expect(page.locator("#replicas .address").first).to_have_text(cluster.leader.http.url)
 
     cluster.leader("PATCH", "/config", {"cut": ["follower2"]}).checked()
+    expect(page.locator("#replicas .lag")).to_have_text(["takes the writes", "no lag", "nothing missed yet"])
     client.set("color", "green")
     values(page).to_have_text(["green", "green", "blue"])
     expect(page.locator("#replicas .old.fault")).to_contain_text(re.compile(r"follower 2unreachable.*old.*lag 1 "))
@@ -176,6 +177,8 @@ def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
             expect(page.locator("#replicas .role").first).to_have_text("down")
             expect(page.locator("#replicas .role", has_text="leader")).to_have_count(1)
             expect(page.locator("#key-rows .value")).to_have_text("green")
+            nodes.leader.kill()
+            expect(page.locator("#replicas .lag")).to_have_text(["lag unknown"] * 3)
             page.close()
 
 

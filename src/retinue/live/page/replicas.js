@@ -138,7 +138,9 @@ function cardOf(member, status, reports, newest) {
   const follower = status.followers.find(({ name }) => name === member.name);
   const seen = follower?.state === "unreachable" ? "unreachable" : FAULTS[follower?.state ?? ""];
   const fault = FAULTS[report?.state ?? ""] ?? seen ?? "";
-  const node = { member, role: isLeader ? "leader" : "follower", lag: isLeader ? "" : lagOf(member, status), fault };
+  const leads = fault ? "was the leader" : "takes the writes";
+  const lag = isLeader ? leads : lagOf(member, status, fault);
+  const node = { member, role: isLeader ? "leader" : "follower", lag, fault };
   if (report?.problem !== undefined) return { ...node, item: undefined, isOld: false, note: report.problem };
   if (report && newest) {
     const old = isOld(report, newest);
@@ -156,12 +158,13 @@ function cardOf(member, status, reports, newest) {
 /**
  * @param {Member} member
  * @param {Status} status
+ * @param {string} fault
  */
-function lagOf({ name }, status) {
+function lagOf({ name }, status, fault) {
   const follower = status.followers.find((each) => each.name === name);
   const versions = name === status.node ? status.lag.versions : follower?.lag_versions;
-  if (versions === undefined) return "lag unknown";
-  if (!versions) return "no lag";
+  if (versions === undefined || !status.leader) return "lag unknown";
+  if (!versions) return fault ? "nothing missed yet" : "no lag";
   const ms = follower?.state === "unreachable" ? 0 : follower?.lag_ms; // that time restarts with each attempt to connect
   return `lag ${counted(versions, "version")}${ms ? `, ${duration(ms)}` : ""}`;
 }
@@ -181,7 +184,7 @@ function makeCard() {
     setText(value, item ? valueText(item) : item === null ? "no value" : "unknown");
     value.parentElement.classList.toggle("long", value.textContent.length > 14);
     setText(note, card.note);
-    setText(lag, card.lag || "takes the writes");
+    setText(lag, card.lag);
     setText(address, member.url);
     for (const each of [name, value, note, address]) each.title = each.textContent;
   };
