@@ -104,6 +104,17 @@ def test_after_a_story_the_view_waits_for_the_first_write_and_not_for_a_key_of_t
 
 
 @pytest.mark.long
+def test_data_can_be_added_to_the_printed_address_and_to_that_of_an_open_page(address, open_page):
+    reader = open_page(f"{address}#data")
+    page = reader.page
+    expect(page.locator("#data")).to_be_visible()
+    reader.begin("Free play")
+    expect(page.locator("#data")).to_be_hidden()
+    page.goto(f"{page.url}#data")
+    expect(page.locator("#data")).to_be_visible()
+
+
+@pytest.mark.long
 def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client, address, open_page):
     odd = {"../a%2F#": "<img src=x>", "<b>x</b>": b"\xff\x00", "a\u202eb": "y" * 100_000, "z" * 5000: "long"}
     client.mset(odd)

@@ -132,11 +132,12 @@ class App {
 addEventListener("hashchange", () => location.hash.includes("token=") && location.reload());
 
 const wanted = /story=(\d)/.exec(location.hash)?.[1] ?? (location.hash === "#free" ? 99 : 1);
-const wantsData = /^#data\b/.test(location.hash);
+const wantsData = /#data\b/.test(location.hash);
 const real = await LiveCluster.find();
 const app = new App(real);
 await app.use(real ?? new Simulation());
 app.guide.welcome(wanted - 1);
 if (wantsData) app.data.open();
 else if (real && Number(wanted) === 1) app.data.awaitKeys();
+addEventListener("hashchange", () => location.hash.endsWith("#data") && app.data.open());
 app.frame(performance.now());
