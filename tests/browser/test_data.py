@@ -115,6 +115,25 @@ def test_data_can_be_added_to_the_printed_address_and_to_that_of_an_open_page(ad
 
 
 @pytest.mark.long
+def test_free_play_follows_a_simulated_story_and_the_view(address, open_page):
+    reader = open_page(address)
+    reader.begin("Copies")
+    reader.reads("Each square is a key")
+    expect(reader.page.locator("#quorum :checked")).to_have_value("3")
+    reader.begin("Your data")
+    expect(reader.page.locator("#replicas li")).to_have_count(3)
+    reader.begin("Free play")
+    reader.reads("Each write waits for the fastest of two")
+
+
+@pytest.mark.long
+def test_free_play_beside_a_single_node_is_simulated(start_leader, open_page):
+    reader = open_page(f"{start_leader().http.url}/#free")
+    reader.reads("Each write waits for")
+    expect(reader.page.locator("#source")).to_contain_text("simulated")
+
+
+@pytest.mark.long
 def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client, address, open_page):
     odd = {"../a%2F#": "<img src=x>", "<b>x</b>": b"\xff\x00", "a\u202eb": "y" * 100_000, "z" * 5000: "long"}
     client.mset(odd)

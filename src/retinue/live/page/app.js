@@ -54,6 +54,7 @@ class App {
     this.source?.close();
     this.source = source;
     this.#forget();
+    this.view.scene = null;
     return new Promise((seen) => {
       source.connect((name, data) => {
         if (source !== this.source) return;
@@ -67,9 +68,9 @@ class App {
     return this.use(this.source instanceof Simulation ? this.source : new Simulation());
   }
 
-  /** The cluster of this page, whatever is allowed there; a simulated cluster if it has none. */
+  /** The cluster of this page, whatever is allowed there; a simulated cluster if it has none, or none with followers. */
   own() {
-    return this.real ? this.use(this.real) : this.simulate();
+    return this.real?.hello.members.length > 1 ? this.use(this.real) : this.simulate();
   }
 
   /** The real cluster if a story may be told there; else a simulated cluster. `breaks`: it acts on nodes. */
