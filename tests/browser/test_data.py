@@ -212,6 +212,21 @@ def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
             page.close()
 
 
+@pytest.mark.long
+def test_a_page_whose_token_is_revoked_shows_nothing_of_the_data(browser):
+    with LocalCluster(2, tls=True, require_token=True) as nodes, redis.from_url(nodes.redis_url) as client:
+        client.rpush("jobs", "first")
+        with closing(browser.new_page(ignore_https_errors=True)) as page:
+            page.goto(f"{nodes.leader.url}/#token={read_token(nodes)}")
+            expect(page.locator("#lists li")).to_contain_text("jobs")
+            values(page).to_have_text(["first"] * 2)
+            call(nodes.leader.url, "DELETE", "/tokens/viewer", token=nodes.token, ca=nodes.ca_file).checked()
+            expect(page.locator("#data-text")).to_contain_text("needs a token")
+            gone = re.compile("jobs|first|would be here")
+            expect(page.locator("#data")).not_to_contain_text(gone, use_inner_text=True)
+            expect(page.locator(".summary dd")).to_have_text(["\N{EN DASH}"] * 3)
+
+
 def read_token(nodes):
     body = {"name": "viewer", "role": "read"}
     return (

@@ -25,7 +25,7 @@ export class DataPanel {
       (body) => {
         // While no leader responds, the members are still known, but their lag is not.
         replicas.status = body ?? (replicas.status && { ...replicas.status, node: "", leader: null, followers: [] });
-        if (body) usage.showSize(body);
+        usage.showSize(body);
       },
     );
     /** @type {Poll<Keyspace>} */
@@ -34,9 +34,8 @@ export class DataPanel {
       PAUSE_MS,
       (body) => {
         if (!this.isOpen) return this.#openIfUsed(body);
-        if (!body) return;
         usage.showKeyspace(body);
-        listing.showDatabases(body);
+        if (body) listing.showDatabases(body);
       },
     );
     this.polls = [status, this.keyspace, listing.poll, replicas.poll];

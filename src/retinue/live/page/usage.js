@@ -8,6 +8,7 @@ import { grouped } from "./words.js";
 /** @import { Key, Keyspace, Report, Status } from "./reports.js" */
 /** @typedef {Key & { length: number, change: number, seen: number }} List */
 
+const UNKNOWN = "–";
 const RATE_WINDOW_S = 2;
 const MOST_LISTS = 5; // so many a node reports
 const DRAINED_MS = 10000; // an empty list does not exist, but it is shown for so long
@@ -32,8 +33,10 @@ export class Usage {
     );
   }
 
-  /** @param {Status} status */
-  showSize({ data_bytes: bytes = 0, max_data_bytes: limit = 0 }) {
+  /** @param {Status | null} status */
+  showSize(status) {
+    if (!status) return setText(byId("data-size"), UNKNOWN);
+    const { data_bytes: bytes = 0, max_data_bytes: limit = 0 } = status;
     const isFull = limit > 0 && bytes >= limit;
     setText(byId("data-size"), size(bytes));
     setText(byId("data-limit"), limit ? `${isFull ? "full, limit" : "of at most"} ${size(limit)}` : "data, no limit");
@@ -57,13 +60,19 @@ export class Usage {
       http += (now.http_commands - then.http_commands) / (now.uptime_s - then.uptime_s);
       redis += (now.redis_commands - then.redis_commands) / (now.uptime_s - then.uptime_s);
     }
-    setText(byId("commands"), grouped(Math.round(http) + Math.round(redis)));
-    setText(byId("commands-by"), `(${grouped(http)} HTTP, ${grouped(redis)} Redis)`);
+    setText(byId("commands"), reports.length ? grouped(Math.round(http) + Math.round(redis)) : UNKNOWN);
+    setText(byId("commands-by"), reports.length ? `(${grouped(http)} HTTP, ${grouped(redis)} Redis)` : "");
     setText(byId("commands-on"), reports.length === 1 ? ", on this node" : "");
   }
 
-  /** @param {Keyspace} keyspace */
-  showKeyspace({ keys, lists }) {
+  /** @param {Keyspace | null} keyspace */
+  showKeyspace(keyspace) {
+    if (!keyspace) {
+      setText(byId("key-count"), UNKNOWN);
+      byId("no-lists").hidden = true;
+      return this.rows.show([]);
+    }
+    const { keys, lists } = keyspace;
     const count = keys.reduce((sum, each) => sum + each);
     setText(byId("key-count"), grouped(count));
     setText(byId("key-count-says"), count === 1 ? "key" : "keys");
