@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import expect
 
+from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.dashboard import process
@@ -118,6 +119,18 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
     assert reader.number("lost") == 1
     reader.press("Play freely")
     reader.reads("Each write waits for the third of five.")
+
+
+@pytest.mark.long
+def test_the_fire_warns_of_a_key_in_any_database(dashboard: str, open_page: OpenPage) -> None:
+    url, _, token = dashboard.partition("/#token=")
+    call(url, "PUT", "/kv/session?db=2", {"value": "mine"}, token=token).checked()
+    try:
+        reader = open_page(dashboard)
+        reader.begin("Fire")
+        reader.reads("This cluster holds keys that are not of the picture.")
+    finally:
+        call(url, "DELETE", "/kv/session?db=2", token=token).checked()
 
 
 @pytest.mark.long

@@ -1,6 +1,6 @@
 // The page is a function of one moment: events fill the history, `Moment` says which moment is shown, `View` draws it.
 
-import { DataPanel } from "./data.js";
+import { DataPanel, hasOwnKeys } from "./data.js";
 import { Guide } from "./guide.js";
 import { History } from "./history.js";
 import { Latencies } from "./latencies.js";
@@ -84,8 +84,8 @@ class App {
   /** Whether the cluster has other keys than those of the picture. */
   async isValuable() {
     if (this.source instanceof Simulation) return false;
-    const { body } = await this.source.request("GET", "/kv?limit=200");
-    return !body.items?.every(({ key }) => key.startsWith("canvas/"));
+    const { status, body } = await this.source.request("GET", "/keyspace");
+    return status !== 200 || hasOwnKeys(body);
   }
 
   frame(wall) {

@@ -11,6 +11,12 @@ import { Usage } from "./usage.js";
 
 const PAUSE_MS = 500;
 
+/**
+ * Whether any database has a key that no story has written.
+ * @param {Keyspace} keyspace
+ */
+export const hasOwnKeys = ({ keys, canvas_keys }) => keys.reduce((sum, count) => sum + count) > canvas_keys;
+
 export class DataPanel {
   isOpen = false;
 
@@ -33,7 +39,7 @@ export class DataPanel {
       () => "keyspace",
       PAUSE_MS,
       (body) => {
-        if (!this.isOpen) return this.#openIfUsed(body);
+        if (!this.isOpen) return body && hasOwnKeys(body) && this.open();
         usage.showKeyspace(body);
         if (body) listing.showDatabases(body);
       },
@@ -57,11 +63,6 @@ export class DataPanel {
   close() {
     this.#show(false);
     for (const poll of this.polls) poll.stop();
-  }
-
-  /** @param {Keyspace | null} keyspace */
-  #openIfUsed(keyspace) {
-    if (keyspace && keyspace.keys.reduce((sum, count) => sum + count) > keyspace.canvas_keys) this.open();
   }
 
   /** @param {boolean} isOpen */
