@@ -191,9 +191,10 @@ def test_a_node_has_the_operators_name_and_a_follower_shows_its_own_value(host, 
 def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
     with LocalCluster(3, tls=True, require_token=True) as nodes, nodes.client() as store:
         store.put("color", "blue")
-        with dashboard_of(nodes.urls, RETINUE_TOKEN=read_token(nodes), RETINUE_CA=str(nodes.ca_file)) as address:
+        viewer = read_token(nodes)
+        with dashboard_of(nodes.urls, RETINUE_TOKEN=viewer, RETINUE_CA=str(nodes.ca_file)) as address:
             page = browser.new_page(ignore_https_errors=True)
-            for place, token in (address.partition("#")[0], address.partition("=")[2]), (nodes.leader.url, nodes.token):
+            for place, token in (address.partition("#")[0], address.partition("=")[2]), (nodes.leader.url, viewer):
                 page.goto(f"{place}#data")
                 expect(page.locator("#data-text")).to_contain_text("needs a token")
                 assert "blue" not in page.content()

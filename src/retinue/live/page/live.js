@@ -21,7 +21,7 @@ export class LiveCluster {
   constructor() {
     // The token comes in the fragment, which no log and no Referer ever sees, and leaves the address bar at once. It is
     // kept for this origin, port included; a cookie would go to every port of this machine.
-    const given = /token=([\w-]+)/.exec(location.hash);
+    const given = /token=([\w.~+/=-]+)/.exec(location.hash);
     if (given) {
       sessionStorage.setItem("token", given[1]);
       history.replaceState(null, "", location.pathname + location.search);
