@@ -134,6 +134,21 @@ def test_free_play_beside_a_single_node_is_simulated(start_leader, open_page):
 
 
 @pytest.mark.long
+def test_a_far_follower_lags_until_the_write_arrives(cluster, client, address, open_page):
+    page = open_page(f"{address}#data").page
+    lag = expect(page.locator("#replicas .lag").last)
+    lag.to_have_text("no lag")
+    cluster.leader("PATCH", "/config", {"links": {"follower2": {"min_ms": 4000, "max_ms": 4000}}}).checked()
+    try:
+        client.set("color", "blue")
+        lag.to_have_text("lag 1 version")
+        expect(page.locator("#replicas .old .note")).to_have_text("not here yet")
+        values(page).to_have_text(["blue"] * 3)
+    finally:
+        cluster.leader("PATCH", "/config", {"links": None}).checked()
+
+
+@pytest.mark.long
 def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client, address, open_page):
     odd = {"../a%2F#": "<img src=x>", "<b>x</b>": b"\xff\x00", "a\u202eb": "y" * 100_000, "z" * 5000: "long"}
     client.mset(odd)

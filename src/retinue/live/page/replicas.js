@@ -3,7 +3,7 @@
 
 import { Poll } from "./reports.js";
 import { element, plain, rich, write } from "./rich.js";
-import { byId, counted, duration, keyText, Rows, setText, valueText } from "./texts.js";
+import { byId, counted, keyText, Rows, setText, valueText } from "./texts.js";
 import { grouped, spoken } from "./words.js";
 
 /** @import { Key, Member, NoReport, Preview, Report, Status } from "./reports.js" */
@@ -165,8 +165,7 @@ function lagOf({ name }, status, fault) {
   const versions = name === status.node ? status.lag.versions : follower?.lag_versions;
   if (versions === undefined || !status.leader) return "lag unknown";
   if (!versions) return fault ? "nothing missed yet" : "no lag";
-  const ms = follower?.state === "unreachable" ? 0 : follower?.lag_ms; // that time restarts with each attempt to connect
-  return `lag ${counted(versions, "version")}${ms ? `, ${duration(ms)}` : ""}`;
+  return `lag ${counted(versions, "version")}`; // `lag_ms` restarts with each acknowledgement, so it is not the age
 }
 
 function makeCard() {

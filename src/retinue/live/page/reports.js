@@ -36,7 +36,7 @@
  * @property {string} node
  * @property {string | null} leader
  * @property {Member[]} members
- * @property {{ name: string, state: string, lag_versions: number, lag_ms: number | null }[]} followers
+ * @property {{ name: string, state: string, lag_versions: number }[]} followers
  * @property {{ versions: number }} lag
  * @property {number} [data_bytes]
  * @property {number} [max_data_bytes]
