@@ -68,10 +68,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }} refuses writes at max_data_bytes: delete keys, or raise it on every node."
 
-      # The thresholds of retinue doctor. The second factor adds the operator's name for the follower.
+      # The first two terms have the thresholds of retinue doctor. The third finds a follower that makes progress, but
+      # lacks the writes of 5 s. The second factor adds the operator's name for the follower.
       - alert: RetinueFollowerLagging
         expr: >-
-          (retinue_follower_lag_seconds > 5 or retinue_follower_lag_versions > 10000)
+          (retinue_follower_lag_seconds > 5 or retinue_follower_lag_versions > 10000
+          or retinue_follower_lag_versions > on (job, instance) group_left () 5 * deriv(retinue_commit[3m]))
           * on (job, instance, follower) group_left (name)
           label_replace(retinue_member_info, "follower", "$1", "member", "(.*)")
         for: 2m

@@ -191,11 +191,22 @@ tests:
       - {alertname: RetinueFollowerLagging, eval_time: 2m}
       - alertname: RetinueFollowerLagging
         eval_time: 3m
-        exp_alerts:
+        exp_alerts: &lagging
           - exp_labels: {job: retinue, instance: a, follower: leader, name: b, severity: warning}
             exp_annotations:
               summary: "b lags behind the leader of retinue: check its disk and network."
       - {alertname: RetinueFollowerLagging, eval_time: 4m}
+
+  # At 10 writes a second, b is steadily 8 s behind, and c 2 s.
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_commit{job="retinue",instance="a"}', values: "0+600x5"}
+      - {series: 'retinue_follower_lag_versions{job="retinue",instance="a",follower="leader"}', values: "80x5"}
+      - {series: 'retinue_follower_lag_versions{job="retinue",instance="a",follower="follower2"}', values: "20x5"}
+      - {series: 'retinue_member_info{job="retinue",instance="a",member="leader",name="b",self="false"}', values: "1x5"}
+      - {series: 'retinue_member_info{job="retinue",instance="a",member="follower2",name="c",self="false"}', values: "1x5"}
+    alert_rule_test:
+      - {alertname: RetinueFollowerLagging, eval_time: 4m, exp_alerts: *lagging}
 
   - interval: 1m
     input_series:
