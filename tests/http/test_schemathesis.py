@@ -6,7 +6,8 @@ them against their schemas. Each of two probes is excluded where it returns 503 
 
 A read waits for the version in its session token, so the token is one that the node has issued. In a cluster, timeouts
 and lag limits are fixed at generous values, because limits that the nodes cannot meet are a 503 or 504 by design. A
-single leader waits for no other node, so there they are generated freely.
+single leader waits for no other node, so there they are generated freely, but for timeouts that could pass before a
+write begins.
 
 Schemathesis loads the OpenAPI document once. Removing a member lowers the largest quorum, which makes that document
 outdated. So at the leader of a cluster, the removal of a member has a run of its own.
@@ -32,6 +33,8 @@ include-name = "{operation}"
 enabled = false
 """
 ALONE = """
+hooks = "{hooks}"
+
 [parameters]
 "query.min_version" = "{session}"
 """
@@ -97,7 +100,8 @@ def fuzz_cluster(cluster: Cluster, served: Served, probe: str, directory: Path, 
 def test_nothing_is_found_at_a_lone_leader(start_leader: StartLeader, tmp_path: Path, effort: tuple[str, ...]) -> None:
     leader = start_leader()
     session = leader("PUT", "/kv/first", {"value": 1}).json()["session"]
-    fuzz(leader, ALONE.format(session=session) + WITHOUT.format(operation="GET /replica"), tmp_path, effort)
+    config = ALONE.format(hooks=HOOKS.with_name("schemathesis_timeouts.py"), session=session)
+    fuzz(leader, config + WITHOUT.format(operation="GET /replica"), tmp_path, effort)
 
 
 @only_long
