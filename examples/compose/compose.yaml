@@ -15,7 +15,6 @@ x-retinue: &retinue
   <<: *confined
   image: ${RETINUE_IMAGE:-retinue-jobs}
   pull_policy: never # it is built here; a registry may have another image of this name
-  networks: [cluster]
 
 x-node: &node
   <<: *retinue
@@ -23,6 +22,7 @@ x-node: &node
   stop_grace_period: 15s
   mem_limit: ${NODE_MEMORY:-1g} # the limit on data follows from this
   secrets: [peer-secret, tokens]
+  networks: [cluster]
 
 x-settings: &settings
   RETINUE_HOST: 0.0.0.0
@@ -80,6 +80,7 @@ services:
       RETINUE_CLIENT_TOKEN_FILE: /run/secrets/proxy.token
     secrets: [ca.pem, proxy.token]
     networks: [cluster, default]
+    tmpfs: ["/tmp:size=16m,mode=1777", "/data:ro,mode=755"] # or the image gives each new container a volume
     depends_on: [node1, node2, node3]
     healthcheck:
       test: [CMD, python, -ISc, "import _socket; _socket.socket().connect(('127.0.0.1', 6390))"]
@@ -103,6 +104,7 @@ services:
       <<: *client
       RETINUE_CLIENT_TOKEN_FILE: /run/secrets/admin.token
     secrets: [ca.pem, admin.token]
+    networks: [cluster]
     logging: {driver: none} # Its output may be a backup, or a new token.
 
   # Creates the files that ./secrets lacks. It starts as root only to become the owner of this directory.
@@ -113,6 +115,7 @@ services:
     command: [secrets, /project/secrets, proxy=read, worker=write, admin=admin]
     user: root
     cap_add: [SETUID, SETGID]
+    network_mode: none
     volumes: [".:/project"]
 
 secrets:

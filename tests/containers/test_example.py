@@ -175,6 +175,12 @@ def test_the_worker_may_only_read_and_write_through_the_proxy(example: Example) 
     assert "role write" in example.compose("exec -T proxy retinue put a b 2>&1 || true")
 
 
+def test_only_the_nodes_have_volumes_and_the_secrets_are_made_without_a_network(example: Example) -> None:
+    for service in "proxy", "worker":
+        assert [mount for mount in example.inspect(service)["Mounts"] if mount["Type"] == "volume"] == []
+    assert "eth0" not in example.compose("run --rm --entrypoint ls secrets /sys/class/net")
+
+
 def test_secrets_are_replaced_as_the_manual_says(example: Example) -> None:
     example.admin("put kept 1")
     before = example.files()
