@@ -2,7 +2,7 @@
 #
 #   docker compose run --rm secrets
 #   docker compose up -d --wait
-name: retinue-jobs
+name: retinue-jobs # A second copy needs another COMPOSE_PROJECT_NAME, or it shares the containers and the data.
 
 x-confined: &confined
   read_only: true
@@ -13,7 +13,7 @@ x-confined: &confined
 
 x-retinue: &retinue
   <<: *confined
-  image: ${RETINUE_IMAGE:-retinue-jobs}
+  image: ${RETINUE_IMAGE:-${COMPOSE_PROJECT_NAME}}
   pull_policy: never # it is built here; a registry may have another image of this name
 
 x-node: &node

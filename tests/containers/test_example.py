@@ -51,7 +51,7 @@ class Example:
         self.name, self.directory = f"retinue-example-{os.getpid()}", checkout / "examples/compose"
         self.secrets = self.directory / "secrets"
         subprocess.run(["chmod", "-R", "go=", checkout], check=True)  # as under the strictest umask
-        environ = os.environ | {"COMPOSE_PROJECT_NAME": self.name, "RETINUE_IMAGE": self.name}
+        environ = os.environ | {"COMPOSE_PROJECT_NAME": self.name, "RETINUE_IMAGE": ""}
         self.options: dict[str, Any] = {"cwd": self.directory, "env": environ, "text": True}
         if os.geteuid() == 0:  # Become a member of the group that may use the engine.
             subprocess.run(["chown", "-R", f"{OTHER_USER}:{OTHER_USER}", checkout], check=True)
@@ -146,6 +146,10 @@ def started(docker_engine: None) -> Iterator[Example]:
 def example(started: Example) -> Example:
     started.up()
     return started
+
+
+def test_a_copy_under_another_name_shares_no_image(example: Example) -> None:
+    assert set(example.compose("config --images").split()) == {example.name, f"{example.name}-worker"}
 
 
 # --- secrets ---
