@@ -241,6 +241,18 @@ def test_jobs_flow_while_the_nodes_get_other_addresses(example: Example) -> None
         docker("rm", "--force", "--volumes", *others)
 
 
+def test_jobs_flow_while_the_nodes_are_upgraded(example: Example) -> None:
+    old = example.inspect("node1")["Image"]
+    example.shell("echo '# a later release' >> ../../src/retinue/errors.py")
+    with example.jobs("upgrade"):
+        example.follow("Upgrade")
+    example.compose("stop worker")
+    example.up()
+    [new] = {example.inspect(service)["Image"] for service in (*NODES, "proxy")}
+    assert new != old
+    docker("image", "rm", old)
+
+
 def test_a_node_that_exits_is_started_again(example: Example) -> None:
     with example.jobs("exit"):
         leader = example.leader()
