@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from retinue import tokens
 from retinue.errors import SettingsError
 from retinue.redaction import RedactingParser, redact, redact_arguments, redact_command, redacted_errors
 
@@ -105,3 +106,9 @@ def test_the_value_of_an_unknown_option_is_not_quoted(words, capsys):
         RedactingParser().parse_args(words)
     message = capsys.readouterr().err
     assert (f"unrecognized arguments: {words[0][:2]}" in message, "SECRET" in message) == (True, False)
+
+
+def test_a_token_from_a_file_is_hidden_like_one_from_the_environment(tmp_path, monkeypatch):
+    (tmp_path / "token").write_text("m0unted\n")
+    monkeypatch.setenv(tokens.CLIENT_FILE_VARIABLE, str(tmp_path / "token"))
+    assert redact(f"unknown: Bearer {tokens.from_environment()}") == "unknown: Bearer ***"

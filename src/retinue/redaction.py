@@ -19,6 +19,9 @@ from retinue.errors import RetinueError
 
 MASK = "***"
 
+tokens_from_files: set[str] = set()
+"""The tokens that this process has read from files, which `redact` hides."""
+
 _PLACEHOLDER = "USER:PASSWORD@"
 """The placeholder for credentials in our own messages."""
 
@@ -87,10 +90,11 @@ def redact(text: str, arguments: Sequence[str] = (), secrets: Iterable[str] = ()
     """Redact any text.
 
     `arguments`: a command line that the text may quote. `secrets`: values sent to the server that wrote the text, which
-    may echo them. The value of `RETINUE_TOKEN` is always treated as one.
+    may echo them. The value of `RETINUE_TOKEN` and `tokens_from_files` are always treated as such.
     """
     quoted = {value: redacted for _, value, redacted in _values(arguments) if value != redacted}
-    quoted |= {secret: MASK for secret in (*secrets, os.environ.get("RETINUE_TOKEN", "").strip()) if secret}
+    tokens = (*tokens_from_files, os.environ.get("RETINUE_TOKEN", "").strip())
+    quoted |= {secret: MASK for secret in (*secrets, *tokens) if secret}
     for value in sorted(quoted, key=len, reverse=True):
         for form in (value, repr(value)[1:-1]):
             text = quoted[value].join(re.split(rf"(?<![^\W_]){re.escape(form)}(?![^\W_])", text))

@@ -26,6 +26,7 @@ from retinue.errors import SettingsError
 from retinue.files import replace_file, sync_directory, sync_stream
 from retinue.parsing import unquoted
 from retinue.platforms import IS_WINDOWS, file_system_type
+from retinue.redaction import tokens_from_files
 from retinue.text_files import encoding_of, read_at_most
 
 log = logging.getLogger("retinue.tokens")
@@ -80,6 +81,7 @@ def read_token(file: Path, source: str) -> str:
     token = content.decode(encoding_of(content), "replace").strip()
     if not re.fullmatch(r"[!-~]+", token):
         raise SettingsError(f"{source}={file} does not hold one token: give a file with only that, and no hashes.")
+    tokens_from_files.add(token)
     return token
 
 
