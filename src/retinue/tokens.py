@@ -240,7 +240,7 @@ def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHas
 
 
 def _writable_by_others(file: Path, descriptor: int) -> str:
-    """Whoever can write to the file can grant any role. Reading it reveals only hashes."""
+    """A user who can write to the file can grant any role. Reading it reveals only hashes."""
     if not os.fstat(descriptor).st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         return ""
     cure = f"run `chmod 600 {file}`, or `chmod 644` if another user runs the node."

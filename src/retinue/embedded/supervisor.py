@@ -1,7 +1,7 @@
 """The program that supervises a shared directory: it restarts what has died, and ends the store after the last holder.
 
 All that it knows is in the directory, so a holder can replace it at any time. A node or proxy has died if its record
-names a process that is gone. Whoever stops or kills one on purpose clears that record.
+names a process that is gone. A program that stops or kills one on purpose clears that record.
 """
 
 from __future__ import annotations
