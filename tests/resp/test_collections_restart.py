@@ -8,6 +8,7 @@ import pytest
 import redis
 
 from retinue import LocalCluster
+from retinue.cluster.sidecars import SUPERVISOR
 from tests.waiting import wait_until
 
 
@@ -71,6 +72,7 @@ def test_a_stop_of_all_nodes_repeats_no_pop_and_a_crash_loses_none(processes, ho
         client.rpush("list", "a", "b")
         assert client.blpop("list") == (b"list", b"a")
         processes.wait_for_replication()
+        os.kill(SUPERVISOR.running(processes.directory).pid, signal.SIGSTOP)  # All nodes must be down at once.
         for node in processes.nodes:
             os.kill(node.pid, how)
     wait_until(lambda: not any(node.is_running for node in processes.nodes))
