@@ -26,10 +26,10 @@ from retinue.node.ttl import alive, now_ms
 
 VALUE_CHARACTERS = 200
 _VALUE_BYTES = 4 * (VALUE_CHARACTERS + 1)
-"""So many bytes have more characters than a preview."""
+"""Enough bytes to fill a preview, even if each character takes four."""
 
 _ELEMENTS = VALUE_CHARACTERS // len(", ") + 2
-"""So have so many elements, even empty ones."""
+"""Enough elements to fill a preview, even if all are empty."""
 
 _ENTRY_BYTES = 64 << 10
 """Of a larger entry of a stream, only the first field and value are decoded."""
@@ -63,7 +63,7 @@ class PreviewPage(Struct):
 
 
 class _FirstWords(Struct, array_like=True):
-    """They stay encoded, so that a large one is not copied."""
+    """The first field and value of a stream's entry. They stay encoded, so that a large one is not copied."""
 
     field: Raw
     value: Raw
