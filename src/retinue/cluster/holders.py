@@ -37,9 +37,9 @@ class Hold:
             raise ClusterError(f"{self.file.parent} cannot be written: {error.strerror}.") from None
         fcntl.flock(self._descriptor, fcntl.LOCK_EX)
 
-    def release(self, *, for_children: bool) -> None:
-        """End the hold. Unless `for_children`, it lasts as long as a forked child does."""
-        if for_children:
+    def release(self, *, with_children: bool) -> None:
+        """End this program's hold. Forked children keep theirs, unless it ends `with_children`."""
+        if with_children:
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
         os.close(self._descriptor)
 

@@ -60,7 +60,7 @@ class SharedCluster(ControlledCluster):
                 if running is None:
                     cluster.wait_until_started()
             except BaseException:
-                cluster._close(for_children=True)
+                cluster._close(with_children=True)
                 raise
         try:
             threading.Thread(target=cluster._watch, name="retinue.LocalCluster", daemon=True).start()
@@ -108,30 +108,30 @@ class SharedCluster(ControlledCluster):
         Forked children keep the hold of a program that `is_exiting`.
         """
         self.close_clients()
-        for_children = not is_exiting or _will_end_children()
+        with_children = not is_exiting or _will_end_children()
         try:
             if self._is_holding:
                 with holders.locked(self.data_dir):
-                    self._close(for_children=for_children)
+                    self._close(with_children=with_children)
             else:  # The directory was removed, with the records of the processes.
                 processes.terminate(list(self._children.copy().values()), 0)
         finally:
-            self._release(for_children=for_children)
+            self._release(with_children=with_children)
 
     @property
     def _is_holding(self) -> bool:
         return (hold := self._hold) is not None and hold.file.exists()
 
-    def _close(self, *, for_children: bool) -> None:
-        self._release(for_children=for_children)
+    def _close(self, *, with_children: bool) -> None:
+        self._release(with_children=with_children)
         if not holders.remaining(self.data_dir):
             SUPERVISOR.stop(self.data_dir)
             stop_store(self.data_dir)
 
-    def _release(self, *, for_children: bool) -> None:
+    def _release(self, *, with_children: bool) -> None:
         hold, self._hold, self.has_ended = self._hold, None, True
         if hold is not None:
-            hold.release(for_children=for_children)
+            hold.release(with_children=with_children)
         self._released.set()
 
     # --- restarts, for the supervisor ---
