@@ -191,6 +191,32 @@ def test_every_key_fills_a_cell_also_beside_the_picture(start_leader: StartLeade
         assert (keys[:118], keys[118:].count("0")) == ("0" * 118, 0)
 
 
+@pytest.mark.parametrize("job_count", [16, 300])
+def test_deleted_keys_give_their_cells_back(start_leader: StartLeader, job_count: int) -> None:
+    """Short-lived keys, such as those of jobs, leave no holes in the picture, and hide no key that still exists."""
+    leader = start_leader()
+    for key in PAINTED:
+        paint(leader, key, 3, "")
+    paint(leader, "kept", 1, "")
+    jobs = [f"job/{number}" for number in range(job_count)]
+
+    def shows(viewer: Viewer, others: str) -> None:
+        expected = sorted(others.ljust(128, "3"))
+        wait_until(lambda: sorted(viewer.next(TickEvent).keys) == expected, f"the picture is shown with {others!r}")
+
+    with viewing(leader) as viewer:
+        for key in jobs:
+            paint(leader, key, 2, "")
+        shows(viewer, "2" * 16)
+        for key in jobs:
+            leader("DELETE", f"/kv/{key}").checked()
+        shows(viewer, "1")
+        leader("DELETE", "/kv/kept").checked()
+        shows(viewer, "")
+    with viewing(leader) as viewer:
+        shows(viewer, "")
+
+
 def test_latencies_are_ignored_in_the_warm_up_after_a_config_change(slow: Cluster) -> None:
     leader = slow.leader
     with viewing(leader) as viewer:

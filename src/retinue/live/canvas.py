@@ -2,14 +2,13 @@
 
 The keys `canvas/x,y` have fixed cells in 16 columns and 8 rows. The cells of those that do not exist show the most
 recently written other keys: a new key takes the cell of the least recently written one. If the picture leaves them
-less than a row, they take cells from its end.
+less than a row, they take cells from its end. A deleted key gives its cell back.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 from zlib_ng.zlib_ng import crc32
 
@@ -21,6 +20,9 @@ from retinue.live.events import CELLS
 
 COLUMNS = 16
 PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
+
+CANDIDATES = 2 * CELLS
+"""A tick looks at this many new keys and as many older ones: enough for all cells, even among the picture's keys."""
 
 
 def shade_of(value: bytes) -> int:
@@ -48,8 +50,8 @@ class Canvas:
         """The cell of each key that is shown, or would be if it existed."""
         self._leadership = leadership
         self._is_committed = is_committed
-        self._order = [*islice(leadership.log.rows, 2 * CELLS)]
-        """The other keys, the most recently written one last. It starts with any, so that older keys are shown too."""
+        self._order: list[str] = []
+        """The other keys that may be shown, the most recently written one first."""
         self._recent: dict[str, int] = {}
         self._written: list[Entry] = []
         self._rows: list[Row | None] = []
@@ -60,27 +62,39 @@ class Canvas:
 
     def refresh(self) -> None:
         """Read the current row of each cell."""
-        newest = partial(self._leadership.log.newest, epoch=self._leadership.epoch)
-        self._rows = [newest(key) for key in PAINTED]
+        self._update_order()
+        self._rows = [self._newest(key) for key in PAINTED]
         free = [cell for cell, row in enumerate(self._rows) if row is None]
         borrowed = [cell for cell in reversed(range(CELLS)) if self._rows[cell]][: max(COLUMNS - len(free), 0)]
         self._assign_recent(free + borrowed)
         for key, cell in self._recent.items():
-            self._rows[cell] = newest(key)
+            self._rows[cell] = self._newest(key)
         hidden = {*borrowed} & {*self._recent.values()}
         self.cells = {key: cell for key, cell in PAINTED.items() if cell not in hidden} | self._recent
 
+    def _newest(self, key: str) -> Row | None:
+        return self._leadership.log.newest(key, self._leadership.epoch)
+
+    def _update_order(self) -> None:
+        """Put the newly written keys first, drop the deleted ones, and fill up with any older keys."""
+        entries, self._written = self._written, []
+        written = dict[str, None]()
+        for entry in reversed(entries):
+            written |= dict.fromkeys(reversed([*entry.contents()]))
+            if len(written) >= CANDIDATES:
+                break
+        older = islice(self._leadership.log.rows, CANDIDATES)
+        order = dict[str, None]()
+        for key in chain(islice(written, CANDIDATES), self._order, older):
+            if key not in order and key not in PAINTED and not is_internal(key) and self._newest(key) is not None:
+                order[key] = None
+                if len(order) == CELLS:
+                    break
+        self._order = [*order]
+
     def _assign_recent(self, cells: list[int]) -> None:
         """Give these cells to the keys that were written last. A key keeps its cell as long as it can."""
-        written, self._written = self._written, []
-        keys = dict[str, None]()
-        for entry in reversed(written):
-            keys |= dict.fromkeys(reversed([*entry.contents()]))
-            if len(keys) >= 2 * CELLS:
-                break
-        keys |= dict.fromkeys(reversed(self._order))
-        self._order = [*islice((key for key in keys if key not in PAINTED and not is_internal(key)), CELLS)][::-1]
-        shown, usable = self._order[-len(cells) :], {*cells}
+        shown, usable = self._order[: len(cells)][::-1], {*cells}
         kept = {key: self._recent[key] for key in shown if self._recent.get(key) in usable}
         unused = usable - {*kept.values()}
         vacant = (cell for cell in cells if cell in unused)
