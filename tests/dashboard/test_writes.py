@@ -55,6 +55,11 @@ def test_the_load_paints_a_picture_at_its_rate(healed: Live) -> None:
         ticks.append(tick)
         return any(written(earlier, tick) > 50 and rate(earlier, tick) > 170 for earlier in ticks)
 
+    # Other keys would be shown in the last cells of the picture, and earlier tests may have left some.
+    for item in healed.cluster.request("leader", "GET", "/kv?limit=1000").checked().json_object["items"]:
+        if item["key"] not in PAINTED:
+            healed.cluster.request("leader", "DELETE", f"/kv/{item['key']}").checked()
+
     ticks: list[Event] = []
     with healed.watching() as page:
         first = page.until(lambda tick: any(node["counts"] for node in tick["nodes"]))  # the leader sends ticks
