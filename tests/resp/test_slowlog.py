@@ -33,6 +33,14 @@ def logs_all(start_leader):
     return start_leader(slowlog_threshold_ms=0)
 
 
+@pytest.fixture
+def commits_slowly(host):
+    """A leader whose commits outlast its threshold. Without a delay, a fast machine commits 8 MiB within it."""
+    cluster = Cluster(host, slowlog_threshold_ms=1, min_delay_ms=5, max_delay_ms=5)
+    yield cluster.leader
+    cluster.stop()
+
+
 def test_entries_are_those_of_valkey(logs_all, tmp_path):
     def entries(port):
         with redis.Redis(port=port, client_name="shop", protocol=2) as client:
@@ -74,9 +82,8 @@ def test_it_keeps_the_newest_until_a_reset(start_leader, open_client):
     assert client.config_get("slowlog*") == {"slowlog-log-slower-than": "0", "slowlog-max-len": "12"}
 
 
-def test_long_steps_are_logged_and_counted(start_leader, open_client):
-    served = start_leader(slowlog_threshold_ms=1)
-    client = open_client(served)
+def test_long_steps_are_logged_and_counted(commits_slowly, open_client):
+    client = open_client(commits_slowly)
     client.eval(LONG_SCRIPT, 0)
     client.eval_ro(LONG_SCRIPT, 0)
     with client.pipeline() as transaction:
@@ -94,7 +101,7 @@ def test_long_steps_are_logged_and_counted(start_leader, open_client):
     assert set(names) <= {each.split()[0] for each in found}
     assert b"EXEC " + b"RPUSH jobs " * 30 + b"... (1970 more arguments)" in found
     assert b"SET huge " + b"x" * 128 + b"... (8388480 more bytes)" in found
-    assert 'retinue_resp_slow_commands_total{command="eval"} 1.0' in served("GET", "/metrics").body.decode()
+    assert 'retinue_resp_slow_commands_total{command="eval"} 1.0' in commits_slowly("GET", "/metrics").body.decode()
 
 
 def test_a_long_read_is_logged_if_its_client_leaves(logs_all, connect, open_client, host):
