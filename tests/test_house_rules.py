@@ -66,7 +66,7 @@ def test_functions_are_short() -> None:
 
 def test_modules_are_named_by_what_they_do() -> None:
     files = [*SOURCES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")]
-    assert [file for file in files if EMPTY_NAMES & set(file.with_suffix("").parts)] == []
+    assert [file for file in files if EMPTY_NAMES & set(file.relative_to(ROOT).with_suffix("").parts)] == []
 
 
 def sources_in(*packages: str) -> dict[str, ast.Module]:
