@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 import msgspec
 import pytest
+import redis
 from jsonschema import Draft202012Validator
 
 from retinue import tokens
@@ -215,6 +216,16 @@ def test_deleted_keys_give_their_cells_back(start_leader: StartLeader, job_count
         shows(viewer, "")
     with viewing(leader) as viewer:
         shows(viewer, "")
+
+
+def test_a_new_key_is_shown_although_its_batch_deletes_many(start_leader: StartLeader) -> None:
+    leader = start_leader()
+    old = [f"old/{number}" for number in range(1000)]
+    with redis.Redis(port=leader.resp.port) as client, viewing(leader) as viewer:
+        client.mset(dict.fromkeys(old, 3))
+        viewer.next(TickEvent, lambda tick: tick.keys == "3" * 128)
+        client.pipeline().set("new", 1).delete(*old[:300]).execute()
+        wait_until(lambda: "1" in viewer.next(TickEvent).keys, "the new key is shown")
 
 
 def test_latencies_are_ignored_in_the_warm_up_after_a_config_change(slow: Cluster) -> None:

@@ -21,8 +21,8 @@ from retinue.live.events import CELLS
 COLUMNS = 16
 PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
 
-CANDIDATES = 2 * CELLS
-"""A tick looks at this many new keys and as many older ones: enough for all cells, even among the picture's keys."""
+MAX_NEW_KEYS, MAX_OLDER_KEYS = 2 * CELLS, 32 * CELLS
+"""A tick looks at no more keys than these. They include those of the picture and internal ones, which it skips."""
 
 
 def shade_of(value: bytes) -> int:
@@ -80,12 +80,12 @@ class Canvas:
         entries, self._written = self._written, []
         written = dict[str, None]()
         for entry in reversed(entries):
-            written |= dict.fromkeys(reversed([*entry.contents()]))
-            if len(written) >= CANDIDATES:
+            written |= dict.fromkeys(reversed([key for key, value in entry.contents().items() if value is not None]))
+            if len(written) >= MAX_NEW_KEYS:
                 break
-        older = islice(self._leadership.log.rows, CANDIDATES)
+        older = islice(self._leadership.log.rows, MAX_OLDER_KEYS)
         order = dict[str, None]()
-        for key in chain(islice(written, CANDIDATES), self._order, older):
+        for key in chain(islice(written, MAX_NEW_KEYS), self._order, older):
             if key not in order and key not in PAINTED and not is_internal(key) and self._newest(key) is not None:
                 order[key] = None
                 if len(order) == CELLS:
