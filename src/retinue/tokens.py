@@ -53,9 +53,18 @@ class Role(enum.IntEnum):
 
 
 TOKEN_BYTES = 32
+TOKEN_LENGTH = 43
+"""The characters of `TOKEN_BYTES` in Base64."""
+
 MIN_SECRET_BYTES = 32
 
 _LINE = re.compile(rf"({'|'.join(ROLES)})\s+([0-9A-Fa-f]{{64}})")
+
+_CANDIDATES = re.compile(rb"(?=([\w-]{%d}))" % TOKEN_LENGTH), re.compile(rb"[\w-]{%d,}" % TOKEN_LENGTH)
+"""What may be a token of a file: one of `create` at any place, or a longer one from elsewhere as a whole word."""
+
+_HEX_DIGESTS = re.compile(rb"(?=([0-9a-f]{64}))")
+"""What may be an operator token, at any place."""
 
 _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 """The file system types under which WSL mounts the drives of Windows."""
@@ -276,6 +285,12 @@ class TokenFile:
         digest = hashlib.sha256(token).digest()
         return max((known.line for known in self._tokens if known.sha256 == digest), default=0)
 
+    def occur_in(self, text: bytes) -> bool:
+        """Whether one of the tokens is in a short text."""
+        self._reload_if_changed()
+        digests = {hashlib.sha256(each).digest() for pattern in _CANDIDATES for each in pattern.findall(text)}
+        return any(known.sha256 in digests for known in self._tokens)
+
     def _reload_if_changed(self) -> None:
         now_s = time.monotonic()
         if now_s - self._checked_at_s < self._recheck_interval_s:
@@ -319,6 +334,15 @@ class Authenticator:
         """What to call a valid token: it has no name of its own. No token of the cluster has a colon in its name."""
         line = 0 if self._file is None else self._file.line_of(token)
         return f"file:{line}" if line else "secret:operator" if self.role_of(token) else ""
+
+    def occur_in(self, text: bytes) -> bool:
+        """Whether one of the tokens is in a short text."""
+        if len(text) < TOKEN_LENGTH:
+            return False
+        if self._file is not None and self._file.occur_in(text):
+            return True
+        operators = [operator_token(secret).encode() for secret in self._trusted()]
+        return any(hmac.compare_digest(each, token) for each in _HEX_DIGESTS.findall(text) for token in operators)
 
 
 def _stamp(path: Path) -> tuple[int, ...]:

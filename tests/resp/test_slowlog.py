@@ -165,6 +165,25 @@ def test_no_token_is_logged_and_a_lower_role_sees_only_keys(start_leader, connec
     assert writer("CLIENT", "INFO").endswith(b" token-name=file:2\n")
 
 
+def test_tokens_of_every_kind_are_found_inside_longer_words(start_leader, connect, tmp_path):
+    own, of_file = (tokens.create(tmp_path / "tokens", "admin") for _ in range(2))
+    tokens.create_secret(secret_file := tmp_path / "secret")
+    served = start_leader(token_file=tmp_path / "tokens", peer_secret_file=secret_file, slowlog_threshold_ms=0)
+    created = served("POST", "/tokens", {"name": "shop", "role": "write"}, {"Authorization": f"Bearer {own}"})
+    conn = connect(served)
+    assert conn("AUTH", own) == b"+OK"
+    for token in (
+        of_file,
+        created.checked().json_object["token"],
+        tokens.operator_token(tokens.read_secret(secret_file)),
+    ):
+        for key in "session_{}", "Bearer%20{}", "{}-old", "rt_{}abc", "a" * 127 + "{}0":
+            conn("GET", key.format(token))
+            assert b"(redacted)" in conn("SLOWLOG", "GET", 1), key
+            conn("GET", key.format(token[::-1]))
+            assert b"(redacted)" not in conn("SLOWLOG", "GET", 1), key
+
+
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="needs redis-cli")
 def test_redis_cli_prints_it(logs_all):
     with closing(Raw(logs_all.resp.port)) as conn:

@@ -281,6 +281,10 @@ class RespServer:
         """What to call a token; empty if it is not valid."""
         return self.node.tokens.name_of(token) or (self._tokens.name_of(token) if self._tokens else "")
 
+    def finds_token_in(self, text: bytes) -> bool:
+        """Whether a valid token is anywhere in a short text."""
+        return self.node.tokens.occur_in(text) or (self._tokens is not None and self._tokens.occur_in(text))
+
     def count_errors(self, replies: bytes) -> None:
         """Count an error reply, or several of the same."""
         code = replies[1:16].split(maxsplit=1)[0].decode("latin-1") if replies[1:2].isupper() else OTHER_CODE

@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import math
-import re
 import time
 from collections import Counter, deque
 from itertools import islice
@@ -38,8 +37,7 @@ SHOWN_ARGUMENTS, SHOWN_BYTES = 32, 128
 REDACTED = b"(redacted)"
 
 _LONGEST_TOKEN = 64
-_TOKEN_LIKE = re.compile(rb"[\w-]{43,%d}" % _LONGEST_TOKEN)
-"""The tokens that retinue creates. That of a cluster is recognized without its dot and version."""
+"""Of the tokens that retinue creates. That of a cluster is recognized without its dot and version."""
 
 
 class _Entry(NamedTuple):
@@ -106,7 +104,7 @@ def _shows_token(word: bytes, client: ClientState) -> bool:
     """Whether a valid token, of this client or another, begins in the part of a word that an entry has."""
     if client.token and client.token in word[: SHOWN_BYTES + len(client.token)]:
         return True
-    return any(map(client.server.token_name, _TOKEN_LIKE.findall(word, 0, SHOWN_BYTES + _LONGEST_TOKEN)))
+    return client.server.finds_token_in(word[: SHOWN_BYTES + _LONGEST_TOKEN])
 
 
 def _shortened(words: list[bytes], count: int, client: ClientState) -> bytes:

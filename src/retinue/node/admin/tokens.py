@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 import secrets
 import time
 from collections.abc import Callable
@@ -19,7 +20,7 @@ from retinue.node.admin.members import MemberRequests
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import Reads
 from retinue.node.view import ClusterView
-from retinue.tokens import TOKEN_BYTES, Role
+from retinue.tokens import TOKEN_BYTES, TOKEN_LENGTH, Role
 
 MAX_TOKENS = 1000
 SPREAD_TIMEOUT_S = 3.0
@@ -29,6 +30,8 @@ POLL_S = 0.005
 
 _PREFIX = "token/"
 _VERSION_DIGITS = 19
+_CANDIDATES = re.compile(rb"(?=(rt_[\w-]{%d}))" % TOKEN_LENGTH)
+"""What may be a token up to its dot. The matches can overlap."""
 
 
 class StoredToken(msgspec.Struct, frozen=True):
@@ -82,6 +85,10 @@ class ClusterTokens:
     def name_of(self, token: bytes) -> str:
         """The name of a token; empty if it is none of these."""
         return self._look_up(token)[0]
+
+    def occur_in(self, text: bytes) -> bool:
+        """Whether one of the tokens is anywhere in a short text, with or without its version."""
+        return any(map(self.name_of, _CANDIDATES.findall(text)))
 
     def _look_up(self, token: bytes) -> tuple[str, Role | None]:
         if (configuration := self._driver.replica.log.configuration) is not self._indexed:
