@@ -15,12 +15,13 @@ import pytest
 import redis
 
 from retinue import LocalCluster
+from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY
 from retinue.cluster.sidecars import SUPERVISOR
-from retinue.errors import ClusterError, SettingsError
+from retinue.errors import ClusterError, RetinueError, SettingsError
 from tests.waiting import wait_until
 
 HOLDER = """
@@ -50,7 +51,9 @@ def run_subcommand(directory, *arguments):
     subprocess.run([*processes.RETINUE, *arguments], env=environment, check=True, capture_output=True)
 
 
-def wait_for_restart(node, pid):
+def crash(node):
+    """Kill a node from outside, and wait until the supervisor has spawned its next process."""
+    os.kill(pid := node.pid, signal.SIGKILL)
     wait_until(lambda: node.pid not in (None, pid), f"{node.name} runs again")
 
 
@@ -86,8 +89,7 @@ def test_what_dies_is_started_again_but_not_what_a_test_has_killed(directory):
         store.client().put("a", 1)
         leader, (killed, other) = store.leader, store.followers
         killed.kill()
-        os.kill(pid := leader.pid, signal.SIGKILL)
-        wait_for_restart(leader, pid)
+        crash(leader)
         with LocalCluster(directory=directory) as second:
             assert (second.urls, second.token) == (store.urls, store.token)
             second.client().put("b", 2)
@@ -96,6 +98,31 @@ def test_what_dies_is_started_again_but_not_what_a_test_has_killed(directory):
         assert [each.value for each in killed.client().scan()] == [1, 2]
         assert "leader had died, and was started again" in (directory / "supervisor.log").read_text()
     assert not processes_of(directory), "the last holder waits for the end"
+
+
+def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(directory):
+    def faults(node):
+        with suppress(RetinueError):
+            config = call(node.url, "GET", "/config").checked().json_object
+            return len(config["cut"]), config["max_delay_ms"], config["held_back"]
+
+    with LocalCluster(3, directory=directory) as store:
+        node = store.followers[0]
+        store.configure(max_delay_ms=2)
+        node.hold_back()
+        node.start()
+        assert faults(node) == (0, 2, True), "it was running"
+        store.client().put("a", 1)
+        crash(node)
+        node.start()
+        assert faults(node) == (0, 2, False)
+        assert call(node.url, "GET", "/kv/a?read=local").status == 200
+        store.isolate(node)
+        crash(node)
+        wait_until(lambda: faults(node) == (2, 2, False), "it is isolated again")
+        crash(node)
+        store.heal()
+        assert faults(node) == (0, 2, False)
 
 
 def test_arguments_that_conflict_with_the_running_store(directory):
@@ -129,8 +156,7 @@ def test_the_store_recovers_when_all_its_processes_are_killed(directory):
             with redis.from_url(url) as connection:
                 assert connection.get("a") == b"1"
         store.kill_proxy()
-        os.kill(pid := store.nodes[0].pid, signal.SIGKILL)
-        wait_for_restart(store.nodes[0], pid)
+        crash(store.nodes[0])
         assert PROXY.running(directory) is None
     with LocalCluster(directory=directory) as store:
         assert store.proxy_url == url
@@ -155,21 +181,28 @@ def test_nothing_outlives_the_last_holder(directory, fault):
 
 
 FORKING = """
-import os, socket, sys, retinue
+import multiprocessing.pool, os, signal, socket, sys, retinue
 listener = socket.create_server(("127.0.0.1", 0))
 listener.set_inheritable(True)  # as web servers do
 store = retinue.LocalCluster(directory=sys.argv[1]).start()
 port = listener.getsockname()[1]
 listener.close()
+{before_fork}
 if not os.fork():
     print(port, flush=True)
     sys.stdin.readline()
     print(store.client().put("a", 1).committed, flush=True)
+    if multiprocessing.active_children():
+        os._exit(0)  # A usual exit would signal the parent's children.
 """
 
 
-def test_a_forked_child_holds_the_store_which_inherits_no_socket(directory):
-    with program(directory, FORKING) as parent:
+DAEMON = "multiprocessing.get_context('fork').Process(target=signal.pause, daemon=True).start()"
+
+
+@pytest.mark.parametrize("before_fork", ["", DAEMON], ids=["alone", "beside a daemonic child"])
+def test_a_forked_child_holds_the_store_which_inherits_no_socket(directory, before_fork):
+    with program(directory, FORKING.format(before_fork=before_fork)) as parent:
         port = int(parent.stdout.readline())
         assert parent.wait() == 0
         socket.create_server(("127.0.0.1", port)).close()

@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 
+import psutil
+
 from retinue.cluster import state as cluster_state
 from retinue.errors import ClusterError
 from retinue.files import PRIVATE
@@ -36,6 +38,17 @@ class Hold:
         except OSError as error:
             raise ClusterError(f"{self.file.parent} cannot be written: {error.strerror}.") from None
         fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+
+    def sharing_children(self) -> Iterator[int]:
+        """The process ids of the children that have inherited this hold, or that cannot be inspected."""
+        for child in psutil.Process().children():
+            try:
+                if any(Path(opened.path).name == self.file.name for opened in child.open_files()):
+                    yield child.pid
+            except psutil.AccessDenied:
+                yield child.pid
+            except psutil.NoSuchProcess:
+                continue
 
     def release(self, *, with_children: bool) -> None:
         """End this program's hold. Forked children keep theirs, unless it ends `with_children`."""

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import psutil
 
 from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline
@@ -39,6 +40,8 @@ class ControlledCluster(EmbeddedCluster):
         self.held_back: set[str] = set()
         self._partitions: list[Collection[str]] = []
         self._network: dict[str, object] = {}
+        self._informed: dict[str, psutil.Process | None] = {}
+        """The process of each node that was last sent the simulated network."""
 
     def wait_until_started(self) -> None:
         """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
@@ -72,11 +75,14 @@ class ControlledCluster(EmbeddedCluster):
 
     def start_node(self, name: str) -> None:
         """Start a node unless it runs, and wait until it has caught up."""
-        if self.launch([name]):
-            self.held_back.discard(name)
+        if self.launch([name]) or self._may_be_starting(name):
             self._wait_for_ports([name])
             self._send_network([name])
             self._catch_up()
+
+    def _may_be_starting(self, name: str) -> bool:
+        """Whether another program, such as the supervisor, has launched a node, and it is not paused."""
+        return self.find_process(name) not in self._children.copy().values() and not self.paused(name)
 
     def pause_node(self, name: str) -> None:
         """Pause a node. The signal takes effect only when the node next gets a core."""
@@ -96,8 +102,10 @@ class ControlledCluster(EmbeddedCluster):
             raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
         self._catch_up()
         self._patch(name, {"held_back": True})
+        self._informed.pop(name, None)  # An earlier restart does not end this hold.
         self.held_back.add(name)
         self._has_network_faults = True
+        self._send_network([name])
 
     def release(self, name: str) -> None:
         """Undo `hold_back`, and wait until the follower has caught up."""
@@ -255,8 +263,12 @@ class ControlledCluster(EmbeddedCluster):
 
     def _send_network(self, names: Sequence[str]) -> None:
         for name in names if self._has_network_faults else ():
+            process = self.find_process(name)
+            if self._informed.get(name, process) != process:
+                self.held_back.discard(name)
             cut = sorted({*self.names} - {name, *self._linked_with(name)})
             self._patch(name, self._network | {"cut": cut, "held_back": name in self.held_back})
+            self._informed[name] = process
 
     def _patch(self, name: str, changes: Mapping[str, object]) -> None:
         self.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()

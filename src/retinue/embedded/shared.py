@@ -2,6 +2,7 @@
 
 The first holder starts the nodes, and the last one stops them. If that one is killed, `supervisor.py` does. Each holder
 has a thread that replaces a supervisor which has died, so the store recovers even if all its processes are killed.
+That thread also sends the holder's simulated network to the nodes that the supervisor has restarted.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
+
+import psutil
 
 from retinue.cluster import holders, processes
 from retinue.cluster import state as cluster_state
@@ -85,11 +88,12 @@ class SharedCluster(ControlledCluster):
         """Replace a dead supervisor, and reap the processes that this program has started, also after `end`."""
         while not self._released.wait(_WATCH_POLL_S):
             self._reap()
-            with suppress(RetinueError, OSError):  # The next poll tries again.
+            with suppress(RetinueError, OSError, psutil.Error):  # The next poll tries again.
                 if SUPERVISOR.running(self.data_dir) is None and self._is_holding:
                     with holders.locked(self.data_dir):
                         if self._is_holding:
                             self._start_supervisor()
+                self._restore_network()
         while self._reap():
             threading.Event().wait(_WATCH_POLL_S)  # The application's tests may patch `time.sleep`.
 
@@ -100,6 +104,23 @@ class SharedCluster(ControlledCluster):
                 del self._children[key]
         return bool(self._children)
 
+    # --- the simulated network ---
+
+    def _restore_network(self) -> None:
+        if self._is_holding and (self._partitions or self._network or self.held_back):
+            self._send_network([name for name in self._awake() if self._informed.get(name) != self.find_process(name)])
+
+    def _send_network(self, names: Sequence[str]) -> None:
+        """Wait for nodes that are restarting. The lock keeps `_watch` from sending an older network after a newer."""
+
+        def awake() -> list[str]:
+            return [name for name in self._awake() if name in names]
+
+        if names and self._has_network_faults:
+            self._wait(lambda: next(filter(None, map(self._why_not_listening, awake())), ""), names)
+            with holders.locked(self.data_dir):
+                super()._send_network(awake())
+
     # --- closing ---
 
     def end(self, *, is_exiting: bool = False) -> None:
@@ -108,7 +129,7 @@ class SharedCluster(ControlledCluster):
         Forked children keep the hold of a program that `is_exiting`.
         """
         self.close_clients()
-        with_children = not is_exiting or _will_end_children()
+        with_children = not is_exiting or (self._hold is not None and _will_end_children(self._hold))
         try:
             if self._is_holding:
                 with holders.locked(self.data_dir):
@@ -171,10 +192,10 @@ class SharedCluster(ControlledCluster):
         return start_proxy(self, port=port, on_spawn=self._adopt)
 
 
-def _will_end_children() -> bool:
-    """Whether `multiprocessing` has children and ends them all at the exit, as it does those of a pool."""
-    children = multiprocessing.active_children()
-    return bool(children) and all(child.daemon for child in children)
+def _will_end_children(hold: holders.Hold) -> bool:
+    """Whether `multiprocessing` ends all children that share the hold at the exit, as it does those of a pool."""
+    daemons = {child.pid for child in multiprocessing.active_children() if child.daemon}
+    return bool(daemons) and daemons.issuperset(hold.sharing_children())
 
 
 def _ports(data_dir: Path, options: ClusterArguments) -> list[int]:
