@@ -21,8 +21,11 @@ from retinue.live.events import CELLS
 COLUMNS = 16
 PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
 
-MAX_NEW_KEYS, MAX_OLDER_KEYS = 2 * CELLS, 32 * CELLS
-"""A tick looks at no more keys than these. They include those of the picture and internal ones, which it skips."""
+MAX_NEW_KEYS = 2 * CELLS
+"""A tick considers this many of the newly written keys."""
+
+MAX_SCANNED_KEYS = 32 * CELLS
+"""A search of the entries, or of the table, ends after this many keys, even if all were deleted or internal."""
 
 
 def shade_of(value: bytes) -> int:
@@ -79,11 +82,14 @@ class Canvas:
         """Put the newly written keys first, drop the deleted ones, and fill up with any older keys."""
         entries, self._written = self._written, []
         written = dict[str, None]()
+        scanned = 0
         for entry in reversed(entries):
-            written |= dict.fromkeys(reversed([key for key, value in entry.contents().items() if value is not None]))
-            if len(written) >= MAX_NEW_KEYS:
+            contents = entry.contents()
+            scanned += len(contents)
+            written |= dict.fromkeys(reversed([key for key, value in contents.items() if value is not None]))
+            if len(written) >= MAX_NEW_KEYS or scanned >= MAX_SCANNED_KEYS:
                 break
-        older = islice(self._leadership.log.rows, MAX_OLDER_KEYS)
+        older = islice(self._leadership.log.rows, MAX_SCANNED_KEYS)
         order = dict[str, None]()
         for key in chain(islice(written, MAX_NEW_KEYS), self._order, older):
             if key not in order and key not in PAINTED and not is_internal(key) and self._newest(key) is not None:
