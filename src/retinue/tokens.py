@@ -60,11 +60,14 @@ MIN_SECRET_BYTES = 32
 
 _LINE = re.compile(rf"({'|'.join(ROLES)})\s+([0-9A-Fa-f]{{64}})")
 
-_CANDIDATES = re.compile(rb"(?=([\w-]{%d}))" % TOKEN_LENGTH), re.compile(rb"[\w-]{%d,}" % TOKEN_LENGTH)
-"""What may be a token of a file: one of `create` at any place, or a longer one from elsewhere as a whole word."""
+_HEX_TOKENS = re.compile(rb"(?=([0-9a-f]{64}))")
+"""What may be an operator token, or one of `openssl rand -hex 32`, at any place of a text."""
 
-_HEX_DIGESTS = re.compile(rb"(?=([0-9a-f]{64}))")
-"""What may be an operator token, at any place."""
+_CREATED_TOKENS = re.compile(rb"(?=([\w-]{%d}[AEIMQUYcgkosw048]))" % (TOKEN_LENGTH - 1))
+"""The same for a token of `create`, whose last character carries only four bits."""
+
+_OTHER_TOKENS = re.compile(rb"[\w-]{%d,64}" % TOKEN_LENGTH)
+"""What may be a token of another origin, as a word of its own."""
 
 _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 """The file system types under which WSL mounts the drives of Windows."""
@@ -288,7 +291,8 @@ class TokenFile:
     def occur_in(self, text: bytes) -> bool:
         """Whether one of the tokens is in a short text."""
         self._reload_if_changed()
-        digests = {hashlib.sha256(each).digest() for pattern in _CANDIDATES for each in pattern.findall(text)}
+        candidates = _CREATED_TOKENS.findall(text) + _HEX_TOKENS.findall(text) + _OTHER_TOKENS.findall(text)
+        digests = {hashlib.sha256(each).digest() for each in candidates}
         return any(known.sha256 in digests for known in self._tokens)
 
     def _reload_if_changed(self) -> None:
@@ -342,7 +346,7 @@ class Authenticator:
         if self._file is not None and self._file.occur_in(text):
             return True
         operators = [operator_token(secret).encode() for secret in self._trusted()]
-        return any(hmac.compare_digest(each, token) for each in _HEX_DIGESTS.findall(text) for token in operators)
+        return any(hmac.compare_digest(each, token) for each in _HEX_TOKENS.findall(text) for token in operators)
 
 
 def _stamp(path: Path) -> tuple[int, ...]:

@@ -1,5 +1,7 @@
 """`SLOWLOG`: which commands it keeps, what it shows of them, and to whom."""
 
+import hashlib
+import secrets
 import shutil
 import subprocess
 import time
@@ -167,16 +169,16 @@ def test_no_token_is_logged_and_a_lower_role_sees_only_keys(start_leader, connec
 
 def test_tokens_of_every_kind_are_found_inside_longer_words(start_leader, connect, tmp_path):
     own, of_file = (tokens.create(tmp_path / "tokens", "admin") for _ in range(2))
+    of_openssl = secrets.token_hex(32)
+    with (tmp_path / "tokens").open("a") as file:
+        file.write(f"read {hashlib.sha256(of_openssl.encode()).hexdigest()}\n")
     tokens.create_secret(secret_file := tmp_path / "secret")
     served = start_leader(token_file=tmp_path / "tokens", peer_secret_file=secret_file, slowlog_threshold_ms=0)
     created = served("POST", "/tokens", {"name": "shop", "role": "write"}, {"Authorization": f"Bearer {own}"})
     conn = connect(served)
     assert conn("AUTH", own) == b"+OK"
-    for token in (
-        of_file,
-        created.checked().json_object["token"],
-        tokens.operator_token(tokens.read_secret(secret_file)),
-    ):
+    of_operator = tokens.operator_token(tokens.read_secret(secret_file))
+    for token in of_file, of_openssl, of_operator, created.checked().json_object["token"]:
         for key in "session_{}", "Bearer%20{}", "{}-old", "rt_{}abc", "a" * 127 + "{}0":
             conn("GET", key.format(token))
             assert b"(redacted)" in conn("SLOWLOG", "GET", 1), key

@@ -75,7 +75,8 @@ class SlowLog:
         head = integer(self.counts.total()), integer(int(time.time())), integer(int(duration_s * 1e6))
         name = client.name.encode()
         tail = text(client.address), bulk(REDACTED if _shows_token(name, client) else name[:SHOWN_BYTES])
-        replies = [array([*head, _shortened(each, count, client), *tail]) for each in (words, public)]
+        has_token = [_shows_token(word, client) for word in words]
+        replies = [array([*head, _shortened(each, count, has_token), *tail]) for each in (words, public)]
         self.entries.appendleft(_Entry(client.role, *replies))
         self.counts[command.name] += 1
         self.seconds += duration_s
@@ -107,16 +108,16 @@ def _shows_token(word: bytes, client: ClientState) -> bool:
     return client.server.finds_token_in(word[: SHOWN_BYTES + _LONGEST_TOKEN])
 
 
-def _shortened(words: list[bytes], count: int, client: ClientState) -> bytes:
+def _shortened(words: list[bytes], count: int, has_token: list[bool]) -> bytes:
     """The first words of `count`, cut as Valkey cuts them, and without tokens."""
-    if count > SHOWN_ARGUMENTS:
-        words = [*words[: SHOWN_ARGUMENTS - 1], b"... (%d more arguments)" % (count - SHOWN_ARGUMENTS + 1)]
     shown = []
-    for word in words:
-        if _shows_token(word, client):
+    for word, is_secret in zip(words, has_token, strict=True):
+        if is_secret:
             shown.append(REDACTED)
         elif len(word) > SHOWN_BYTES:
             shown.append(b"%b... (%d more bytes)" % (word[:SHOWN_BYTES], len(word) - SHOWN_BYTES))
         else:
             shown.append(word)
+    if count > SHOWN_ARGUMENTS:
+        shown[SHOWN_ARGUMENTS - 1 :] = [b"... (%d more arguments)" % (count - SHOWN_ARGUMENTS + 1)]
     return array([*map(bulk, shown)])
