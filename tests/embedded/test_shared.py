@@ -110,9 +110,12 @@ def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(direct
         node = store.followers[0]
         store.configure(max_delay_ms=2)
         node.hold_back()
-        node.start()
-        assert faults(node) == (0, 2, True), "it was running"
         store.client().put("a", 1)
+        with LocalCluster(directory=directory) as second:
+            second.configure(max_delay_ms=2)
+            for each in (*store.nodes, *second.nodes):
+                each.start()
+        assert faults(node) == (0, 2, True), "neither another holder nor the start of a running node ends the hold"
         crash(node)
         node.start()
         assert faults(node) == (0, 2, False)

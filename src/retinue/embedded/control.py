@@ -31,7 +31,11 @@ class ControlledCluster(EmbeddedCluster):
     def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
         super().__init__(data_dir, ports, settings)
         self.forget_faults()
-        self._has_network_faults = False  # Until then it sends none: with `insecure`, a node would refuse them.
+        self._network_settings: set[str] = set()
+        """The settings of the simulated network that this program has changed.
+
+        It sends no others, because another program may have set them, and a node with `insecure` would refuse them.
+        """
 
     # --- the whole cluster ---
 
@@ -57,7 +61,8 @@ class ControlledCluster(EmbeddedCluster):
         for name in [self.leading()] if "write_quorum" in changes else self._awake()[:1]:
             self._patch(name, changes)
         if network := {name: value for name, value in changes.items() if name != "write_quorum"}:
-            self._network, self._has_network_faults = self._network | network, True
+            self._network = self._network | network
+            self._network_settings.update(network)
             self._send_network(self._awake())
         if 0 in (network.get("max_delay_ms"), network.get("loss")):
             self._catch_up()
@@ -81,8 +86,14 @@ class ControlledCluster(EmbeddedCluster):
             self._catch_up()
 
     def _may_be_starting(self, name: str) -> bool:
-        """Whether another program, such as the supervisor, has launched a node, and it is not paused."""
-        return self.find_process(name) not in self._children.copy().values() and not self.paused(name)
+        """Whether another program, such as the supervisor, has launched a node that is not ready yet."""
+        process = self.find_process(name)
+        if process in self._children.copy().values() or self.paused(name):
+            return False
+        if self._network_settings and self._informed.get(name) != process:
+            return True
+        status = self._statuses().get(name)
+        return status is None or not (status.serving if status.role == "leader" else status.caught_up)
 
     def pause_node(self, name: str) -> None:
         """Pause a node. The signal takes effect only when the node next gets a core."""
@@ -104,7 +115,7 @@ class ControlledCluster(EmbeddedCluster):
         self._patch(name, {"held_back": True})
         self._informed.pop(name, None)  # An earlier restart does not end this hold.
         self.held_back.add(name)
-        self._has_network_faults = True
+        self._network_settings.add("held_back")
         self._send_network([name])
 
     def release(self, name: str) -> None:
@@ -258,16 +269,18 @@ class ControlledCluster(EmbeddedCluster):
 
     def _change_partitions(self, partitions: list[Collection[str]]) -> None:
         if partitions != self._partitions:
-            self._partitions, self._has_network_faults = partitions, True
+            self._partitions = partitions
+            self._network_settings.add("cut")
             self._send_network(self._awake())
 
     def _send_network(self, names: Sequence[str]) -> None:
-        for name in names if self._has_network_faults else ():
+        for name in names if self._network_settings else ():
             process = self.find_process(name)
             if self._informed.get(name, process) != process:
                 self.held_back.discard(name)
             cut = sorted({*self.names} - {name, *self._linked_with(name)})
-            self._patch(name, self._network | {"cut": cut, "held_back": name in self.held_back})
+            network = self._network | {"cut": cut, "held_back": name in self.held_back}
+            self._patch(name, {key: value for key, value in network.items() if key in self._network_settings})
             self._informed[name] = process
 
     def _patch(self, name: str, changes: Mapping[str, object]) -> None:

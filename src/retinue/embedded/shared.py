@@ -106,9 +106,16 @@ class SharedCluster(ControlledCluster):
 
     # --- the simulated network ---
 
+    def pause_node(self, name: str) -> None:
+        """Pause a node, but not during a request of `_watch`, which would then keep the lock until its timeout."""
+        self.process(name)  # It raises if the directory was removed, which the lock would create again.
+        with holders.locked(self.data_dir):
+            super().pause_node(name)
+
     def _restore_network(self) -> None:
         if self._is_holding and (self._partitions or self._network or self.held_back):
-            self._send_network([name for name in self._awake() if self._informed.get(name) != self.find_process(name)])
+            restarted = [name for name in self._awake() if self._informed.get(name) != self.find_process(name)]
+            self._send_network([name for name in restarted if not self._why_not_listening(name)])
 
     def _send_network(self, names: Sequence[str]) -> None:
         """Wait for nodes that are restarting. The lock keeps `_watch` from sending an older network after a newer."""
@@ -116,7 +123,7 @@ class SharedCluster(ControlledCluster):
         def awake() -> list[str]:
             return [name for name in self._awake() if name in names]
 
-        if names and self._has_network_faults:
+        if names and self._network_settings:
             self._wait(lambda: next(filter(None, map(self._why_not_listening, awake())), ""), names)
             with holders.locked(self.data_dir):
                 super()._send_network(awake())
