@@ -101,7 +101,8 @@ def assert_that_output_has_the_operators_names(machines) -> None:
     assert "it is the first node of the cluster" in status
     assert "Epochs jump to 1000000000" in machines.run("b", "promote")
     rows = [line.split() for line in machines.run("b", "member", "list").splitlines() if "https:" in line]
-    assert sorted((row[0], row[3]) for row in rows) == [("a", "follower"), ("b", "leader"), ("c", "follower")]
+    assert sorted((row[1], row[3]) for row in rows) == [("a", "follower"), ("b", "leader"), ("c", "follower")]
+    assert sorted(row[0] for row in rows) == ["follower1", "follower2", "leader"], "scripts read the columns by place"
     config = machines.run("b", "config", 'links={"a": {"loss": 0}}', "--url", machines.home("b").identity().url)
     assert re.search(r'^node +b\nmembers +\["a", .*\nlinks\n +a\n', config, re.MULTILINE)
     assert "has links with a, " in machines.run("b", "config", 'cut=["z"]', code=2)

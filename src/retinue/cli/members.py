@@ -49,14 +49,10 @@ def _list(parsed: argparse.Namespace) -> int:
 
     def show() -> None:
         rows = [
-            [
-                *([each["label"], each["name"]] if each["label"] else [each["name"], ""]),
-                each["url"],
-                "leader" if each["leads"] else "follower",
-            ]
+            [each["name"], each["label"], each["url"], "leader" if each["leads"] else "follower"]
             for each in listed["members"]
         ]
-        output.show_table(["name", "id", "url", "role"], rows)
+        output.show_table(["member", "name", "url", "role"], rows)
         output.print_line(f"write quorum: {listed['write_quorum']}")
 
     return output.result(parsed, listed, show)
