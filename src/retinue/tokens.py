@@ -336,8 +336,9 @@ class Authenticator:
 
     def name_of(self, token: bytes) -> str:
         """What to call a valid token: it has no name of its own. No token of the cluster has a colon in its name."""
-        line = 0 if self._file is None else self._file.line_of(token)
-        return f"file:{line}" if line else "secret:operator" if self.role_of(token) else ""
+        if self._file is not None and (line := self._file.line_of(token)):
+            return f"file:{line}"
+        return "secret:operator" if self.role_of(token) else ""
 
     def occur_in(self, text: bytes) -> bool:
         """Whether one of the tokens is in a short text."""

@@ -70,7 +70,9 @@ class ClusterTokens:
         """
         if not is_cluster_token(token):
             return None
-        replica, version, (_, role) = self._driver.replica, token.partition(b".")[2], self._look_up(token)
+        replica = self._driver.replica
+        version = token.partition(b".")[2]
+        _, role = self._look_up(token)
         is_candidate = role is None and not replica.serving and version.isdigit() and len(version) <= _VERSION_DIGITS
         if is_candidate and self._driver.store.opened.damage:
             raise NotServing(
