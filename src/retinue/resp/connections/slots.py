@@ -54,9 +54,11 @@ class Slot:
 
     def _record(self, reply: bytes) -> None:
         """Count an error, and log a slow command, unless the request will start again."""
-        if self.reply is None and reply[:1] == b"-":
+        if self.reply is not None:
+            return
+        if reply and reply[0] == ERROR_BYTE:
             self.connection.server.count_errors(reply)
-        if self.reply is None and hasattr(self, "origin"):
+        if hasattr(self, "origin"):
             self.connection.slowlog.add(self.connection, self.origin, self.work_s)
 
     def withdraw(self) -> None:
