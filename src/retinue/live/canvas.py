@@ -53,9 +53,9 @@ class Canvas:
         """The cell of each key that is shown, or would be if it existed."""
         self._leadership = leadership
         self._is_committed = is_committed
-        self._order: list[str] = []
+        self._other_keys: list[str] = []
         """The other keys that may be shown, the most recently written one first."""
-        self._recent: dict[str, int] = {}
+        self._other_cells: dict[str, int] = {}
         self._written: list[Entry] = []
         self._rows: list[Row | None] = []
 
@@ -65,20 +65,20 @@ class Canvas:
 
     def refresh(self) -> None:
         """Read the current row of each cell."""
-        self._update_order()
+        self._update_other_keys()
         self._rows = [self._newest(key) for key in PAINTED]
         free = [cell for cell, row in enumerate(self._rows) if row is None]
         borrowed = [cell for cell in reversed(range(CELLS)) if self._rows[cell]][: max(COLUMNS - len(free), 0)]
-        self._assign_recent(free + borrowed)
-        for key, cell in self._recent.items():
+        self._assign_other_cells(free + borrowed)
+        for key, cell in self._other_cells.items():
             self._rows[cell] = self._newest(key)
-        hidden = {*borrowed} & {*self._recent.values()}
-        self.cells = {key: cell for key, cell in PAINTED.items() if cell not in hidden} | self._recent
+        hidden = {*borrowed} & {*self._other_cells.values()}
+        self.cells = {key: cell for key, cell in PAINTED.items() if cell not in hidden} | self._other_cells
 
     def _newest(self, key: str) -> Row | None:
         return self._leadership.log.newest(key, self._leadership.epoch)
 
-    def _update_order(self) -> None:
+    def _update_other_keys(self) -> None:
         """Put the newly written keys first, drop the deleted ones, and fill up with any older keys."""
         entries, self._written = self._written, []
         written = dict[str, None]()
@@ -91,20 +91,20 @@ class Canvas:
                 break
         older = islice(self._leadership.log.rows, MAX_SCANNED_KEYS)
         order = dict[str, None]()
-        for key in chain(islice(written, MAX_NEW_KEYS), self._order, older):
+        for key in chain(islice(written, MAX_NEW_KEYS), self._other_keys, older):
             if key not in order and key not in PAINTED and not is_internal(key) and self._newest(key) is not None:
                 order[key] = None
                 if len(order) == CELLS:
                     break
-        self._order = [*order]
+        self._other_keys = [*order]
 
-    def _assign_recent(self, cells: list[int]) -> None:
+    def _assign_other_cells(self, cells: list[int]) -> None:
         """Give these cells to the keys that were written last. A key keeps its cell as long as it can."""
-        shown, usable = self._order[: len(cells)][::-1], {*cells}
-        kept = {key: self._recent[key] for key in shown if self._recent.get(key) in usable}
+        shown, usable = self._other_keys[: len(cells)][::-1], {*cells}
+        kept = {key: self._other_cells[key] for key in shown if self._other_cells.get(key) in usable}
         unused = usable - {*kept.values()}
         vacant = (cell for cell in cells if cell in unused)
-        self._recent = {key: kept[key] if key in kept else next(vacant) for key in shown}
+        self._other_cells = {key: kept[key] if key in kept else next(vacant) for key in shown}
 
     @property
     def shades(self) -> str:

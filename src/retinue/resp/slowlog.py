@@ -36,8 +36,8 @@ FAST_PATH_S = 0.001
 SHOWN_ARGUMENTS, SHOWN_BYTES = 32, 128
 REDACTED = b"(redacted)"
 
-_LONGEST_TOKEN = 64
-"""Of the tokens that retinue creates. That of a cluster is recognized without its dot and version."""
+_LONGEST_TOKEN_BYTES = 64
+"""The longest token that is searched for. A token of the cluster is recognized without its dot and version."""
 
 
 class _Entry(NamedTuple):
@@ -105,7 +105,7 @@ def _shows_token(word: bytes, client: ClientState) -> bool:
     """Whether a valid token, of this client or another, begins in the part of a word that an entry has."""
     if client.token and client.token in word[: SHOWN_BYTES + len(client.token)]:
         return True
-    return client.server.finds_token_in(word[: SHOWN_BYTES + _LONGEST_TOKEN])
+    return client.server.finds_token_in(word[: SHOWN_BYTES + _LONGEST_TOKEN_BYTES])
 
 
 def _shortened(words: list[bytes], count: int, has_token: list[bool]) -> bytes:

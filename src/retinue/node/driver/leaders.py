@@ -41,7 +41,7 @@ class Leaders:
         self._replica = replica
         self._naming = naming
         self._epoch = 0
-        self._is_news = False
+        self._must_log_leader = False
         self._logged: str | None = None
 
     @property
@@ -74,16 +74,16 @@ class Leaders:
         elif leader is None:
             log.warning("lost leader %s: no heartbeat, or it cannot write", named(replica.leader or "(unknown)"))
         else:
-            self._epoch, self._logged, self._is_news = replica.promised, None, True
+            self._epoch, self._logged, self._must_log_leader = replica.promised, None, True
             self._log_leader()
 
     def _log_leader(self) -> None:
         """Log a new leader. A machine that joins waits until it has the roster, with the operator's names."""
-        if not self._is_news or self.leader is None:
+        if not self._must_log_leader or self.leader is None:
             return
         name = self._naming.name(self.leader)
         if name != self.leader or not self._naming.is_in_home or self._replica.trusted_configuration.roster:
-            self._is_news = False
+            self._must_log_leader = False
             log.info("%s leads in epoch %d%s", name, self._epoch, f": {self.reason}" if self.reason else "")
 
     def _log_why_nobody_leads(self) -> None:
