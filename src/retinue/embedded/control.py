@@ -112,11 +112,11 @@ class ControlledCluster(EmbeddedCluster):
         if self.paused(name) or name not in self._linked_with(self.leading()):
             raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
         self._catch_up()
-        self._patch(name, {"held_back": True})
+        self._patch(name, {"held_back": True})  # If the node refuses, no hold is recorded.
         self._informed.pop(name, None)  # An earlier restart does not end this hold.
         self.held_back.add(name)
         self._network_settings.add("held_back")
-        self._send_network([name])
+        self._send_network([name])  # This records the process, with which the hold ends.
 
     def release(self, name: str) -> None:
         """Undo `hold_back`, and wait until the follower has caught up."""
