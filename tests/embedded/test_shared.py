@@ -100,13 +100,18 @@ def test_what_dies_is_started_again_but_not_what_a_test_has_killed(directory):
     assert not processes_of(directory), "the last holder waits for the end"
 
 
-def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(directory):
+@pytest.mark.long(unless=["plain"])
+@pytest.mark.parametrize("is_secured", [False, True], ids=["plain", "TLS and tokens"])
+def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(directory, is_secured):
+    def get(node, path):
+        return call(node.url, "GET", path, token=store.token or "", ca=store.ca_file or "")
+
     def faults(node):
         with suppress(RetinueError):
-            config = call(node.url, "GET", "/config").checked().json_object
+            config = get(node, "/config").checked().json_object
             return len(config["cut"]), config["max_delay_ms"], config["held_back"]
 
-    with LocalCluster(3, directory=directory) as store:
+    with LocalCluster(3, directory=directory, tls=is_secured, require_token=is_secured) as store:
         node = store.followers[0]
         store.configure(max_delay_ms=2)
         node.hold_back()
@@ -119,10 +124,13 @@ def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(direct
         crash(node)
         node.start()
         assert faults(node) == (0, 2, False)
-        assert call(node.url, "GET", "/kv/a?read=local").status == 200
+        assert get(node, "/kv/a?read=local").status == 200
         store.isolate(node)
         crash(node)
         wait_until(lambda: faults(node) == (2, 2, False), "it is isolated again")
+        with LocalCluster(directory=directory) as second:
+            second.configure(max_delay_ms=2)
+        assert faults(node) == (2, 2, False), "another holder leaves the partition alone"
         crash(node)
         store.heal()
         assert faults(node) == (0, 2, False)
