@@ -1,7 +1,7 @@
 # A leader, five followers, the dashboard and a proxy for Redis clients: docker compose up -d --build --wait
 #
 # Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5,
-# DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/containers.md.
+# DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/reference/containers.md.
 name: retinue
 
 x-node: &node

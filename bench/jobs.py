@@ -4,8 +4,8 @@
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
 
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
---partitions alone 50 kills. docs/queues.md describes the method. The systems run at the same time, on loopback. It
-needs Linux. The exit code is 0 if retinue ran every acknowledged job.
+--partitions alone 50 kills. docs/reference/queues.md describes the method. The systems run at the same time, on
+loopback. It needs Linux. The exit code is 0 if retinue ran every acknowledged job.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from bench import jobs_program
 from retinue.cluster import processes
 from retinue.errors import ClusterError
 
-PAGE = Path(__file__).resolve().parents[1] / "docs" / "queues.md"
+PAGE = Path(__file__).resolve().parents[1] / "docs/reference/queues.md"
 SUPERVISOR_POLL_S = 0.2
 STOP_TIMEOUT_S = 60.0
 

@@ -119,8 +119,8 @@ def test_files_are_written_durably() -> None:
 
 
 def test_the_page_of_settings_is_up_to_date() -> None:
-    page = (ROOT / "docs" / "settings.md").read_text(encoding="utf-8")
-    assert page == settings_page(), "run: ./run.sh retinue settings --markdown > docs/settings.md"
+    page = (ROOT / "docs/reference/settings.md").read_text(encoding="utf-8")
+    assert page == settings_page(), "run: ./run.sh retinue settings --markdown > docs/reference/settings.md"
 
 
 @pytest.mark.parametrize("name", ["requirements.txt", "requirements-lab.txt", "requirements-dev.txt"])

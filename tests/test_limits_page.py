@@ -1,4 +1,4 @@
-"""docs/limits.md: its values are those of the settings and the source, and a node responds as it says."""
+"""docs/reference/limits.md: its values are those of the settings and the source, and a node responds as it says."""
 
 import re
 from contextlib import closing
@@ -21,7 +21,7 @@ from retinue.resp.replication import psync
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.resp.serving import Raw, encoded
 
-PAGE = (Path(__file__).parents[1] / "docs" / "limits.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text(encoding="utf-8")
 CELLS = [[cell.strip() for cell in line[1:-1].split("|")] for line in PAGE.splitlines() if line.startswith("| ")][1:]
 DEFAULTS = Settings()
 

@@ -1,4 +1,4 @@
-"""Celery with settings that keep jobs through a failover. docs/queues.md has the command of the worker."""
+"""Celery with settings that keep jobs through a failover. docs/reference/queues.md has the command of the worker."""
 
 from typing import Any
 from urllib.parse import quote

@@ -1,4 +1,4 @@
-"""dramatiq with settings that keep jobs through a failover. docs/queues.md has the command of the worker."""
+"""dramatiq with settings that keep jobs through a failover. docs/reference/queues.md has the command of the worker."""
 
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker

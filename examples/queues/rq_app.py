@@ -1,4 +1,4 @@
-"""RQ with settings that keep jobs through a failover. docs/queues.md has the command of the worker."""
+"""RQ with settings that keep jobs through a failover. docs/reference/queues.md has the command of the worker."""
 
 from datetime import timedelta
 

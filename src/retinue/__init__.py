@@ -1,6 +1,7 @@
 """retinue: a key-value store that one leader replicates to its followers, with a write quorum you choose.
 
-The public API is `__all__` and the exceptions of `retinue.errors`; docs/python.md and docs/testing.md describe it.
+The public API is `__all__` and the exceptions of `retinue.errors`; docs/python.md and docs/reference/python.md
+describe it.
 
 pytest warns if the package of a plugin is imported before it starts, unless it finds this word: PYTEST_DONT_REWRITE
 """

@@ -4,8 +4,8 @@ Precedence, from highest: flag, environment, TOML or env file, default. All name
 equivalent; conflicting values are refused. Defaults that depend on other settings are derived when a `Settings` is
 created.
 
-To add a setting, add a field to `Settings` and regenerate docs/settings.md:
-`./run.sh retinue settings --markdown > docs/settings.md`.
+To add a setting, add a field to `Settings` and regenerate docs/reference/settings.md:
+`./run.sh retinue settings --markdown > docs/reference/settings.md`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`retinue --help` and docs/subcommands.md list every subcommand, under the headings of one table."""
+"""`retinue --help` and docs/reference/subcommands.md list every subcommand, under the headings of one table."""
 
 import argparse
 import re
@@ -11,7 +11,7 @@ import pytest
 from retinue import cli
 from retinue.cli.reference import reference_page
 
-PAGE = Path(__file__).parents[2] / "docs" / "subcommands.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/subcommands.md"
 
 
 def test_every_subcommand_is_under_one_heading():
@@ -37,5 +37,5 @@ def test_the_help_imports_neither_the_laboratory_nor_the_reference():
 @pytest.mark.parametrize("columns", ["30", "300"])
 def test_the_reference_is_up_to_date_at_any_width(monkeypatch, columns):
     monkeypatch.setenv("COLUMNS", columns)
-    hint = "run: .venv/bin/python -m retinue.cli.reference > docs/subcommands.md"
+    hint = "run: .venv/bin/python -m retinue.cli.reference > docs/reference/subcommands.md"
     assert PAGE.read_text(encoding="utf-8") == reference_page(), hint

@@ -69,7 +69,7 @@ class Example:
 
     def follow(self, heading: str) -> str:
         """Run the commands under a heading of the manual."""
-        section = (ROOT / "docs/containers.md").read_text().split(f"# {heading}\n")[1].partition("\n#")[0]
+        section = (ROOT / "docs/reference/containers.md").read_text().split(f"# {heading}\n")[1].partition("\n#")[0]
         commands = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
         return self.shell(commands.removeprefix("cd examples/compose\n"))
 

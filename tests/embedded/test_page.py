@@ -1,4 +1,4 @@
-"""The programs of docs/testing.md and the README. Its examples are tests, and test_plugin.py runs the fixture."""
+"""The programs of the manual and the README. Its examples are tests, and test_plugin.py runs the fixture."""
 
 import re
 from pathlib import Path
@@ -11,7 +11,7 @@ def programs(page):
 
 
 def test_the_programs_run(tmp_path, monkeypatch, capsys):
-    first, excerpt, _, durable = programs("docs/testing.md")
+    first, excerpt, _, durable = programs("docs/reference/testing.md")
     assert programs("README.md") == [first]
     assert excerpt in (ROOT / "examples/test_stale_read.py").read_text(encoding="utf-8")
     monkeypatch.chdir(tmp_path)

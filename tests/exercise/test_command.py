@@ -143,7 +143,7 @@ def test_a_reproducing_line_sends_the_request_and_runs_nothing_else(tmp_path):
 
 
 def test_every_fault_has_a_switch_and_is_documented():
-    manual = (Path(__file__).parents[2] / "docs" / "check-probes.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/reference/check-probes.md").read_text()
     assert {*DEFECTS} == {*variants.FAULTS}
     assert {name for name, fault in DEFECTS.items() if not fault.is_demanded} == {*variants.NOTES}
     assert [name for name, fault in DEFECTS.items() if f"| {name} | " not in manual or fault.cure not in manual] == []

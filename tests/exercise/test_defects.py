@@ -18,7 +18,7 @@ def test_each_fail_quotes_a_whole_sentence_of_the_exercise():
 
 
 def test_each_fault_is_documented_with_its_severity():
-    failing, _, notes = (DOCS / "check-probes.md").read_text(encoding="utf-8").partition("These are notes")
+    failing, _, notes = (DOCS / "reference/check-probes.md").read_text(encoding="utf-8").partition("These are notes")
     assert [n for n, fault in DEFECTS.items() if f"| {n} | " not in (failing if fault.is_demanded else notes)] == []
 
 

@@ -88,7 +88,7 @@ def test_the_chunks_of_one_client_are_its_writes() -> None:
     settings = QuorumSettings(**LINKS_IN_ORDER, quorums=(1,), concurrency=1)
     dist = settings.theory(1, chunks_per_s=30)
     assert dist is not None
-    assert dist.mean() == pytest.approx(0.28 * settings.max_delay_ms, rel=0.03)  # see docs/theory.md
+    assert dist.mean() == pytest.approx(0.28 * settings.max_delay_ms, rel=0.03)  # see docs/internals/theory.md
 
 
 def test_writes_that_share_chunks_wait_less() -> None:

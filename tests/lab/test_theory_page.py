@@ -1,4 +1,4 @@
-"""Recompute every table of docs/theory.md, so that the page cannot disagree with the code."""
+"""Recompute every table of docs/internals/theory.md, so that the page cannot disagree with the code."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from retinue.lab.theory import (
     stale_probability,
 )
 
-PAGE = Path(__file__).parents[2] / "docs" / "theory.md"
+PAGE = Path(__file__).parents[2] / "docs/internals/theory.md"
 
 N = 5
 QUORUMS = range(1, N + 1)

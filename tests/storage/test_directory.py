@@ -309,7 +309,7 @@ def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_the_oldest_shell_that_the_manual_names_reads_the_views(tmp_path: Path) -> None:
-    manual = (Path(__file__).parents[2] / "docs" / "settings.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/reference/settings.md").read_text()
     [oldest] = re.findall(r"The views need SQLite ([\d.]+) or newer", manual)
     write(tmp_path, SaveEntries(SHOWN))
     shell = [fetched("sqlite3", "sqlite", f"{oldest}.3"), "-readonly", tmp_path / "retinue.db"]

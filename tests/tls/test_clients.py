@@ -129,9 +129,9 @@ def test_a_ca_that_fails_strict_verification_can_be_reissued(start, home_made, m
     served = wait_for_leader(start(tls_cert_file=home_made / "node.crt", tls_key_file=home_made / "node.key"))
     create = ssl.create_default_context
     monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
-    with pytest.raises(Unreachable, match=r"key usage.*reissue the CA.*docs/tls.md"):
+    with pytest.raises(Unreachable, match=r"key usage.*reissue the CA.*docs/reference/tls.md"):
         Client(served.http.url, ca=home_made / "ca.crt", retry=False).put("a", 1)
-    manual = (Path(__file__).parents[2] / "docs" / "tls.md").read_text().partition("### Your own certificate")[2]
+    manual = (Path(__file__).parents[2] / "docs/reference/tls.md").read_text().partition("### Your own certificate")[2]
     run("sh", "-ec", 'cd "$0"' + manual.split("```")[1], str(home_made))
     with Client(served.http.url, ca=home_made / "new-ca.crt") as client:
         assert client.put("a", 1).committed

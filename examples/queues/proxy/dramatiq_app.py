@@ -1,4 +1,4 @@
-"""dramatiq through the proxy in REDIS_URL, with settings for workers that die. docs/queues.md has the command."""
+"""dramatiq through the proxy in REDIS_URL, with settings for workers that die. See docs/reference/queues.md."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""RQ through the proxy in REDIS_URL, with settings for workers that die. docs/queues.md has the command."""
+"""RQ through the proxy in REDIS_URL, with settings for workers that die. See docs/reference/queues.md."""
 
 import os
 from datetime import timedelta

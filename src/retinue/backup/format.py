@@ -1,6 +1,6 @@
 """The backup format: JSON lines with a header, records of the keys, and a trailer with a checksum.
 
-docs/backup.md specifies it. Every later release must read what an earlier one wrote.
+docs/reference/backup.md specifies it. Every later release must read what an earlier one wrote.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ HEADINGS = {
     "Back up and repair": ("backup", "restore", "salvage", "resync", "move", "recover"),
     "Learn and measure": ("check", "lab", "simulate", "bench"),
 }
-"""Every subcommand under its heading, in the order of `retinue --help` and docs/subcommands.md."""
+"""Every subcommand under its heading, in the order of `retinue --help` and docs/reference/subcommands.md."""
 
 LABORATORY = {
     "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every guarantee"),

@@ -1,4 +1,4 @@
-"""Subcommands that need no node: `settings` and `version`. Also the generator of docs/settings.md."""
+"""Subcommands that need no node: `settings` and `version`. Also the generator of docs/reference/settings.md."""
 
 from __future__ import annotations
 

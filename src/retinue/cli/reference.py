@@ -1,4 +1,4 @@
-"""The generator of docs/subcommands.md: `python -m retinue.cli.reference > docs/subcommands.md`.
+"""The generator of docs/reference/subcommands.md: `python -m retinue.cli.reference > docs/reference/subcommands.md`.
 
 It reads the parsers' actions and formats them itself, because argparse's own text varies with the Python version and
 the width of the terminal. The `retinue` command does not import this module.
@@ -17,14 +17,14 @@ _COLUMNS = 120
 _INTRODUCTION = """\
 # Subcommands
 
-<!-- Generated: .venv/bin/python -m retinue.cli.reference > docs/subcommands.md -->
+<!-- Generated: .venv/bin/python -m retinue.cli.reference > docs/reference/subcommands.md -->
 
 In a checkout, `retinue` is `./run.sh retinue`. `retinue SUBCOMMAND --help` explains each option, and lists the further
 ones of an [experiment](lab-experiments.md). `retinue --completion bash` prints a completion script, also for `zsh` and
 `fish`.
 
 `--url` names the nodes to contact, separated by commas. The default is `RETINUE_URL`, else the running local cluster,
-else the node in this machine's [home](operate.md#the-home). For `check`, `lab`, `bench` and `dashboard`, see their
+else the node in this machine's [home](../operate.md#the-home). For `check`, `lab`, `bench` and `dashboard`, see their
 help.
 
 With `DATA_DIR`, the default is only what runs in that directory: a local cluster, a `retinue serve` without TLS, or a

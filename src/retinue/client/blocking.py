@@ -189,7 +189,7 @@ class Client:
     def request(
         self, method: str, path: str, body: object = None, *, timeout_s: float | None = None, at_leader: bool = False
     ) -> dict[str, Any]:
-        """Send any other request of docs/http.md, and return the JSON object of the response.
+        """Send any other request of docs/reference/http.md, and return the JSON object of the response.
 
         A GET goes to the first node that responds. Other methods concern one node, so they go only to the first of
         `nodes`, without a retry. With `at_leader`, the request follows the leader and is retried like a write.

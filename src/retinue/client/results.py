@@ -20,7 +20,7 @@ class KeyValue:
     """The decoded JSON value, or bytes. Of a collection, its elements; `None` from `scan` and `watch`."""
     version: int
     answer: Mapping[str, Any] = field(repr=False)
-    """All fields of the node's response, as in docs/http.md."""
+    """All fields of the node's response, as in docs/reference/http.md."""
     etag: str = field(default="", repr=False, compare=False)
     """Set by `get` only. As `if_version` it identifies exactly this value, even if it is not committed."""
     expires_ms: int | None = None
@@ -60,7 +60,7 @@ class WriteReceipt:
     session: str
     """A session token. Pass it as `min_version` to read this write from another client."""
     answer: Mapping[str, Any] = field(repr=False)
-    """All fields of the node's response, as in docs/http.md."""
+    """All fields of the node's response, as in docs/reference/http.md."""
     etag: str = field(default="", repr=False, compare=False)
     """As `if_version` it identifies exactly this write, even if it is not committed."""
     expires_ms: int | None = None

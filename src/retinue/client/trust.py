@@ -99,7 +99,7 @@ class Trust:
         elif error.verify_code in _NOT_STRICTLY_VALID:
             remedy = (
                 "Python 3.13 and newer check certificates strictly, so reissue the CA or the node's certificate with "
-                'the extensions under "Your own certificate" in docs/tls.md'
+                'the extensions under "Your own certificate" in docs/reference/tls.md'
             )
         elif error.verify_code not in _UNKNOWN_ISSUER:
             remedy = "reissue the node's certificate or its CA without that fault"

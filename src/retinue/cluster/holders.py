@@ -77,7 +77,8 @@ def remaining(data_dir: Path) -> list[int]:
         else:
             raise ClusterError(
                 f"{data_dir} is in use by a program in another container, whose nodes this one cannot reach: give each "
-                "container a directory of its own, or let them share nodes that run as a service (docs/containers.md)."
+                "container a directory of its own, or let them share nodes that run as a service "
+                "(docs/reference/containers.md)."
             )
     return sorted(pids)
 

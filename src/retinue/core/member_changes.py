@@ -1,4 +1,4 @@
-"""Adding, removing and replacing a member: the leader's part. docs/members.md has the rules and their reasons.
+"""Adding, removing and replacing a member: the leader's part. docs/internals/members.md explains the rules.
 
 One configuration entry adds or removes one member. `Reconfiguration` proposes it, and until it is trusted, a commit
 needs the write quorum of the old roster and of the new one. Around that entry:

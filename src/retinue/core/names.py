@@ -6,7 +6,7 @@ as Latin-1. A text key of database 0 that begins with the mark is marked too, wh
 
 The mark is random, so no key from before it begins with it. It is the value of the databases flag. Until a node trusts
 that flag, it has a provisional mark, under which nothing is written, and which it proposes if it leads
-(docs/decisions/0018-databases-are-marked-names.md).
+(docs/internals/decisions/0018-databases-are-marked-names.md).
 """
 
 from __future__ import annotations

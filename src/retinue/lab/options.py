@@ -82,7 +82,8 @@ Count = Annotated[int, Meta(ge=1, le=LARGEST)]
 Followers = Annotated[int, Meta(ge=1, le=99, description="followers of the cluster")]
 
 LargestDelay = Annotated[
-    Delay, Meta(description="largest simulated delay of an entry; for other distributions see docs/settings.md")
+    Delay,
+    Meta(description="largest simulated delay of an entry; for other distributions see docs/reference/settings.md"),
 ]
 
 

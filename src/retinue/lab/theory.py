@@ -1,9 +1,9 @@
 """Probability theory of quorums: latency, staleness, and the cost of ordering.
 
 The model: every entry takes an independent, identically distributed delay to each of n followers, nothing is lost, and
-nothing else takes time. A write is acknowledged when it reaches the k-th follower. docs/theory.md derives the formulas.
-There are few formulas for writes that wait for each other, so `simulated` runs a Monte Carlo simulation of the delays
-alone, without nodes.
+nothing else takes time. A write is acknowledged when it reaches the k-th follower. docs/internals/theory.md derives the
+formulas. There are few formulas for writes that wait for each other, so `simulated` runs a Monte Carlo simulation of
+the delays alone, without nodes.
 
 Distributions have the scipy.stats methods `mean()`, `standard_deviation()`, `cdf(t)`, `icdf(p)`. Times are in ms.
 """

@@ -1,4 +1,4 @@
-"""Mutants of member changes: one or more for each rule in docs/members.md. See `mutants.py`.
+"""Mutants of member changes: one or more for each rule in docs/internals/members.md. See `mutants.py`.
 
 Seeds catch few of them. tests/core/test_members.py has a schedule for each.
 """

@@ -1,4 +1,4 @@
-"""Celery, RQ and dramatiq through Sentinel, with TLS and tokens, by the recipes and commands of docs/queues.md."""
+"""Celery, RQ and dramatiq through Sentinel, with TLS and tokens, by the recipes and commands of the manual."""
 
 import itertools
 import secrets

@@ -1,4 +1,4 @@
-"""The recipes in examples/queues/proxy, with TLS and tokens, by the commands of docs/queues.md."""
+"""The recipes in examples/queues/proxy, with TLS and tokens, by the commands of docs/reference/queues.md."""
 
 import re
 import time

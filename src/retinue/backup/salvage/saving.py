@@ -31,7 +31,7 @@ _STEP_ROWS = 4096
 
 
 class Salvaged(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a salvage; docs/backup.md explains the fields."""
+    """The result of a salvage; docs/reference/backup.md explains the fields."""
 
     keys: int
     cluster_id: str

@@ -1,6 +1,6 @@
 // Replication on virtual time: one leader, followers with copies, elections. `simulation.js` makes a cluster of it.
 //
-// It follows docs/protocol.md as far as the page can show it. Left out: disks, batches, the history of followers.
+// It follows docs/internals/protocol.md as far as the page can show it. Left out: disks, batches, the history of followers.
 
 import { CELLS } from "./pictures.js";
 import { draw, lawOf } from "./theory.js";

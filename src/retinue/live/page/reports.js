@@ -1,5 +1,5 @@
 // @ts-check
-// What nodes report about their data (docs/http.md), and how the page keeps reading it. It only ever sends GET.
+// What nodes report about their data (docs/reference/http.md), and how the page keeps reading it. It only ever sends GET.
 
 /**
  * @typedef {object} Preview A key with the beginning of its value, both with escapes for what is not printable.

@@ -1,4 +1,4 @@
-// A cluster inside the page: the same events, requests and answers as a real one (docs/http.md).
+// A cluster inside the page: the same events, requests and answers as a real one (docs/reference/http.md).
 //
 // For lectures without a network, for stories that would break a cluster that must not be broken, and for tests.
 

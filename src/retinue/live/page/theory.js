@@ -1,4 +1,4 @@
-// What order statistics say about the latency of a write (docs/theory.md), for any mix of links.
+// What order statistics say about the latency of a write (docs/internals/theory.md), for any mix of links.
 //
 // Copy i arrives within t with probability F_i(t), independently of the others. A write is answered when the k-th copy
 // has arrived, so P(answered within t) is the probability that at least k of n independent events have happened. Links

@@ -1,8 +1,8 @@
 """The reserve: room above `max_data_bytes` in which workers finish the jobs that a full store has accepted.
 
 Workers do not identify themselves, and use several connections. So a write is judged by its effect, and by its relation
-to the jobs that were taken (`taken_jobs.py`). docs/queues.md has the rules. The size of the reserve depends on no
-history, so that a new leader continues where the last one stopped.
+to the jobs that were taken (`taken_jobs.py`). docs/reference/queues.md has the rules. The size of the reserve depends
+on no history, so that a new leader continues where the last one stopped.
 """
 
 from __future__ import annotations
