@@ -1,9 +1,9 @@
 # One node. Dependencies are pinned by hash, and installed in a separate stage to keep build files out of the image.
 FROM python:3.12-slim AS packages
-COPY requirements.txt /build/
+COPY requirements/runtime.txt /build/
 RUN python -m venv --without-pip /opt/retinue \
     && python -m pip --python /opt/retinue/bin/python install \
-        --no-cache-dir --require-hashes --only-binary :all: -r /build/requirements.txt
+        --no-cache-dir --require-hashes --only-binary :all: -r /build/runtime.txt
 COPY src/retinue /opt/retinue/src/retinue
 RUN /opt/retinue/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))' >/build/site-packages \
     && echo /opt/retinue/src >"$(cat /build/site-packages)/retinue.pth" \

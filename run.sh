@@ -100,7 +100,8 @@ wanted_stamp() { # FILE
 }
 
 is_installed() { # REQUIREMENTS
-    [[ -x $venv/bin/python && -f $venv/$1.stamp && $(<"$venv/$1.stamp") == "$(wanted_stamp "$checkout/$1")" ]]
+    local stamp=$venv/${1##*/}.stamp
+    [[ -x $venv/bin/python && -f $stamp && $(<"$stamp") == "$(wanted_stamp "$checkout/$1")" ]]
 }
 
 ensure_installed() { # REQUIREMENTS
@@ -119,7 +120,7 @@ ensure_installed() { # REQUIREMENTS
     "$python" -Pc 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' || fail 'The file .venv.lock cannot be locked.'
     if ! is_installed "$1"; then
         install "$1" "$python"
-        wanted_stamp "$checkout/$1" >"$venv/$1.stamp"
+        wanted_stamp "$checkout/$1" >"$venv/${1##*/}.stamp"
     fi
     exec 9>&-
 }
@@ -153,12 +154,12 @@ install() { # REQUIREMENTS PYTHON
 }
 
 run_retinue() {
-    ensure_installed requirements.txt
+    ensure_installed requirements/runtime.txt
     case ${1:-} in
-    check | lab | bench) ensure_installed requirements-lab.txt ;;
+    check | lab | bench) ensure_installed requirements/lab.txt ;;
     esac
     case " $* " in
-    ' lab advice '* | ' lab loss '* | ' lab '*' --on'[\ =]*) ensure_installed requirements-engines.txt ;;
+    ' lab advice '* | ' lab loss '* | ' lab '*' --on'[\ =]*) ensure_installed requirements/engines.txt ;;
     esac
     exec "$venv/bin/python" -Pm retinue "$@"
 }
@@ -178,9 +179,9 @@ run_tests() {
         esac
     done
     # The first has all packages. Most of their modules are never imported, so compiling them would be wasted.
-    PIP_COMPILE=0 ensure_installed requirements-dev.txt
-    ensure_installed requirements-lab.txt
-    ensure_installed requirements.txt
+    PIP_COMPILE=0 ensure_installed requirements/dev.txt
+    ensure_installed requirements/lab.txt
+    ensure_installed requirements/runtime.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
     if ((${#selected[@]})); then

@@ -123,9 +123,9 @@ def test_the_page_of_settings_is_up_to_date() -> None:
     assert page == settings_page(), "run: ./run.sh retinue settings --markdown > docs/reference/settings.md"
 
 
-@pytest.mark.parametrize("name", ["requirements.txt", "requirements-lab.txt", "requirements-dev.txt"])
+@pytest.mark.parametrize("name", ["runtime.txt", "lab.txt", "engines.txt", "dev.txt"])
 def test_requirements_are_pinned_and_name_no_address(name: str) -> None:
-    text = (ROOT / name).read_text(encoding="utf-8")
+    text = (ROOT / "requirements" / name).read_text(encoding="utf-8")
     assert "://" not in text
     assert not re.search(r"^\s*--(?!hash=sha256:)", text, re.MULTILINE)
     entries = re.split(r"\n(?=[a-z0-9])", text[text.index("\n\n") if "\n\n" in text else 0 :])
@@ -137,8 +137,8 @@ def test_requirements_are_pinned_and_name_no_address(name: str) -> None:
 def test_every_dependency_is_pinned() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"]
-    lists = {"": project["dependencies"], "-lab": extras["lab"], "-dev": [*extras["dev"], *extras["lab"]]}
-    for suffix, wanted in lists.items():
-        name = f"requirements{suffix}.txt"
+    lists = {"runtime": project["dependencies"], "lab": extras["lab"], "dev": [*extras["dev"], *extras["lab"]]}
+    for lock, wanted in lists.items():
+        name = f"requirements/{lock}.txt"
         pinned = set(re.findall(r"^([a-z0-9-]+)==", (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE))
         assert {re.split(r"[=<>]", requirement)[0].replace(".", "-") for requirement in wanted} <= pinned

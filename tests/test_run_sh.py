@@ -156,10 +156,7 @@ def tools_without_python(directory: Path) -> Path:
 
 
 def test_a_missing_or_old_python_is_reported_clearly(tmp_path: Path) -> None:
-    checkout = tmp_path / "copy"
-    checkout.mkdir()
-    for name in ("run.sh", "requirements.txt"):
-        shutil.copy(ROOT / name, checkout)
+    checkout = small_checkout(tmp_path / "copy")
     (tmp_path / "bin").mkdir()
     tools = tools_without_python(tmp_path / "bin")
     shell = Shell(checkout / "run.sh", tmp_path)
@@ -200,8 +197,9 @@ def small_checkout(place: Path) -> Path:
     (place / "src" / "retinue").mkdir(parents=True)
     (place / "src" / "retinue" / "__main__.py").write_text("import shtab\nprint('hello')\n")
     shutil.copy(ROOT / "run.sh", place)
-    (entry,) = re.findall(r"^shtab==(?:.*\\\n)+.*\n", (ROOT / "requirements.txt").read_text(), re.MULTILINE)
-    (place / "requirements.txt").write_text(entry)
+    (entry,) = re.findall(r"^shtab==(?:.*\\\n)+.*\n", (ROOT / "requirements/runtime.txt").read_text(), re.MULTILINE)
+    (place / "requirements").mkdir()
+    (place / "requirements/runtime.txt").write_text(entry)
     return place
 
 
@@ -262,15 +260,15 @@ def test_a_lock_file_installs_even_if_its_packages_gained_dependencies(tmp_path:
     library = write_wheel(tmp_path, "library", "Provides-Extra: more", "Requires-Dist: novelty; extra == 'more'")
     dependent = write_wheel(tmp_path, "dependent", "Requires-Dist: library[more]")
     packages = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path)}
-    (checkout / "requirements.txt").write_text(dependent + library)
+    (checkout / "requirements/runtime.txt").write_text(dependent + library)
     done = Shell(checkout / "run.sh", tmp_path, **packages)("retinue")
     assert (done.returncode, done.stdout) == (0, "hello\n"), done.stderr
 
     hungry = write_wheel(tmp_path, "hungry", "Requires-Dist: forgotten")
-    (checkout / "requirements.txt").write_text(dependent + library + hungry)
+    (checkout / "requirements/runtime.txt").write_text(dependent + library + hungry)
     refused = Shell(checkout / "run.sh", tmp_path, **packages)("retinue")
     assert refused.returncode == 1
-    assert "requirements.txt is not complete for this Python: hungry 1 requires forgotten" in refused.stderr
+    assert "requirements/runtime.txt is not complete for this Python: hungry 1 requires forgotten" in refused.stderr
 
 
 def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
@@ -280,7 +278,7 @@ def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["requirements.txt", "requirements-lab.txt", "requirements-dev.txt"])
+@pytest.mark.parametrize("name", ["requirements/runtime.txt", "requirements/lab.txt", "requirements/dev.txt"])
 def test_the_oldest_pip_of_python_3_11_installs_the_locks(tmp_path: Path, name: str) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     python = tmp_path / "venv" / "bin" / "python"

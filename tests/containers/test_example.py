@@ -44,9 +44,9 @@ class Example:
     """A copy of the example, with what its images are made of."""
 
     def __init__(self, checkout: Path) -> None:
-        for name in "src/retinue", "examples/compose":
+        for name in "src/retinue", "examples/compose", "requirements":
             shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("__pycache__", "secrets"))
-        for name in "Dockerfile", ".dockerignore", "requirements.txt":
+        for name in "Dockerfile", ".dockerignore":
             shutil.copy(ROOT / name, checkout)
         self.name, self.directory = f"retinue-example-{os.getpid()}", checkout / "examples/compose"
         self.secrets = self.directory / "secrets"

@@ -116,7 +116,7 @@ def test_the_package_installs_from_wheels(platform: str, tmp_path: Path) -> None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["requirements.txt", "requirements-lab.txt", "requirements-engines.txt"])
+@pytest.mark.parametrize("name", ["requirements/runtime.txt", "requirements/lab.txt", "requirements/engines.txt"])
 @pytest.mark.parametrize("platform", [platform for platform in MARKERS if platform.startswith("macosx")])
 def test_the_locks_of_run_sh_are_complete_and_have_wheels(platform: str, name: str, tmp_path: Path) -> None:
     pins = re.findall(r"(?m)^(\w.*) \\$", (ROOT / name).read_text())
