@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import gc
 import os
-import re
 import shutil
 import ssl
 import subprocess
+import sys
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import hypothesis
 import pytest
 
 from tests.fast_forward import FastForwardHost
+from tests.forking.spawning import ForkServers
 from tests.inherited import UMASK, reset_environment, reset_signals
 from tests.serving import Host, Served, StartLeader, lone_leader
 
@@ -71,14 +75,22 @@ def fail_if_skipped_in_ci(report):
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Report which parts were not tested because a program is missing."""
-    reasons = " ".join(report.longrepr[2] for report in terminalreporter.stats.get("skipped", ()))
-    if "needs a browser" in reasons:
-        terminalreporter.write_line("The live page was not tested: no browser (on Debian: apt install chromium).")
-    if "needs npm" in reasons:
-        terminalreporter.write_line("The page's scripts were not linted: no npm (on Debian: apt install nodejs npm).")
-    if missing := sorted({*re.findall(r"(\S+) is not installed,? and cannot be", reasons)}):
-        terminalreporter.write_line(f"Not tested, because they could not be installed: {', '.join(missing)}")
+    """Say how many tests were skipped for each reason."""
+    skipped = terminalreporter.stats.get("skipped", ())
+    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ").strip() for report in skipped)
+    if reasons:
+        terminalreporter.section("why tests were skipped")
+    for reason, count in reasons.most_common():
+        terminalreporter.write_line(f"{count:5}  {reason}")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _fork_servers() -> Iterator[None]:
+    if sys.platform != "linux" or os.environ.get("RETINUE_LONG"):
+        yield
+        return
+    with closing(ForkServers()) as servers, mock.patch("os.posix_spawn", servers.posix_spawn):
+        yield
 
 
 @pytest.fixture(scope="session")

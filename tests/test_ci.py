@@ -30,3 +30,5 @@ def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, outcome):
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
     assert outcome in done.stdout.splitlines()[-1]
     assert bool(done.returncode) == bool(ci)
+    assert "    1  takes minutes: ./run.sh test --long\n" in done.stdout
+    assert ("    1  needs a C compiler\n" in done.stdout) != bool(ci)

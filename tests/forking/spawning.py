@@ -1,0 +1,90 @@
+"""A faster `os.posix_spawn` for the tests on Linux, because most of the CPU time of a short-lived node is its imports.
+
+A program of retinue is forked from a server that has done the imports. It is still a process of its own, and a child
+of the tests. Whatever a subprocess starts, and every program in a run with --long, begins in a new interpreter.
+"""
+
+import ctypes
+import os
+import pickle
+import re
+import resource
+import subprocess
+import sys
+import threading
+from collections import deque
+from pathlib import Path
+
+from retinue.cluster.processes import _with_import_path
+
+SERVER = Path(__file__).with_name("server.py")
+SERVERS = 3
+"""The servers take turns, so that the nodes of a cluster differ in their hash seeds."""
+
+READ_AT_START = ("PYTHON", "LD_", "MALLOC_", "GLIBC_", "OPENSSL_", "LANG", "LC_", "TZ")
+LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE, resource.RLIMIT_AS)
+PR_SET_CHILD_SUBREAPER = 36
+
+libc = ctypes.CDLL(None)
+real_posix_spawn = os.posix_spawn
+
+
+def start_conditions(environment):
+    """What a new process can inherit from a server, but cannot take on later."""
+    variables = {name: value for name, value in environment.items() if name.startswith(READ_AT_START)}
+    return variables, os.getpid(), os.geteuid(), Path("/proc/thread-self/ns/net").readlink()
+
+
+class ForkServers:
+    """The fork servers of one pytest process."""
+
+    def __init__(self):
+        self._environment = _with_import_path(os.environ)
+        self._conditions = start_conditions(self._environment)
+        self._servers = deque(self._start_server() for _ in range(SERVERS))
+        self._lock = threading.Lock()
+
+    def posix_spawn(self, path, arguments, environment, **options):
+        """Like `os.posix_spawn`, which it calls unless a fork gives the same process."""
+        pid = None
+        is_retinue = path == sys.executable and " ".join(arguments[1:3]).startswith("-Pm retinue")
+        if is_retinue and options.get("setsid") and start_conditions(environment) == self._conditions:
+            request = {
+                "arguments": arguments,
+                "environment": environment,
+                "files": [action[1:] for action in options["file_actions"] if action[0] == os.POSIX_SPAWN_OPEN],
+                "directory": f"/proc/{os.getpid()}/cwd",
+                "umask": int(re.search(r"Umask:\s+(\d+)", Path("/proc/self/status").read_text())[1], 8),
+                "limits": {number: resource.getrlimit(number) for number in LIMITS},
+            }
+            with self._lock:
+                pid = self._fork(request)
+        return pid or real_posix_spawn(path, arguments, environment, **options)
+
+    def _fork(self, request):
+        server = self._servers.popleft()
+        libc.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        try:
+            pickle.dump(request, server.stdin)
+            server.stdin.flush()
+            pid, has_started = pickle.load(server.stdout)
+        except BaseException:  # The response would be taken for that of the next request.
+            server.communicate()
+            self._servers.append(self._start_server())
+            raise
+        finally:
+            libc.prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+        self._servers.append(server)
+        if has_started:
+            return pid
+        os.waitpid(pid, 0)
+        return None
+
+    def _start_server(self):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        return subprocess.Popen([sys.executable, "-P", SERVER], env=self._environment, start_new_session=True, **pipes)
+
+    def close(self):
+        for server in self._servers:
+            server.kill()
+            server.communicate()

@@ -1,0 +1,47 @@
+"""A node from a fork server looks like one in a new interpreter, to the kernel and so to all tests."""
+
+import os
+import re
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from retinue.cluster import processes
+from retinue.cluster.ports import free_ports
+from tests.forking.spawning import ForkServers, real_posix_spawn
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="fork servers need Linux")
+
+
+def observe_node(port, log):
+    """Run a node until it serves, and return what can be seen of its process."""
+    environment = os.environ | {"PORT": str(port), "WRITE_QUORUM": "0", "RETINUE_MEMORY": "true", "FOLLOWERS": ""}
+    node = processes.spawn([*processes.RETINUE, "serve", "--role", "leader"], environment, log)
+    try:
+        wait_until(lambda: "serves http" in log.read_text())
+        proc = Path("/proc", str(node.pid))
+        seen = {name: (proc / name).read_bytes() for name in ("cmdline", "environ", "limits")}
+        seen |= {name: (proc / name).readlink() for name in ("cwd", "exe", "fd/0", "fd/1", "fd/2")}
+        seen |= re.findall(r"(PPid|SigBlk|SigCgt):(.*)", (proc / "status").read_text())
+        seen["pipes"] = sum(file.is_fifo() for file in (proc / "fd").iterdir())
+        seen["leads a session"] = os.getsid(node.pid) == node.pid
+    finally:
+        node.terminate()
+    log.unlink()
+    return seen | {"exit code": node.wait(20)}
+
+
+def test_a_forked_node_is_like_a_spawned_one(tmp_path, monkeypatch):
+    (port,) = free_ports(1)
+    with closing(ForkServers()) as servers:
+        monkeypatch.chdir(tmp_path)
+        monkeypatch.setattr(os, "posix_spawn", servers.posix_spawn)
+        forked = observe_node(port, tmp_path / "log")
+        with pytest.raises(FileNotFoundError):
+            observe_node(port, tmp_path / "missing" / "log")
+    monkeypatch.setattr(os, "posix_spawn", real_posix_spawn)
+    assert forked == observe_node(port, tmp_path / "log")
+    assert forked["exit code"] == 0
