@@ -32,13 +32,13 @@ from retinue.cli.options import (
 from retinue.cli.progress import spinner
 from retinue.client.blocking import Client
 from retinue.cluster.health import START_TIMEOUT_S, NodeStatus
-from retinue.cluster.layout import PER_NODE
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.lookup import DEFAULT_DATA_DIR, data_dir_from
 from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import STATE_FILE
+from retinue.cluster.supervisor import PER_NODE
 from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError

@@ -12,35 +12,41 @@ import psutil
 from retinue.cluster import processes
 from retinue.cluster.health import Health
 from retinue.cluster.sidecars import SUPERVISOR
-from retinue.cluster.supervisor import STOP_TIMEOUT_S
+from retinue.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from retinue.errors import ClusterError
 from retinue.files import move
 
 
-class FaultInjection(Health):
+class FaultInjection:
     """Kills, pauses, wipes and partitions nodes."""
+
+    def __init__(self, supervisor: Supervisor, health: Health) -> None:
+        self._supervisor = supervisor
+        self._health = health
 
     def kill(self, name: str) -> None:
         """Kill a node with SIGKILL. It stays down until it is started."""
-        is_supervised = SUPERVISOR.read(self.data_dir) is not None  # It restarts a node unless its record is cleared.
-        with self._locked() if is_supervised else nullcontext():
-            process = self.process(name)
+        supervisor = self._supervisor
+        # The supervising program of a shared directory restarts a node unless its record is cleared.
+        is_supervised = SUPERVISOR.read(supervisor.data_dir) is not None
+        with supervisor.locked() if is_supervised else nullcontext():
+            process = supervisor.process(name)
             process.kill()
             processes.wait([process], STOP_TIMEOUT_S)
             if is_supervised:
-                self._write_state({name: None}, stopped=False)
+                supervisor.write_state({name: None}, stopped=False)
 
     def pause(self, name: str) -> None:
         """Pause a node with SIGSTOP: its connections stay open, but it does not respond."""
-        self.process(name).suspend()
+        self._supervisor.process(name).suspend()
 
     def resume(self, name: str) -> None:
         """Resume a paused node."""
-        self.process(name).resume()
+        self._supervisor.process(name).resume()
 
     def paused(self, name: str) -> bool:
         """Whether a node is paused."""
-        process = self.find_process(name)
+        process = self._supervisor.find_process(name)
         return process is not None and process.status() == psutil.STATUS_STOPPED
 
     def wipe(self, name: str) -> Path:
@@ -48,26 +54,24 @@ class FaultInjection(Health):
 
         The old directory is renamed, because it may hold the only replica of a write. Returns its new path.
         """
-        with self._locked():
-            process = self.find_process(name)
+        supervisor = self._supervisor
+        with supervisor.locked():
+            process = supervisor.find_process(name)
             if process is not None:
-                self._terminate({name: process})
-            place = self.node_dir(name)
+                supervisor.terminate({name: process})
+            place = supervisor.node_dir(name)
             aside = place.with_name(f"{name}.aside-{time.time_ns()}")
             try:
                 move(place, aside)
             except OSError as error:
                 raise ClusterError(f"{place} cannot be moved aside: {error.strerror}.") from None
-            self._launch([name])
+            supervisor.spawn_missing([name])
         return aside
-
-    renew = wipe
-    """The earlier name."""
 
     def cut_off(self, name: str, others: Sequence[str] | None = None) -> None:
         """Partition this node from `others` (default: all). An empty list restores its links."""
-        cut = [other for other in self.names if other != name] if others is None else list(others)
-        self.request(name, "PATCH", "/config", {"cut": cut}).checked()
+        cut = [other for other in self._supervisor.names if other != name] if others is None else list(others)
+        self._health.request(name, "PATCH", "/config", {"cut": cut}).checked()
 
     def heal(self, name: str) -> None:
         """Undo `cut_off`."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import msgspec
 
@@ -44,15 +45,27 @@ class NodeGone(ClusterError):
     """A node exited while it was being waited for."""
 
 
-class Health(Supervisor):
+class Health:
     """Requests to the nodes, and waits for their health."""
+
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self.uses_own_credentials = False
+        """Whether requests carry the cluster's admin token, and ignore the token and the CA in the environment."""
 
     def request(
         self, name: str, method: str, path: str, body: object = None, timeout_s: float = HEALTH_TIMEOUT_S
     ) -> Response:
-        """Send one HTTP request to a node, with `body` as JSON, and `token` or else that in `RETINUE_TOKEN`."""
-        token = self.token or tokens.from_environment()
-        return call(self.url(name), method, path, body, token=token, ca=self.ca_file, timeout_s=timeout_s)
+        """Send one HTTP request to a node, with `body` as JSON."""
+        return call(self._supervisor.url(name), method, path, body, timeout_s=timeout_s, **self.credentials)
+
+    @property
+    def credentials(self) -> dict[str, Any]:
+        """The token and the CA for a client of these nodes."""
+        supervisor = self._supervisor
+        if self.uses_own_credentials:
+            return {"token": supervisor.admin_token, "ca": supervisor.ca_file or ""}
+        return {"token": supervisor.token or tokens.from_environment(), "ca": supervisor.ca_file}
 
     def leader(self) -> str | None:
         """The name of a healthy node that reports the role of leader; `None` if there is none."""
@@ -60,18 +73,18 @@ class Health(Supervisor):
 
     def status(self) -> list[NodeStatus]:
         """Query the status of all nodes concurrently."""
-        with ThreadPoolExecutor(len(self.names)) as pool:
-            return list(pool.map(self._node_status, self.names))
+        with ThreadPoolExecutor(len(self._supervisor.names)) as pool:
+            return list(pool.map(self._node_status, self._supervisor.names))
 
     def wait_healthy(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until these nodes (default: all) pass the health check. Raises `ClusterError`."""
-        self._wait_until(self._why_not_healthy, self._chosen(names), timeout_s)
+        self.wait_until(self.why_not_healthy, self._supervisor.chosen(names), timeout_s)
 
     def wait_replicated(self, version: int, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until a leader takes writes, and each follower has `version` on its disk. Raises `ClusterError`."""
-        self._wait_until(lambda name: self._why_not_replicated(name, version), self.names, timeout_s)
+        self.wait_until(lambda name: self._why_not_replicated(name, version), self._supervisor.names, timeout_s)
 
-    def _wait_until(
+    def wait_until(
         self,
         why_not: Callable[[str], str],
         names: Sequence[str],
@@ -85,12 +98,12 @@ class Health(Supervisor):
         deadline = now_s() + timeout_s
         called_s = now_s()
         for name in names:
-            while name in self.names:
+            while name in self._supervisor.names:
                 reason = why_not(name)
                 # Check even without a reason: another program may respond on the port of a node that has exited.
                 for node in names:
-                    if node in self.names and not self.running(node):
-                        raise NodeGone(f"{node} has exited: {self.last_words(node)}")
+                    if node in self._supervisor.names and not self._supervisor.running(node):
+                        raise NodeGone(f"{node} has exited: {self._supervisor.last_words(node)}")
                 if not reason:
                     break
                 if now_s() >= deadline:
@@ -100,17 +113,19 @@ class Health(Supervisor):
                     called_s = now_s()
                 time.sleep(_POLL_S)
 
-    def _why_not_healthy(self, name: str, path: str = "/health") -> str:
+    def why_not_healthy(self, name: str, path: str = "/health") -> str:
+        """Why a node fails the health check at `path`; empty if it passes."""
         try:
             self.request(name, "GET", path).checked()
         except RetinueError as error:
             return error.detail
         return ""
 
-    def _why_not_listening(self, name: str) -> str:
-        return self._why_not_healthy(name, "/livez")
+    def why_not_listening(self, name: str) -> str:
+        """Why a node does not respond; empty if it does."""
+        return self.why_not_healthy(name, "/livez")
 
-    def _why_not_healed(self, names: Sequence[str], deadline: HealingDeadline) -> str:
+    def why_not_healed(self, names: Sequence[str], deadline: HealingDeadline) -> str:
         """Why these nodes do not all listen with a whole store. Raises `ClusterError` if one needs an operator."""
         try:
             found = [blocking_damage(self.request(name, "GET", "/status").json_object) for name in names]
@@ -122,7 +137,7 @@ class Health(Supervisor):
             raise ClusterError(damages[0]["message"])
         return str(damages[0]["message"]) if damages else ""
 
-    def _why_no_leader(self, name: str, new_quorum: str | None) -> str:
+    def why_no_leader(self, name: str, new_quorum: str | None) -> str:
         """Why a node has no leader that accepts writes (with `new_quorum`, if given); empty if it has one."""
         try:
             health = self.request(name, "GET", "/health").checked().json_object
@@ -143,14 +158,14 @@ class Health(Supervisor):
         except RetinueError as error:
             return error.detail
         holders = [each["name"] for each in followers if (each.get("contiguous") or 0) >= version]
-        return self._why_no_leader(leader, None) if name in (leader, *holders) else "it has not received the data yet."
+        return self.why_no_leader(leader, None) if name in (leader, *holders) else "it has not received the data yet."
 
     def _node_status(self, name: str) -> NodeStatus:
-        process = self.find_process(name)
-        place = (self.url(name), process.pid if process else None, str(self.node_dir(name)))
+        process = self._supervisor.find_process(name)
+        place = (self._supervisor.url(name), process.pid if process else None, str(self._supervisor.node_dir(name)))
         if process is None:
             # A node that exited by itself logs the reason in its last line; a killed node does not.
-            last_line = self.last_words(name)
+            last_line = self._supervisor.last_words(name)
             reason = last_line.removeprefix("retinue: ")
             return NodeStatus(name, "none", *place, False, "stopped" if reason == last_line else f"stopped: {reason}")
         try:

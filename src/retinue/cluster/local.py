@@ -8,33 +8,46 @@ from __future__ import annotations
 
 import shlex
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from retinue.client.exchange import Response
 from retinue.cluster import state as cluster_state
 from retinue.cluster.faults import FaultInjection
 from retinue.cluster.healing import HealingDeadline
-from retinue.cluster.health import START_TIMEOUT_S, NodeGone
+from retinue.cluster.health import HEALTH_TIMEOUT_S, START_TIMEOUT_S, Health, NodeGone, NodeStatus
 from retinue.cluster.members import Members
+from retinue.cluster.supervisor import Supervisor
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import delete_file
 
 if TYPE_CHECKING:
     from retinue.backup.reading import OnProgress, Reader
     from retinue.backup.restoring import Restored, Source
-    from retinue.settings import Settings
 
 
-class Cluster(FaultInjection, Members):
+class Cluster(Supervisor):
     """One leader and its followers. As a context manager, it starts on entry and stops on exit.
 
     `ports`: the HTTP ports, the leader's first; each peer port is 1000 higher. `settings`: the values that all nodes
     share, as text by setting name. `sources`: the flag or variable that each came from, for error messages. Raises
     `SettingsError` for invalid settings.
     """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        ports: Sequence[int],
+        settings: Mapping[str, str] | None = None,
+        sources: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(data_dir, ports, settings, sources)
+        self.health = Health(self)
+        self._faults = FaultInjection(self, self.health)
+        self._members = Members(self, self.health)
 
     @classmethod
     def load(cls, data_dir: Path) -> Self | None:
@@ -49,37 +62,32 @@ class Cluster(FaultInjection, Members):
         in use, and `ClusterError` if a node exits or does not become healthy. If one exits, the nodes that this call
         started are stopped.
         """
-        with self._locked():
+        with self.locked():
             before = cluster_state.read(self.data_dir)
             quorum = self.settings.get("write_quorum")
             # A write quorum changed at run time is kept, unless the setting has changed too.
             is_kept = quorum is None or (before and before.settings.get("write_quorum") == quorum)
-            new_quorum = None if is_kept else str(self._leader_settings.write_quorum)
-            started = self._launch(names)
+            new_quorum = None if is_kept else str(self.leader_settings.write_quorum)
+            started = self.spawn_missing(names)
             try:
                 now_and_then = partial(self._check_slow_start, names, HealingDeadline())
-                self._wait_until(self._why_not_healthy, self._chosen(names), timeout_s, now_and_then)
+                self.health.wait_until(self.health.why_not_healthy, self.chosen(names), timeout_s, now_and_then)
                 if names is None:
-                    why_no_leader = partial(self._why_no_leader, new_quorum=new_quorum)
-                    self._wait_until(why_no_leader, self.names, timeout_s, now_and_then)
+                    why_no_leader = partial(self.health.why_no_leader, new_quorum=new_quorum)
+                    self.health.wait_until(why_no_leader, self.names, timeout_s, now_and_then)
             except NodeGone:
-                self._terminate(started)
+                self.terminate(started)
                 raise
         return list(started)
 
     def _check_slow_start(self, names: Sequence[str] | None, deadline: HealingDeadline) -> None:
         """Do not wait for a node that was removed, or whose damaged files need an operator."""
         if names is None:
-            self._drop_removed()
+            self._members.drop_removed()
         try:
-            self._why_not_healed(self._chosen(names), deadline)
+            self.health.why_not_healed(self.chosen(names), deadline)
         except ClusterError as error:
             raise ClusterError(f"{error.detail} It keeps running: `retinue doctor` prints the commands.") from None
-
-    @property
-    def leader_settings(self) -> Settings:
-        """The settings of the first node."""
-        return self._leader_settings
 
     def restore(self, file: Path | Reader | Source, progress: OnProgress | None = None) -> Restored:
         """Give this cluster, which must have no data, that of a backup. `start` then starts it.
@@ -88,10 +96,10 @@ class Cluster(FaultInjection, Members):
         """
         from retinue.backup.restoring import has_data, restore_into  # not at the top: Windows has no store
 
-        settings = self._leader_settings
+        settings = self.leader_settings
         if settings.memory:
             raise SettingsError("A restore needs a data directory: leave out the setting memory.")
-        with self._locked():
+        with self.locked():
             before = Cluster.load(self.data_dir) or self
             if any(before.running(name) for name in before.names) or any(
                 has_data(known.node_dir(name)) for known in (before, self) for name in known.names
@@ -107,7 +115,7 @@ class Cluster(FaultInjection, Members):
             place = self.node_dir("leader")
             is_new, earlier = not place.exists(), cluster_state.read(self.data_dir)
             try:
-                self._write_state(dict.fromkeys(self.names), stopped=True)  # first: the data needs this many nodes
+                self.write_state(dict.fromkeys(self.names), stopped=True)  # first: the data needs this many nodes
                 restored = restore_into(
                     place, file, nodes=len(self.names), write_quorum=settings.write_quorum, progress=progress
                 )
@@ -135,3 +143,70 @@ class Cluster(FaultInjection, Members):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.stop()
+
+    # --- health checks ---
+
+    def request(
+        self, name: str, method: str, path: str, body: object = None, timeout_s: float = HEALTH_TIMEOUT_S
+    ) -> Response:
+        """Send one HTTP request to a node, with `body` as JSON, and `token` or else that in `RETINUE_TOKEN`."""
+        return self.health.request(name, method, path, body, timeout_s)
+
+    def leader(self) -> str | None:
+        """The name of a healthy leader; `None` if there is none."""
+        return self.health.leader()
+
+    def status(self) -> list[NodeStatus]:
+        """The status of all nodes."""
+        return self.health.status()
+
+    def wait_healthy(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until these nodes (default: all) are healthy."""
+        self.health.wait_healthy(names, timeout_s)
+
+    def wait_replicated(self, version: int, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until each follower has `version` on its disk."""
+        self.health.wait_replicated(version, timeout_s)
+
+    # --- faults ---
+
+    def kill(self, name: str) -> None:
+        """Kill a node with SIGKILL."""
+        self._faults.kill(name)
+
+    def pause(self, name: str) -> None:
+        """Pause a node with SIGSTOP."""
+        self._faults.pause(name)
+
+    def resume(self, name: str) -> None:
+        """Resume a paused node."""
+        self._faults.resume(name)
+
+    def paused(self, name: str) -> bool:
+        """Whether a node is paused."""
+        return self._faults.paused(name)
+
+    def wipe(self, name: str) -> Path:
+        """Start a node with an empty data directory, and return where the old one is now."""
+        return self._faults.wipe(name)
+
+    renew = wipe
+    """The earlier name."""
+
+    def cut_off(self, name: str, others: Sequence[str] | None = None) -> None:
+        """Partition this node from `others` (default: all)."""
+        self._faults.cut_off(name, others)
+
+    def heal(self, name: str) -> None:
+        """Undo `cut_off`."""
+        self._faults.heal(name)
+
+    # --- member changes ---
+
+    def add(self, admit: Callable[[str], object]) -> str:
+        """Start one more node, which `admit` makes a member, and return its name."""
+        return self._members.add(admit)
+
+    def follow_members(self) -> list[str]:
+        """Stop and forget the nodes that are no members any more, and return their names."""
+        return self._members.follow_members()

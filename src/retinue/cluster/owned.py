@@ -38,7 +38,7 @@ class OwnedCluster(Cluster):
         try:
             self.has_ended = True
             with self._launching:
-                has_children = bool(self._children)
+                has_children = bool(self.children)
             if has_children:
                 self.stop(timeout_s=0)
         finally:
@@ -49,8 +49,8 @@ class OwnedCluster(Cluster):
         if os.getpid() != self._owner:
             raise ClusterError(f"A forked child cannot start {what}: do that in the process that started the cluster.")
 
-    def _launch(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
-        """In a thread, which Ctrl-C cannot interrupt between spawning a process and recording it."""
+    def spawn_missing(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
+        """Start the nodes in a thread, which Ctrl-C cannot interrupt between spawning a process and recording it."""
         self.check_owner()
         with ThreadPoolExecutor(1) as thread:
             return thread.submit(self._launch_unless_ended, names).result()
@@ -59,16 +59,16 @@ class OwnedCluster(Cluster):
         """After Ctrl-C, the cleanup may come before this, or stop waiting for it."""
         with self._launching:
             try:
-                return {} if self.has_ended else super()._launch(names)
+                return {} if self.has_ended else super().spawn_missing(names)
             finally:
                 if self.has_ended:
-                    processes.terminate(list(self._children.values()), 0)
+                    processes.terminate(list(self.children.values()), 0)
                     shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def _spawn(self, name: str) -> psutil.Process:
-        for key, earlier in list(self._children.items()):
+        for key, earlier in list(self.children.items()):
             if not processes.alive(earlier):
-                self._keeper.release(self._children.pop(key))
+                self._keeper.release(self.children.pop(key))
         process = super()._spawn(name)
         self._keeper.keep(process)
         return process

@@ -10,8 +10,8 @@ import msgspec
 import psutil
 
 from retinue.cluster import state as cluster_state
-from retinue.cluster.layout import ClusterLayout
 from retinue.cluster.sidecars import Sidecar
+from retinue.cluster.supervisor import Supervisor
 
 HOST = "127.0.0.1"
 
@@ -33,7 +33,7 @@ PROXY = Sidecar("proxy", ProxyRecord)
 
 
 def start_proxy(
-    cluster: ClusterLayout,
+    cluster: Supervisor,
     *,
     port: int | None = None,
     is_child: bool = False,

@@ -1,11 +1,13 @@
-"""The processes of a local cluster: starting them, finding them again, and stopping them."""
+"""The nodes of a local cluster: their names, ports and settings, and the start and stop of their processes."""
 
 from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import psutil
@@ -13,22 +15,151 @@ import psutil
 from retinue import tokens
 from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
-from retinue.cluster.layout import ClusterLayout
 from retinue.cluster.logs import read_end
 from retinue.cluster.ports import taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
+from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import make_directory, replace_file
-from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX
+from retinue.parsing import switch
+from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, join_address, names_of
 from retinue.tls.credentials import Credentials
-from retinue.tls.secret_files import read_rotation, trusted_secrets
+from retinue.tls.secret_files import CA_FILE, read_rotation, trusted_secrets
+
+SECRET_FILE = "peer-secret"  # noqa: S105 - a name
+
+PER_NODE = frozenset(
+    {"role", "port", "peer_port", "resp_port", "followers", "follower_id", "data_dir", "advertise_url", "peer_host"}
+)
+"""Settings that differ from node to node. The cluster sets them itself."""
 
 STOP_TIMEOUT_S = 10.0
 _NOT_FOR_NODES = {name for definition in DEFINITIONS for name in definition.environment}
 
 
-class Supervisor(ClusterLayout):
-    """Starts and stops nodes, without asking them anything."""
+class Supervisor:
+    """Starts, finds and stops nodes, and sends them no requests. `Cluster` describes the arguments."""
+
+    def __init__(
+        self,
+        data_dir: Path,
+        ports: Sequence[int],
+        settings: Mapping[str, str] | None = None,
+        sources: Mapping[str, str] | None = None,
+    ) -> None:
+        self.data_dir = data_dir.absolute()
+        self.settings = dict(settings or {})
+        self.port_by_name = dict(zip(names_of(len(ports) - 1), ports, strict=True))
+        self.members_changed = False
+        self.labels: dict[str, str] = {}
+        self.token = ""
+        self.joining = ""
+        """The node that was started to become a member, and may not be one yet."""
+        self.command = [*processes.RETINUE, "serve"]
+        self.requires_redis_ports = False
+        """Whether a node refuses to start if another program has its Redis port."""
+        self.last_spawned: dict[str, psutil.Process] = {}
+        """The process that this object has last started for each node, even if it has exited."""
+        self.children: dict[tuple[int, float], psutil.Process] = {}
+        self.reload()
+        ports = self.ports
+        shared: dict[str, Any] = self.settings | self._generated_secret()
+        if "distances_ms" in shared and self._has_recorded_distances():
+            del shared["distances_ms"]  # They apply by name: during and after a member change, their number may differ.
+        followers = tuple(f"http://127.0.0.1:{port}" for port in ports[1:])
+        checked = Settings(**shared, role="leader", port=ports[0], followers=followers, sources=sources or {})
+        self.host, self.leader_settings = checked.host, checked
+        self.ca_file = self.data_dir / CA_FILE if checked.tls else None
+
+    # --- names, ports and files ---
+
+    def reload(self) -> None:
+        """Take over the member changes that another program has recorded, unless their data is gone."""
+        state = cluster_state.read(self.data_dir)
+        if state is None or not (state.members_changed or state.joining or self.joining):
+            return
+        ports = {record.name: record.port for record in state.nodes if is_member_name(record.name)}
+        if not state.stopped or any(any((self.data_dir / name).glob("*.db")) for name in ports):
+            self.port_by_name, self.members_changed, self.joining = ports, state.members_changed, state.joining
+            self.labels = state.labels
+
+    def _has_recorded_distances(self) -> bool:
+        """Whether the state file has these distances, for as many nodes."""
+        state = cluster_state.read(self.data_dir)
+        if state is None or len(state.nodes) != len(self.names):
+            return False
+        return state.settings.get("distances_ms") == self.settings["distances_ms"]
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the nodes."""
+        return tuple(self.port_by_name)
+
+    def display_name(self, name: str) -> str:
+        """The operator's name for a node, or else the cluster's."""
+        return self.labels.get(name, name)
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the whole cluster was stopped, or never started. False if its processes crashed."""
+        state = cluster_state.read(self.data_dir)
+        return state is None or state.stopped
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """The HTTP ports, the leader's first."""
+        return tuple(self.port_by_name.values())
+
+    @property
+    def admin_token(self) -> str:
+        """A token with the role admin; empty if the nodes need none."""
+        settings = self.leader_settings
+        if not settings.needs_token or settings.peer_secret_file is None:
+            return ""
+        return tokens.operator_token(tokens.read_secret(settings.peer_secret_file))
+
+    def url(self, name: str) -> str:
+        """The HTTP address of a node. Raises `ClusterError` for an unknown name."""
+        host = "127.0.0.1" if self.host in ("0.0.0.0", "::") else self.host  # noqa: S104 - compared, not bound
+        return f"{self.leader_settings.scheme}://{join_address(host, self.port_by_name[self._check_name(name)])}"
+
+    def redis_port(self, name: str) -> int:
+        """A node's port of the Redis protocol; 0 if that is off."""
+        return self.port_by_name[name] - RESP_PORT_OFFSET if self.leader_settings.resp else 0
+
+    def node_dir(self, name: str) -> Path:
+        """The data directory of a node."""
+        return self.data_dir / self._check_name(name)
+
+    def log_file(self, name: str) -> Path:
+        """The log file of a node."""
+        return self.data_dir / f"{self._check_name(name)}.log"
+
+    def _check_name(self, name: str) -> str:
+        if name not in self.names:
+            raise ClusterError(f"There is no node {name}: the nodes are {', '.join(self.names)}.")
+        return name
+
+    def chosen(self, names: Sequence[str] | None) -> tuple[str, ...]:
+        """These names, or all for `None`. Raises `ClusterError` for an unknown name."""
+        return self.names if names is None else tuple(self._check_name(name) for name in names)
+
+    def _generated_secret(self) -> dict[str, str]:
+        """The `peer_secret_file` setting for a generated secret, if tokens or TLS need one and none is configured."""
+        needs_secret = False
+        with suppress(ValueError):  # `Settings` reports it
+            needs_secret = any(switch(self.settings.get(name, "false")) for name in ("tls", "require_token"))
+        needed = (needs_secret or "token_file" in self.settings) and "peer_secret_file" not in self.settings
+        return {"peer_secret_file": str(self.data_dir / SECRET_FILE)} if needed else {}
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Keep other programs from changing the cluster, and take over their earlier changes."""
+        with cluster_state.locked(self.data_dir):
+            self.reload()
+            yield
+
+    # --- the processes ---
 
     def running(self, name: str) -> bool:
         """Whether a node's process exists, even if paused."""
@@ -47,20 +178,20 @@ class Supervisor(ClusterLayout):
         return process
 
     def launch(self, names: Sequence[str] | None = None) -> list[str]:
-        """Like `start`, without waiting until the nodes are healthy."""
-        with self._locked():
-            return list(self._launch(names))
+        """Like `Cluster.start`, without waiting until the nodes are healthy."""
+        with self.locked():
+            return list(self.spawn_missing(names))
 
     def stop(self, names: Sequence[str] | None = None, timeout_s: float = STOP_TIMEOUT_S) -> list[str]:
         """Stop these nodes (default: all), with SIGKILL after `timeout_s`. Returns those that were running."""
         if not self.data_dir.is_dir():
             return []
-        with self._locked():
-            running = {name: process for name in self._chosen(names) if (process := self.find_process(name))}
-            self._terminate(running, timeout_s)
+        with self.locked():
+            running = {name: process for name in self.chosen(names) if (process := self.find_process(name))}
+            self.terminate(running, timeout_s)
             any_running = any(self.running(name) for name in self.names)
             stopped = not any_running if running or names is None else self.stopped
-            self._write_state(dict.fromkeys(self._chosen(names)), stopped=stopped)
+            self.write_state(dict.fromkeys(self.chosen(names)), stopped=stopped)
         return list(running)
 
     def last_words(self, name: str) -> str:
@@ -78,7 +209,7 @@ class Supervisor(ClusterLayout):
         if record is None or not record.pid:
             return None
         # Only the object that started a process can get its exit code.
-        process = self._children.get((record.pid, record.started_s))
+        process = self.children.get((record.pid, record.started_s))
         if process is None:
             process = processes.find(record.pid, record.start_time_s)
             # The state file is untrusted (it may be part of a download) and could name any process.
@@ -86,8 +217,9 @@ class Supervisor(ClusterLayout):
                 return None
         return process if processes.alive(process) else None
 
-    def _launch(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
-        missing = [name for name in self._chosen(names) if not self.running(name)]
+    def spawn_missing(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
+        """Start those of these nodes that do not run, and return their processes. Call this inside `locked`."""
+        missing = [name for name in self.chosen(names) if not self.running(name)]
         for name in missing:
             self._check_ports_free(name)
         for file in self._generated_secret().values():
@@ -99,9 +231,9 @@ class Supervisor(ClusterLayout):
         try:
             for name in missing:
                 started[name] = self._spawn(name)
-            self._write_state(started, stopped=False)
+            self.write_state(started, stopped=False)
         except ClusterError:
-            self._terminate(started)
+            self.terminate(started)
             raise
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
@@ -109,11 +241,11 @@ class Supervisor(ClusterLayout):
 
     def _write_ca(self) -> None:
         """With TLS, write the CA's certificate for clients. Others may be reading the file, so it is replaced."""
-        secret_file = self._leader_settings.peer_secret_file
+        secret_file = self.leader_settings.peer_secret_file
         if self.ca_file is None or secret_file is None:
             return
         secret = tokens.read_secret(secret_file)
-        credentials = Credentials(secret, self._leader_settings)
+        credentials = Credentials(secret, self.leader_settings)
         credentials.replace(secret, trusted_secrets(secret, read_rotation(secret_file, secret)))
         pem = credentials.ca_pem
         try:
@@ -124,27 +256,28 @@ class Supervisor(ClusterLayout):
     def _spawn(self, name: str) -> psutil.Process:
         try:
             make_directory(self.node_dir(name))
-            process = processes.spawn(self._command(), self._environment(name), self.log_file(name))
+            process = processes.spawn(self.command, self._environment(name), self.log_file(name))
         except OSError as error:
             message = f"{name} cannot be started ({error.strerror})"
             raise ClusterError(f"{message}: it needs {self.node_dir(name)} and {self.log_file(name)}.") from None
-        self._adopt(process)
+        self.adopt(process)
+        self.last_spawned[name] = process
         return process
 
-    def _adopt(self, process: psutil.Process) -> None:
-        self._children[process.pid, processes.started_s(process)] = process
-
-    def _command(self) -> list[str]:
-        return [*processes.RETINUE, "serve"]
+    def adopt(self, process: psutil.Process) -> None:
+        """Remember a child process of this program."""
+        self.children[process.pid, processes.started_s(process)] = process
 
     def _environment(self, name: str) -> dict[str, str]:
         """The environment of a node process: the shared settings and its own, under canonical names only."""
-        own = {"port": str(self._ports[name]), "data_dir": str(self.node_dir(name))}
+        own = {"port": str(self.port_by_name[name]), "data_dir": str(self.node_dir(name))}
         if name == "leader" and not self.members_changed:
-            founders = (each for each in self.names[1:] if each != self._joining)
+            founders = (each for each in self.names[1:] if each != self.joining)
             own |= {"role": "leader", "followers": ",".join(map(self.url, founders))}
         else:
             own |= {"role": "follower", "follower_id": "" if name == "leader" else name}
+        if self.requires_redis_ports and (redis_port := self.redis_port(name)):
+            own["resp_port"] = str(redis_port)
         given = {
             PREFIX + setting.upper(): text for setting, text in (self.settings | self._generated_secret() | own).items()
         }
@@ -153,36 +286,37 @@ class Supervisor(ClusterLayout):
         }
         return inherited | given
 
-    def _terminate(self, running: Mapping[str, psutil.Process], timeout_s: float = STOP_TIMEOUT_S) -> None:
+    def terminate(self, running: Mapping[str, psutil.Process], timeout_s: float = STOP_TIMEOUT_S) -> None:
+        """End these processes, and leave their records as they are. Raises `ClusterError` if one remains."""
         # The leader comes last, or it might transfer the leadership to a follower that is about to stop too.
         if remaining := processes.terminate(list(running.values())[::-1], timeout_s):
             names = ", ".join(name for name, process in running.items() if process in remaining)
             raise ClusterError(f"These nodes could not be stopped: {names}. Check the disk they write to.")
 
     def _check_ports_free(self, name: str) -> None:
-        port = self._ports[name]
-        taken = taken_port(self._host, (port, port + PEER_PORT_OFFSET))
+        port = self.port_by_name[name]
+        taken = taken_port(self.host, (port, port + PEER_PORT_OFFSET))
         if taken is not None:
-            if taken_port(self._host, (0,)) is not None:
-                raise SettingsError(f"{PREFIX}HOST={self._host} is not an address of this machine. Try 127.0.0.1.")
+            if taken_port(self.host, (0,)) is not None:
+                raise SettingsError(f"{PREFIX}HOST={self.host} is not an address of this machine. Try 127.0.0.1.")
             raise SettingsError(
                 f"PORT={self.ports[0]} cannot be used: port {taken}, which {name} needs, is in use; "
                 "stop the program that uses it, or set PORT to another number."
             )
 
-    def _write_state(self, changed: Mapping[str, psutil.Process | None], *, stopped: bool) -> None:
+    def write_state(self, changed: Mapping[str, psutil.Process | None], *, stopped: bool) -> None:
         """Record these processes (`None`: stopped) in the state file, and keep the other records."""
         before = cluster_state.read(self.data_dir)
         records = []
         for name in self.names:
             known = before.record(name) if before else None
             if name not in changed and known is not None:
-                records.append(msgspec.structs.replace(known, port=self._ports[name]))
+                records.append(msgspec.structs.replace(known, port=self.port_by_name[name]))
             elif process := changed.get(name):
-                records.append(NodeRecord(name, self._ports[name], process.pid, processes.started_s(process)))
+                records.append(NodeRecord(name, self.port_by_name[name], process.pid, processes.started_s(process)))
             else:
-                records.append(NodeRecord(name, self._ports[name]))
+                records.append(NodeRecord(name, self.port_by_name[name]))
         cluster_state.write(
             self.data_dir,
-            ClusterState(self.settings, records, stopped, self.members_changed, self._joining, self.labels),
+            ClusterState(self.settings, records, stopped, self.members_changed, self.joining, self.labels),
         )

@@ -8,14 +8,12 @@ from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from retinue.client.blocking import Client, call
+from retinue.client.blocking import Client
 from retinue.client.exchange import Request, Response
-from retinue.cluster.health import HEALTH_TIMEOUT_S
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.errors import ClusterError
-from retinue.settings import PREFIX, RESP_PORT_OFFSET
 
 T = TypeVar("T")
 
@@ -38,28 +36,26 @@ class _ClusterClient(Client):
             self.close()
 
 
-class EmbeddedCluster(Cluster, ABC):
-    """The nodes of a `LocalCluster`, temporary or in a directory. Raises `SettingsError` and `ClusterError`."""
+class EmbeddedCluster(ABC):
+    """Access to the `nodes` of a `LocalCluster`, which `command` starts. Raises `SettingsError` and `ClusterError`."""
 
-    def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
-        super().__init__(data_dir, ports, settings)
-        self.has_ended = False
+    def __init__(self, nodes: Cluster, command: list[str]) -> None:
+        self.nodes = nodes
+        nodes.command = command
+        nodes.requires_redis_ports = True  # Tests would otherwise write to the program that has the port.
+        nodes.health.uses_own_credentials = True  # Those in the environment belong to another cluster.
         self._clients: WeakSet[_ClusterClient] = WeakSet()
 
     @property
-    def credentials(self) -> dict[str, Any]:
-        """The token and CA of a client. Those in the environment belong to another cluster."""
-        return {"token": self.admin_token, "ca": self.ca_file or ""}
-
-    def request(
-        self, name: str, method: str, path: str, body: object = None, timeout_s: float = HEALTH_TIMEOUT_S
-    ) -> Response:
-        """Send one HTTP request to a node."""
-        return call(self.url(name), method, path, body, timeout_s=timeout_s, **self.credentials)
+    @abstractmethod
+    def has_ended(self) -> bool:
+        """Whether this program has stopped using the nodes."""
 
     def client(self, names: Sequence[str], options: Mapping[str, Any]) -> Client:
         """A new client of these nodes."""
-        client = _ClusterClient([self.url(name) for name in names], **{**self.credentials, **options})
+        client = _ClusterClient(
+            [self.nodes.url(name) for name in names], **{**self.nodes.health.credentials, **options}
+        )
         self._clients.add(client)
         return client
 
@@ -70,30 +66,26 @@ class EmbeddedCluster(Cluster, ABC):
             client.has_ended = True
             client.close()
 
-    def redis_port(self, name: str) -> int:
-        """A node's port of the Redis protocol; 0 if that is off."""
-        return self._ports[name] - RESP_PORT_OFFSET if self._leader_settings.resp else 0
-
     def proxy_url(self) -> str:
         """The URL of the proxy, which is started unless it runs."""
-        if not self._leader_settings.resp:
+        if not self.nodes.leader_settings.resp:
             raise ClusterError("A proxy needs nodes that serve the Redis protocol: pass resp=True to LocalCluster.")
-        return (PROXY.running(self.data_dir) or self._start_proxy()).url(self.admin_token)
+        return (PROXY.running(self.nodes.data_dir) or self._start_proxy()).url(self.nodes.admin_token)
 
     @abstractmethod
     def _start_proxy(self) -> ProxyRecord: ...
 
     def log(self, name: str, lines: int = 40) -> str:
         """The last lines of a node's log."""
-        return _last_lines(self.log_file(name), lines)
+        return _last_lines(self.nodes.log_file(name), lines)
 
     def proxy_log(self, lines: int) -> str:
         """The last lines of the proxy's log."""
-        return _last_lines(self.data_dir / PROXY.log_name, lines)
+        return _last_lines(self.nodes.data_dir / PROXY.log_name, lines)
 
     def kill_proxy(self) -> None:
         """Crash the proxy, if it runs."""
-        PROXY.kill(self.data_dir)
+        PROXY.kill(self.nodes.data_dir)
 
     def failure(self, message: str, names: Sequence[str]) -> ClusterError:
         """An error with the logs of these nodes."""
@@ -105,12 +97,9 @@ class EmbeddedCluster(Cluster, ABC):
 
     def exit_failure(self, names: Sequence[str]) -> ClusterError:
         """An error that says why these nodes have exited."""
-        return self.failure(f"{names[0]} has exited: {self.last_words(names[0]).removeprefix('retinue: ')}", names)
-
-    def _environment(self, name: str) -> dict[str, str]:
-        """Name the Redis port, so that a node refuses to start if another program has it: tests would write there."""
-        environment = super()._environment(name)
-        return environment | {f"{PREFIX}RESP_PORT": str(port)} if (port := self.redis_port(name)) else environment
+        return self.failure(
+            f"{names[0]} has exited: {self.nodes.last_words(names[0]).removeprefix('retinue: ')}", names
+        )
 
 
 def _last_lines(log: Path, count: int) -> str:

@@ -150,7 +150,7 @@ class LocalCluster:
     @property
     def nodes(self) -> list[LocalNode]:
         """All nodes, running or not, the first leader first."""
-        return [self._node(name) for name in self._running().names]
+        return [self._node(name) for name in self._running().nodes.names]
 
     @property
     def leader(self) -> LocalNode:
@@ -204,28 +204,28 @@ class LocalCluster:
     @property
     def directory(self) -> Path:
         """The directory with the nodes' data and logs."""
-        return self._running().data_dir
+        return self._running().nodes.data_dir
 
     @property
     def token(self) -> str:
         """An admin token; empty unless `require_token` or `token_file` is set."""
-        return self._running().admin_token
+        return self._running().nodes.admin_token
 
     @property
     def ca_file(self) -> Path | None:
         """The certificate that verifies the nodes; `None` without `tls`."""
-        return self._running().ca_file
+        return self._running().nodes.ca_file
 
     def client(self, **options: Any) -> Client:
         """A new client of all nodes. It takes the options of `Client`, and is closed with the cluster."""
         cluster = self._running()
-        return cluster.client(cluster.names, options)
+        return cluster.client(cluster.nodes.names, options)
 
     def async_client(self, **options: Any) -> AsyncClient:
         """A new `AsyncClient` of all nodes. Close it on its event loop, as `async with` does."""
         from retinue.client.asynchronous import AsyncClient
 
-        return AsyncClient(self.urls, **self._running().credentials | options)
+        return AsyncClient(self.urls, **self._running().nodes.health.credentials | options)
 
     # --- faults and waits ---
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -18,6 +17,7 @@ import psutil
 from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S
+from retinue.cluster.local import Cluster
 from retinue.embedded.access import EmbeddedCluster
 from retinue.errors import ClusterError, RetinueError
 from retinue.status import Status
@@ -28,8 +28,8 @@ _MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
 class ControlledCluster(EmbeddedCluster):
     """Operations on nodes by name. Each raises `ClusterError`, with the logs, if its effect does not come."""
 
-    def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
-        super().__init__(data_dir, ports, settings)
+    def __init__(self, nodes: Cluster, command: list[str]) -> None:
+        super().__init__(nodes, command)
         self.forget_faults()
         self._network_settings: set[str] = set()
         """The settings of the simulated network that this program has changed.
@@ -49,9 +49,9 @@ class ControlledCluster(EmbeddedCluster):
 
     def wait_until_started(self) -> None:
         """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
-        self._wait_for_ports(self.names)
+        self._wait_for_ports(self.nodes.names)
         # A node that led last keeps its stored quorum.
-        quorum = self._leader_settings.write_quorum
+        quorum = self.nodes.leader_settings.write_quorum
         if self.wait_for_leader().write_quorum != quorum:
             self.configure({"write_quorum": quorum})
         self._wait_for_all()
@@ -80,15 +80,15 @@ class ControlledCluster(EmbeddedCluster):
 
     def start_node(self, name: str) -> None:
         """Start a node unless it runs, and wait until it has caught up."""
-        if self.launch([name]) or self._may_be_starting(name):
+        if self.nodes.launch([name]) or self._may_be_starting(name):
             self._wait_for_ports([name])
             self._send_network([name])
             self._catch_up()
 
     def _may_be_starting(self, name: str) -> bool:
         """Whether another program, such as the supervisor, has launched a node that is not ready yet."""
-        process = self.find_process(name)
-        if process in self._children.copy().values() or self.paused(name):
+        process = self.nodes.find_process(name)
+        if process in self.nodes.children.copy().values() or self.nodes.paused(name):
             return False
         if self._network_settings and self._informed.get(name) != process:
             return True
@@ -97,19 +97,19 @@ class ControlledCluster(EmbeddedCluster):
 
     def pause_node(self, name: str) -> None:
         """Pause a node. The signal takes effect only when the node next gets a core."""
-        self.pause(name)
-        self._wait(lambda: "" if self.paused(name) else f"{name} still runs", [name])
+        self.nodes.pause(name)
+        self._wait(lambda: "" if self.nodes.paused(name) else f"{name} still runs", [name])
 
     def resume_node(self, name: str) -> None:
         """Resume a node, and wait until it has caught up."""
-        self.resume(name)
+        self.nodes.resume(name)
         self._send_network([name])
         self._catch_up()
 
     def hold_back(self, name: str) -> None:
         """Let a follower catch up, and then get no more."""
-        self.process(name)
-        if self.paused(name) or name not in self._linked_with(self.leading()):
+        self.nodes.process(name)
+        if self.nodes.paused(name) or name not in self._linked_with(self.leading()):
             raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
         self._catch_up()
         self._patch(name, {"held_back": True})  # If the node refuses, no hold is recorded.
@@ -136,7 +136,7 @@ class ControlledCluster(EmbeddedCluster):
             found.extend(_leaders(statuses))
             return "" if found else _why_no_leader(statuses)
 
-        self._wait(why_not, self.names)
+        self._wait(why_not, self.nodes.names)
         return found[0].node
 
     def wait_for_serving_leader(self) -> None:
@@ -146,7 +146,7 @@ class ControlledCluster(EmbeddedCluster):
             statuses = self._statuses()
             return "" if any(each.serving for each in statuses.values()) else _why_no_leader(statuses)
 
-        self._wait(why_not, self.names)
+        self._wait(why_not, self.nodes.names)
 
     def wait_for_leader(self, timeout_s: float = START_TIMEOUT_S) -> Status:
         """Wait until a leader takes writes, and the nodes that it can reach follow it. Returns its status."""
@@ -168,7 +168,7 @@ class ControlledCluster(EmbeddedCluster):
                 is_ready = each.trusted >= versions[0] and each.caught_up and each.voter and each.node in voters
                 if not is_ready and each.node not in self.held_back:
                     return f"{each.node} has not caught up: it has version {each.trusted} of {versions[0]}."
-            return self._why_not_offered(leader, followers) if self.redis_port(leader.node) else ""
+            return self._why_not_offered(leader, followers) if self.nodes.redis_port(leader.node) else ""
 
         self._wait_for_leader(why_not, timeout_s)
 
@@ -197,7 +197,7 @@ class ControlledCluster(EmbeddedCluster):
                     return f"{name} does not follow {leader.node}."
             return why_not_ready(leader, [statuses[name] for name in linked])
 
-        self._wait(why_not, self.names, timeout_s)
+        self._wait(why_not, self.nodes.names, timeout_s)
         return seen[0]
 
     def _can_commit(self, leader: Status, followers: list[Status]) -> bool:
@@ -206,7 +206,7 @@ class ControlledCluster(EmbeddedCluster):
     def _catch_up(self) -> None:
         """Wait for replication if it can be expected: all nodes can vote, or one leads and has a quorum of voters."""
         voters = {name: status for name, status in self._statuses().items() if status.voter}
-        is_expected = len(voters) == len(self.names) and not self._partitions and not self.held_back
+        is_expected = len(voters) == len(self.nodes.names) and not self._partitions and not self.held_back
         for leader in _leaders(voters)[:1]:
             linked = [voters[name] for name in self._linked_with(leader.node) if name in voters]
             is_expected |= self._can_commit(leader, linked)
@@ -216,18 +216,19 @@ class ControlledCluster(EmbeddedCluster):
     def _wait_for_all(self) -> None:
         """Wait for replication, which does not miss a follower that has exited."""
         self.wait_for_replication()
-        self._check_running(self.names)
+        self._check_running(self.nodes.names)
 
     def _check_running(self, names: Sequence[str]) -> None:
-        if gone := [name for name in names if not self.running(name)]:
+        if gone := [name for name in names if not self.nodes.running(name)]:
             raise self.exit_failure(gone)
 
     def _wait_for_ports(self, names: Sequence[str]) -> None:
-        deadline = HealingDeadline()
+        health, deadline = self.nodes.health, HealingDeadline()
 
         def why_not() -> str:
             self._check_running(names)
-            return next(filter(None, map(self._why_not_listening, names)), "") or self._why_not_healed(names, deadline)
+            not_listening = next(filter(None, map(health.why_not_listening, names)), "")
+            return not_listening or health.why_not_healed(names, deadline)
 
         self._wait(why_not, names)
 
@@ -250,20 +251,20 @@ class ControlledCluster(EmbeddedCluster):
     # --- requests ---
 
     def _awake(self) -> list[str]:
-        return [name for name in self.names if self.running(name) and not self.paused(name)]
+        return [name for name in self.nodes.names if self.nodes.running(name) and not self.nodes.paused(name)]
 
     def _statuses(self) -> dict[str, Status]:
         """The status of each node that responds."""
         found = {}
         for name in self._awake():
             with suppress(RetinueError):
-                found[name] = msgspec.convert(self.request(name, "GET", "/status").checked().json_object, Status)
+                found[name] = msgspec.convert(self.nodes.request(name, "GET", "/status").checked().json_object, Status)
         return found
 
     def _linked_with(self, name: str) -> list[str]:
         """The other nodes on the same side of every partition."""
         same_side = [
-            other for other in self.names if all((name in side) == (other in side) for side in self._partitions)
+            other for other in self.nodes.names if all((name in side) == (other in side) for side in self._partitions)
         ]
         return [other for other in same_side if other != name]
 
@@ -275,16 +276,16 @@ class ControlledCluster(EmbeddedCluster):
 
     def _send_network(self, names: Sequence[str]) -> None:
         for name in names if self._network_settings else ():
-            process = self.find_process(name)
+            process = self.nodes.find_process(name)
             if self._informed.get(name, process) != process:
                 self.held_back.discard(name)
-            cut = sorted({*self.names} - {name, *self._linked_with(name)})
+            cut = sorted({*self.nodes.names} - {name, *self._linked_with(name)})
             network = self._network | {"cut": cut, "held_back": name in self.held_back}
             self._patch(name, {key: value for key, value in network.items() if key in self._network_settings})
             self._informed[name] = process
 
     def _patch(self, name: str, changes: Mapping[str, object]) -> None:
-        self.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()
+        self.nodes.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()
 
 
 _LACKS_FOLLOWERS = "It reaches too few followers for its write quorum, or its disk is nearly full."

@@ -32,12 +32,12 @@ class LocalNode:
     @property
     def url(self) -> str:
         """Its HTTP address."""
-        return self._running().url(self.name)
+        return self._running().nodes.url(self.name)
 
     @property
     def redis_address(self) -> tuple[str, int]:
         """The host and port of its Redis protocol, which is also its Sentinel."""
-        port = self._running().redis_port(self.name)
+        port = self._running().nodes.redis_port(self.name)
         if not port:
             raise ClusterError("These nodes do not serve the Redis protocol: pass resp=True to LocalCluster.")
         return urlsplit(self.url).hostname or "", port
@@ -45,7 +45,7 @@ class LocalNode:
     @property
     def redis_url(self) -> str:
         """A URL for `redis.from_url`, with the token and the CA if they are needed."""
-        cluster = self._running()
+        cluster = self._running().nodes
         password = f":{cluster.admin_token}@" if cluster.admin_token else ""
         place = f"{password}{join_address(*self.redis_address)}/0"
         # Celery refuses a URL without `ssl_cert_reqs`.
@@ -55,7 +55,7 @@ class LocalNode:
     @property
     def pid(self) -> int | None:
         """Its process id; `None` while it is stopped."""
-        return self._running().pid(self.name)
+        return self._running().nodes.pid(self.name)
 
     @property
     def is_running(self) -> bool:
@@ -73,13 +73,13 @@ class LocalNode:
     def kill(self) -> None:
         """Crash it with SIGKILL. It stays down until `start`."""
         if self.is_running:
-            self._running().kill(self.name)
+            self._running().nodes.kill(self.name)
         else:
             self.stop()  # In a directory, one that has died by itself would be started again.
 
     def stop(self) -> None:
         """Stop it with SIGTERM, as for maintenance: a leader first transfers the leadership."""
-        self._running().stop([self.name])
+        self._running().nodes.stop([self.name])
 
     def start(self) -> None:
         """Start it again with its data, unless it runs."""

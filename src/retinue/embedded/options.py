@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from retinue.cluster import state as cluster_state
-from retinue.cluster.layout import PER_NODE
 from retinue.cluster.local import Cluster
+from retinue.cluster.supervisor import PER_NODE
 from retinue.errors import SettingsError
 from retinue.parsing import path
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, RANDOM_DELAYS, suggestion_for

@@ -11,7 +11,7 @@ import logging
 import multiprocessing
 import sys
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
@@ -20,6 +20,7 @@ import psutil
 
 from retinue.cluster import holders, processes
 from retinue.cluster import state as cluster_state
+from retinue.cluster.local import Cluster
 from retinue.cluster.ports import are_free, free_ports, taken_port
 from retinue.cluster.proxy import HOST, PROXY, ProxyRecord, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
@@ -34,31 +35,54 @@ log = logging.getLogger("retinue")
 _WATCH_POLL_S = 1.0
 
 
+class _HeldCluster(Cluster):
+    """Nodes that this program manages only for as long as its hold on their directory exists."""
+
+    hold: holders.Hold | None = None
+    """`None` in the supervisor, and after the release."""
+
+    @property
+    def is_held(self) -> bool:
+        return (hold := self.hold) is not None and hold.file.exists()
+
+    def reload(self) -> None:
+        """Raises `ClusterError` if the directory was removed: another store may have taken its place."""
+        if self.hold is not None and not self.is_held:
+            raise ClusterError(f"{self.data_dir} was removed while this LocalCluster had it open: start a new one.")
+        super().reload()
+
+
 class SharedCluster(ControlledCluster):
     """One holder's view of the store. Raises `SettingsError` and `ClusterError`."""
 
-    def __init__(self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None) -> None:
-        self._hold: holders.Hold | None = None
-        """`None` in the supervisor, and after `end`."""
+    nodes: _HeldCluster
+
+    def __init__(self, nodes: _HeldCluster) -> None:
+        super().__init__(nodes, shared_node.command(nodes.data_dir))
         self._released = threading.Event()
-        super().__init__(data_dir, ports, settings)
 
     # --- opening ---
+
+    @classmethod
+    def load(cls, data_dir: Path) -> Self | None:
+        """The store in this directory, without a hold on it; `None` if there is none."""
+        nodes = _HeldCluster.load(data_dir)
+        return cls(nodes) if nodes else None
 
     @classmethod
     def open(cls, data_dir: Path, options: ClusterArguments) -> Self:
         """Hold the directory, and start the store unless another program has."""
         with worded_as_keywords(), holders.locked(data_dir):
             pids = holders.remaining(data_dir)
-            if running := cls.load(data_dir) if pids else None:
+            if running := _HeldCluster.load(data_dir) if pids else None:
                 options.check_agreement(running, pids)
             else:
                 stop_leftovers(data_dir)
-            cluster = running or cls(data_dir, _ports(data_dir, options), options.settings)
-            cluster._hold = holders.Hold(data_dir)
+            cluster = cls(running or _HeldCluster(data_dir, _ports(data_dir, options), options.settings))
+            cluster.nodes.hold = holders.Hold(data_dir)
             try:
                 if running is None or running.stopped:
-                    cluster.launch()
+                    cluster.nodes.launch()
                 cluster._start_supervisor()
                 if running is None:
                     cluster.wait_until_started()
@@ -76,22 +100,24 @@ class SharedCluster(ControlledCluster):
 
     def _wait_until_serving(self) -> None:
         """A node may be restarting. But one that a test has stopped or paused stays so, and may be needed."""
-        state = cluster_state.read(self.data_dir)
-        if state and all(node.pid and not self.paused(node.name) for node in state.nodes if node.name in self.names):
+        state = cluster_state.read(self.nodes.data_dir)
+        if state and all(
+            node.pid and not self.nodes.paused(node.name) for node in state.nodes if node.name in self.nodes.names
+        ):
             self.wait_for_serving_leader()
 
     def _start_supervisor(self) -> None:
-        command = [sys.executable, "-Pm", "retinue.embedded.supervisor", SUPERVISOR.name, str(self.data_dir)]
-        SUPERVISOR.start(self.data_dir, command, self._adopt)
+        command = [sys.executable, "-Pm", "retinue.embedded.supervisor", SUPERVISOR.name, str(self.nodes.data_dir)]
+        SUPERVISOR.start(self.nodes.data_dir, command, self.nodes.adopt)
 
     def _watch(self) -> None:
         """Replace a dead supervisor, and reap the processes that this program has started, also after `end`."""
         while not self._released.wait(_WATCH_POLL_S):
             self._reap()
             with suppress(RetinueError, OSError, psutil.Error):  # The next poll tries again.
-                if SUPERVISOR.running(self.data_dir) is None and self._is_holding:
-                    with holders.locked(self.data_dir):
-                        if self._is_holding:
+                if SUPERVISOR.running(self.nodes.data_dir) is None and self.nodes.is_held:
+                    with holders.locked(self.nodes.data_dir):
+                        if self.nodes.is_held:
                             self._start_supervisor()
                 self._restore_network()
         while self._reap():
@@ -99,23 +125,23 @@ class SharedCluster(ControlledCluster):
 
     def _reap(self) -> bool:
         """Forget the children that have exited, and return whether there are others."""
-        for key, child in self._children.copy().items():
+        for key, child in self.nodes.children.copy().items():
             if not processes.alive(child):
-                del self._children[key]
-        return bool(self._children)
+                del self.nodes.children[key]
+        return bool(self.nodes.children)
 
     # --- the simulated network ---
 
     def pause_node(self, name: str) -> None:
         """Pause a node, but not during a request of `_watch`, which would then keep the lock until its timeout."""
-        self.process(name)  # It raises if the directory was removed, which the lock would create again.
-        with holders.locked(self.data_dir):
+        self.nodes.process(name)  # It raises if the directory was removed, which the lock would create again.
+        with holders.locked(self.nodes.data_dir):
             super().pause_node(name)
 
     def _restore_network(self) -> None:
-        if self._is_holding and (self._partitions or self._network or self.held_back):
-            restarted = [name for name in self._awake() if self._informed.get(name) != self.find_process(name)]
-            self._send_network([name for name in restarted if not self._why_not_listening(name)])
+        if self.nodes.is_held and (self._partitions or self._network or self.held_back):
+            restarted = [name for name in self._awake() if self._informed.get(name) != self.nodes.find_process(name)]
+            self._send_network([name for name in restarted if not self.nodes.health.why_not_listening(name)])
 
     def _send_network(self, names: Sequence[str]) -> None:
         """Wait for nodes that are restarting. The lock keeps `_watch` from sending an older network after a newer."""
@@ -124,8 +150,8 @@ class SharedCluster(ControlledCluster):
             return [name for name in self._awake() if name in names]
 
         if names and self._network_settings:
-            self._wait(lambda: next(filter(None, map(self._why_not_listening, awake())), ""), names)
-            with holders.locked(self.data_dir):
+            self._wait(lambda: next(filter(None, map(self.nodes.health.why_not_listening, awake())), ""), names)
+            with holders.locked(self.nodes.data_dir):
                 super()._send_network(awake())
 
     # --- closing ---
@@ -136,28 +162,29 @@ class SharedCluster(ControlledCluster):
         Forked children keep the hold of a program that `is_exiting`.
         """
         self.close_clients()
-        with_children = not is_exiting or (self._hold is not None and _will_end_children(self._hold))
+        with_children = not is_exiting or (self.nodes.hold is not None and _will_end_children(self.nodes.hold))
         try:
-            if self._is_holding:
-                with holders.locked(self.data_dir):
+            if self.nodes.is_held:
+                with holders.locked(self.nodes.data_dir):
                     self._close(with_children=with_children)
             else:  # The directory was removed, with the records of the processes.
-                processes.terminate(list(self._children.copy().values()), 0)
+                processes.terminate(list(self.nodes.children.copy().values()), 0)
         finally:
             self._release(with_children=with_children)
 
     @property
-    def _is_holding(self) -> bool:
-        return (hold := self._hold) is not None and hold.file.exists()
+    def has_ended(self) -> bool:
+        """Whether this program has released the directory."""
+        return self._released.is_set()
 
     def _close(self, *, with_children: bool) -> None:
         self._release(with_children=with_children)
-        if not holders.remaining(self.data_dir):
-            SUPERVISOR.stop(self.data_dir)
-            stop_store(self.data_dir)
+        if not holders.remaining(self.nodes.data_dir):
+            SUPERVISOR.stop(self.nodes.data_dir)
+            stop_store(self.nodes.data_dir)
 
     def _release(self, *, with_children: bool) -> None:
-        hold, self._hold, self.has_ended = self._hold, None, True
+        hold, self.nodes.hold = self.nodes.hold, None
         if hold is not None:
             hold.release(with_children=with_children)
         self._released.set()
@@ -166,37 +193,28 @@ class SharedCluster(ControlledCluster):
 
     def restart_node(self, name: str) -> bool:
         """Start a node that has died. Returns false if another program has stopped or started it meanwhile."""
-        with self._locked():
-            return name in dead_processes(self.data_dir) and bool(self._launch([name]))
+        with self.nodes.locked():
+            return name in dead_processes(self.nodes.data_dir) and bool(self.nodes.spawn_missing([name]))
 
     def restart_proxy(self) -> bool:
         """Like `restart_node`, for the proxy."""
-        if has_died := PROXY.name in dead_processes(self.data_dir):
+        if has_died := PROXY.name in dead_processes(self.nodes.data_dir):
             self._start_proxy()
         return has_died
 
-    # --- the processes ---
-
-    def reload(self) -> None:
-        """Raises `ClusterError` if the directory was removed: another store may have taken its place."""
-        if self._hold is not None and not self._is_holding:
-            raise ClusterError(f"{self.data_dir} was removed while this LocalCluster had it open: start a new one.")
-        super().reload()
-
-    def _command(self) -> list[str]:
-        return shared_node.command(self.data_dir)
-
     def _start_proxy(self) -> ProxyRecord:
-        previous = PROXY.read(self.data_dir)
+        previous = PROXY.read(self.nodes.data_dir)
         if previous is not None and taken_port(HOST, [previous.port]) is None:
             port = previous.port
-        elif running := PROXY.running(self.data_dir):
+        elif running := PROXY.running(self.nodes.data_dir):
             return running
         else:
             (port,) = free_ports(1)
             if previous is not None:
-                log.warning("Port %d is in use, so the proxy of %s moves to %d.", previous.port, self.data_dir, port)
-        return start_proxy(self, port=port, on_spawn=self._adopt)
+                log.warning(
+                    "Port %d is in use, so the proxy of %s moves to %d.", previous.port, self.nodes.data_dir, port
+                )
+        return start_proxy(self.nodes, port=port, on_spawn=self.nodes.adopt)
 
 
 def _will_end_children(hold: holders.Hold) -> bool:

@@ -24,11 +24,13 @@ _INTENDED_EXITS = (EXIT_DONE, -signal.SIGTERM, -signal.SIGKILL, -program.RESET_S
 """The exit codes of a node that was stopped, killed or reset. They are all `None` if the program ignores SIGCHLD."""
 
 
-class TemporaryCluster(OwnedCluster, ControlledCluster):
+class TemporaryCluster(ControlledCluster):
     """The processes, ports and directory of a temporary `LocalCluster`. `cleanup` gives them back.
 
     It takes the ports of a `previous` cluster that has ended, if it can. Raises `SettingsError` and `ClusterError`.
     """
+
+    nodes: OwnedCluster
 
     def __init__(self, options: ClusterArguments, cleanup: ExitStack, previous: TemporaryCluster | None) -> None:
         count = options.nodes or 1
@@ -41,9 +43,9 @@ class TemporaryCluster(OwnedCluster, ControlledCluster):
         """The HTTP ports before any change of the members."""
         self.last_proxy_port: int = previous.last_proxy_port if previous else 0
         """0 if no proxy was ever asked for."""
-        self._unreported: dict[str, psutil.Process] = {}
-        super().__init__(temporary_directory(), ports, options.settings)
-        cleanup.callback(self.end)
+        self._reported: dict[str, psutil.Process | None] = {}
+        super().__init__(OwnedCluster(temporary_directory(), ports, options.settings), program.command())
+        cleanup.callback(self.nodes.end)
         cleanup.callback(self.close_clients)
         self._cleanup = cleanup.enter_context(ExitStack())
         self._has_proxy_port = False
@@ -51,72 +53,73 @@ class TemporaryCluster(OwnedCluster, ControlledCluster):
     def open(self) -> None:
         """Start all nodes, and wait for them."""
         with worded_as_keywords():
-            self.launch()
+            self.nodes.launch()
         self.wait_until_started()
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the cleanup has begun to stop the nodes."""
+        return self.nodes.has_ended
 
     @property
     def is_reusable(self) -> bool:
         """Whether its directory still describes the nodes that it began with."""
-        state = cluster_state.read(self.data_dir)
+        state = cluster_state.read(self.nodes.data_dir)
         return state is not None and not state.members_changed
 
     def reset(self, *, keep_clients: bool) -> None:
         """Replace the cluster by a new one in the same processes, as far as they still run."""
-        self.check_owner()
+        self.nodes.check_owner()
         if not keep_clients:
             self.close_clients()
         self._stop_for_reset()
         self.forget_faults()
-        self.launch()
+        self.nodes.launch()
         # The followers first: a leader whose first call fails tries again only after a pause.
-        for names in (self.names[1:], self.names[:1]):
+        for names in (self.nodes.names[1:], self.nodes.names[:1]):
             for name in names:
-                self.resume(name)
+                self.nodes.resume(name)
             self._wait_for_ports(names)
         self._wait_for_all()
 
     def _stop_for_reset(self) -> None:
         """Stop all nodes, but not their processes, and remove all data and logs. See `program`."""
-        running = [process for name in self.names if (process := self.find_process(name))]
+        running = [process for name in self.nodes.names if (process := self.nodes.find_process(name))]
         processes.send(running, signal.SIGCONT)
         processes.send(running, program.RESET_SIGNAL)
         stuck = processes.wait(running, _RESET_TIMEOUT_S, _is_active)
         processes.send(stuck, signal.SIGKILL)
         processes.wait(stuck, _RESET_TIMEOUT_S)
-        for name in self.names:
-            shutil.rmtree(self.node_dir(name), ignore_errors=True)
-            self.log_file(name).write_bytes(b"")
-        (self.data_dir / PROXY.log_name).write_bytes(b"")
+        for name in self.nodes.names:
+            shutil.rmtree(self.nodes.node_dir(name), ignore_errors=True)
+            self.nodes.log_file(name).write_bytes(b"")
+        (self.nodes.data_dir / PROXY.log_name).write_bytes(b"")
 
     def unreported_crashes(self) -> list[str]:
         """The nodes that have exited by themselves, and were in no `exit_failure` since."""
         return [
             name
-            for name, process in self._unreported.copy().items()
-            if name in self.names and _has_crashed(process) and not self.running(name)  # A subcommand may restart it.
+            for name, process in self.nodes.last_spawned.copy().items()
+            if name in self.nodes.names
+            and process is not self._reported.get(name)
+            and _has_crashed(process)
+            and not self.nodes.running(name)  # A subcommand may restart it.
         ]
 
     def exit_failure(self, names: Sequence[str]) -> ClusterError:
         """An error that says why these nodes have exited."""
         for name in names:
-            self._unreported.pop(name, None)
+            self._reported[name] = self.nodes.last_spawned.get(name)
         return super().exit_failure(names)
 
-    def _command(self) -> list[str]:
-        return program.command()
-
-    def _spawn(self, name: str) -> psutil.Process:
-        process = self._unreported[name] = super()._spawn(name)
-        return process
-
     def _start_proxy(self) -> ProxyRecord:
-        self.check_owner("the proxy")
+        self.nodes.check_owner("the proxy")
         if not self._has_proxy_port:
             (self.last_proxy_port,) = reserve_ports(1, preferred=[self.last_proxy_port])
             self._has_proxy_port = True
             self._cleanup.callback(release_ports, [self.last_proxy_port])
-            self._cleanup.callback(PROXY.stop, self.data_dir)
-        return start_proxy(self, port=self.last_proxy_port, is_child=True)
+            self._cleanup.callback(PROXY.stop, self.nodes.data_dir)
+        return start_proxy(self.nodes, port=self.last_proxy_port, is_child=True)
 
 
 def _has_crashed(process: psutil.Process) -> bool:
