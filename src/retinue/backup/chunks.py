@@ -10,6 +10,7 @@ import msgspec
 
 from retinue.core.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes, Collection, decode_patch
 from retinue.core.streams import LAST_ID, decode_words, encode_words, id_text
+from retinue.decoding import decodable
 
 CHUNK_BYTES = 128 << 10
 """The memory that the elements of one record take, about."""
@@ -64,7 +65,7 @@ def encode_chunks(collection: Collection) -> Iterator[tuple[list[Any], str]]:
 
 def decode_chunk(type_: int, elements: list[Any], offset: int, last_id: str) -> Changes:
     """The fields and values of a record that follows `offset` elements. Raises `ValueError` and `MsgspecError`."""
-    checked = msgspec.convert(elements, _SCHEMAS[type_])
+    checked = msgspec.convert(elements, decodable(_SCHEMAS[type_]))
     if type_ == HASH:
         return {_raw(field): _raw(value) for field, value in checked}
     if type_ == SET:

@@ -34,6 +34,7 @@ from retinue.backup.format import (
 )
 from retinue.core.entries import Row
 from retinue.core.names import Names, new_mark
+from retinue.decoding import decodable
 from retinue.settings import MIB, VALUE_BYTES_MAX
 from retinue.text_files import encoding_of
 
@@ -176,12 +177,12 @@ class Reader:
                 f"{DATABASES_VERSION}: use the release that wrote it, or a later one."
             )
         self._digest.update(line + b"\n")
-        return msgspec.convert(fields, Header)
+        return msgspec.convert(fields, decodable(Header))
 
     def _is_trailer(self, line: bytes) -> bool:
         """Whether this line is a trailer. Raises `BackupError` unless it matches, and ends the file."""
         try:
-            trailer = msgspec.json.decode(line, type=Trailer)
+            trailer = msgspec.json.decode(line, type=decodable(Trailer))
         except msgspec.MsgspecError:
             return False
         self._check_finished()

@@ -21,6 +21,7 @@ import psutil
 from retinue.clock import now_s
 from retinue.cluster import processes
 from retinue.cluster.logs import read_end
+from retinue.decoding import decodable
 from retinue.errors import ClusterError
 from retinue.files import replace_file
 
@@ -56,7 +57,7 @@ class Sidecar(Generic[R]):
     def read(self, data_dir: Path) -> R | None:
         """Read the record; `None` if it is missing or unreadable."""
         try:
-            return msgspec.json.decode((data_dir / f"{self.name}.json").read_bytes(), type=self.record_type)
+            return msgspec.json.decode((data_dir / f"{self.name}.json").read_bytes(), type=decodable(self.record_type))
         except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
             return None
 
@@ -117,7 +118,8 @@ class Sidecar(Generic[R]):
         """Take the process out of the record, so that its end does not look like a crash."""
         if (record := self.read(data_dir)) is not None and record.pid:
             with suppress(ClusterError):  # A full disk must not prevent a stop.
-                self.write(data_dir, msgspec.convert(msgspec.to_builtins(record) | {"pid": 0}, self.record_type))
+                fields = msgspec.to_builtins(record) | {"pid": 0}
+                self.write(data_dir, msgspec.convert(fields, decodable(self.record_type)))
 
     def _process(self, record: R | None) -> psutil.Process | None:
         """The record is untrusted, like the state file, and could name any process."""

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from retinue.decoding import decodable
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import PRIVATE, make_directory, replace_file
 
@@ -66,7 +67,7 @@ def read(data_dir: Path) -> ClusterState | None:
     """The state of the cluster in this directory; `None` if there is none. Raises `ClusterError` for a damaged file."""
     file = data_dir / STATE_FILE
     try:
-        return msgspec.json.decode(file.read_bytes(), type=ClusterState)
+        return msgspec.json.decode(file.read_bytes(), type=decodable(ClusterState))
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -18,6 +18,7 @@ from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.local import Cluster
+from retinue.decoding import decodable
 from retinue.embedded.access import EmbeddedCluster
 from retinue.errors import ClusterError, RetinueError
 from retinue.status import Status
@@ -258,7 +259,8 @@ class ControlledCluster(EmbeddedCluster):
         found = {}
         for name in self._awake():
             with suppress(RetinueError):
-                found[name] = msgspec.convert(self.nodes.request(name, "GET", "/status").checked().json_object, Status)
+                fields = self.nodes.request(name, "GET", "/status").checked().json_object
+                found[name] = msgspec.convert(fields, decodable(Status))
         return found
 
     def _linked_with(self, name: str) -> list[str]:

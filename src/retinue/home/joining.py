@@ -21,6 +21,7 @@ import msgspec
 from retinue.client.blocking import Client, call
 from retinue.client.exchange import NotSent, parse_address
 from retinue.client.trust import download_cas
+from retinue.decoding import decodable
 from retinue.errors import NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.files import delete_file, move
 from retinue.home import process
@@ -168,7 +169,7 @@ def _redeem(identity: Identity, ticket: Ticket, cluster_id: str = "") -> dict[st
 
 
 def _save(home: Home, identity: Identity, granted: dict[str, Any]) -> None:
-    rotation = msgspec.convert(granted.get("rotation"), secret_files.Rotation | None)
+    rotation = msgspec.convert(granted.get("rotation"), decodable(secret_files.Rotation | None))
     secret_files.save(home.secret_file, base64.b64decode(granted["secret"]), rotation)
     home.write(home.ca_file, granted["ca"])
     home.write(home.members_file, "".join(f"{url}\n" for url in granted["members"]))

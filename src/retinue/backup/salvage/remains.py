@@ -10,6 +10,7 @@ import msgspec
 
 from retinue.backup.salvage.pages import Cell, Pages, Record
 from retinue.core.entries import Entry, HardState
+from retinue.decoding import decodable
 from retinue.storage import format3
 from retinue.storage.directory import DATABASE_NAME
 from retinue.storage.rows import DamagedRow, entries_of, slice_checksum, text_checksum
@@ -108,7 +109,7 @@ class Remains:
 
     def _add_meta(self, name: bytes, value: bytes) -> None:
         if name == b"state":
-            self.states.append(msgspec.json.decode(value, type=HardState))
+            self.states.append(msgspec.json.decode(value, type=decodable(HardState)))
         elif name == b"format":
             self.format = max(self.format, int(value))
         elif name == b"clean" and b" entries," in value:
