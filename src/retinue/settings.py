@@ -179,9 +179,14 @@ class Settings:
         "initial role of this node",
         "leader",
         aliases=("ROLE", "NODE_ROLE"),
-        default_text="`leader`; with a `follower_id` and no `followers`, `follower`, unless its data is a leader's",
+        default_text="`leader`, but `follower` if the node has a `follower_id`, no `followers`, and no data of a "
+        "leader",
     )
-    host: str = _setting(host_name, "address to listen on; see `insecure`", "127.0.0.1")
+    host: str = _setting(
+        host_name,
+        "address to listen on; any other than loopback needs tokens and a peer secret, or `insecure`",
+        "127.0.0.1",
+    )
     port: int = _setting(
         integer(0, PORT_MAX),
         "HTTP port; 0 picks a free one",
@@ -191,14 +196,14 @@ class Settings:
     )
     peer_port: int = _setting(
         integer(0, PORT_MAX),
-        "port of the links between nodes; the others expect it at the HTTP port + 1000",
+        "port of the links between nodes; the other nodes expect it to be the HTTP port + 1000",
         default_text="`port` + 1000",
         derive=lambda s: s.port + PEER_PORT_OFFSET if s.port else 0,
     )
     resp_port: int = _setting(
         integer(0, PORT_MAX),
         "port of the Redis protocol; 0 picks a free one",
-        default_text="`port` - 1600, if that is above 1023; if it is in use, the node runs without it",
+        default_text="`port` - 1600, if that is above 1023; if this port is in use, the node has no Redis port",
         derive=lambda s: s.port - RESP_PORT_OFFSET if s.port >= RESP_PORT_OFFSET + 1024 else 0,
     )
     resp: bool = _setting(
@@ -223,15 +228,16 @@ class Settings:
     )
     advertise_url: str = _setting(
         node_url,
-        "address at which clients reach this node; followers refer writing clients to the leader's",
-        default_text="`http://<host>:<port>`, or `https` with `tls`; on every address, a leader uses `peer_host`, or "
-        "else the host name",
+        "address at which clients reach this node; while it leads, followers refer writes to this address",
+        default_text="`http://<host>:<port>`, or `https` with `tls`; a leader that listens on all addresses uses "
+        "`peer_host`, or else the machine's name",
         derive=lambda s: f"http://{join_address(s.reachable_host, s.port)}",
     )
     peer_host: str = _setting(
         host_name,
         "host at which the other nodes reach this node's peer port",
-        default_text="`host`; on every address, the one from which the leader reaches its followers",
+        default_text="`host`; a leader that listens on all addresses uses the address from which it reaches its "
+        "followers",
         derive=lambda s: s.reachable_host,
     )
     data_dir: Path = _setting(
@@ -241,16 +247,17 @@ class Settings:
         default_text="`.retinue/<name of the node>`",
         derive=lambda s: DATA_PARENT / s.name,
     )
-    memory: bool = _setting(switch, "keep everything in memory: a restart loses it", default=False)
+    memory: bool = _setting(switch, "keep the data only in memory, so that a restart loses it", default=False)
     synchronous: str = _setting(
         choice("FULL", "NORMAL", "OFF"),
-        "FULL: a commit survives a power cut; NORMAL: a power cut may lose acknowledged writes; OFF: for tests",
+        "how writes are synced to disk: FULL survives a power cut, NORMAL may lose acknowledged writes in a power "
+        "cut, and OFF is for tests",
         "FULL",
     )
     write_quorum: int = _setting(
         quorum,
-        "followers that must acknowledge a write before it is committed: a number, `all`, or `majority` (of all "
-        "nodes, the leader included), which survives the most failures",
+        "how many followers must acknowledge a write before it is committed: a number, `all` or `majority`; "
+        "`majority` puts each write on more than half of all nodes, and stays available through the most failures",
         aliases=("WRITE_QUORUM", "QUORUM_SIZE"),
         default_text="3, or the number of followers if there are fewer",
         derive=lambda s: min(DEFAULT_WRITE_QUORUM, len(s.followers)) if s.role == "leader" else DEFAULT_WRITE_QUORUM,
@@ -273,13 +280,14 @@ class Settings:
     )
     delay_distribution: str = _setting(
         choice(*get_args(Distribution), constant="fixed", exp="exponential"),
-        "distribution of the delays: `uniform` between the minimum and maximum delay, `fixed` at the maximum, "
-        "`exponential` with the maximum as its mean, or `lognormal` with its median halfway",
+        "distribution of the simulated delays: `uniform` between the minimum and maximum delay, `fixed` at the "
+        "maximum, `exponential` with the maximum as its mean, or `lognormal` with its median halfway between minimum "
+        "and maximum",
         "uniform",
     )
     distances_ms: tuple[float, ...] = _setting(
         numbers(milliseconds(0, DELAY_MAX_MS)),
-        "fixed delay of the entries to each follower, separated by commas, instead of random ones: near and far "
+        "a fixed delay for each follower, separated by commas; replaces the random delays, to imitate near and far "
         "data centres",
         (),
         unit="ms",
@@ -301,7 +309,7 @@ class Settings:
     )
     write_timeout_ms: float = _setting(
         milliseconds(1, MS_MAX),
-        "request timeout of a write: without a quorum by then, its outcome is `unknown`",
+        "how long a write waits for its quorum before its outcome is reported as `unknown`",
         4000.0,
         unit="ms",
     )
@@ -310,12 +318,15 @@ class Settings:
     )
     failover_ms: float = _setting(
         milliseconds(0, MS_MAX),
-        "election timeout: how long a leader may be silent before a failover; 0: an operator promotes a node",
+        "how long a leader may be silent before the other nodes elect a new one; with 0 there are no elections, and "
+        "an operator must promote a node",
         1500.0,
         unit="ms",
     )
     leader_returns: bool = _setting(
-        switch, "after a start, the node with `role=leader` takes leadership back from an elected one", default=True
+        switch,
+        "after it starts, the node with `role=leader` takes the leadership back from an elected leader",
+        default=True,
     )
     forward_writes: bool = _setting(
         switch,
@@ -325,52 +336,62 @@ class Settings:
     heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")
     pop_receipt_ms: float = _setting(
         milliseconds(0, MS_MAX),
-        "how long after a blocking pop a failover gives its element back; 0: never",
+        "if the leader fails within this time after a blocking pop such as `BLPOP`, the popped element is put back, "
+        "in case the client never got it; 0 turns this off",
         5000.0,
         unit="ms",
     )
     value_limit_bytes: int = _setting(
         size(1, VALUE_BYTES_MAX),
-        "maximum size of a value, an element or a message",
+        "maximum size of a value, of an element of a collection, or of a published message",
         20 * MIB,
         unit="bytes",
-        default_text="`20971520`; less with little memory",
+        default_text="`20971520`, or less if the node has little memory",
     )
     entry_limit_bytes: int = _setting(
         size(MIB, ENTRY_BYTES_MAX),
         "maximum size of what a command, transaction or script writes, as encoded in the log",
         64 * MIB,
         unit="bytes",
-        default_text="`67108864`, or enough for three of the largest values; less with little memory",
+        default_text="the larger of `67108864` and room for three values of the maximum size, or less if the node has "
+        "little memory",
     )
     step_limit_ms: float = _setting(
         milliseconds(100, 600_000), "maximum CPU time of a command, transaction or script", 30_000.0, unit="ms"
     )
     slowlog_threshold_ms: float = _setting(
-        milliseconds(0, 600_000), "duration from which `SLOWLOG` keeps a Redis command; 0 for all", 10.0, unit="ms"
+        milliseconds(0, 600_000),
+        "`SLOWLOG` records the Redis commands that take at least this long; 0 records all commands",
+        10.0,
+        unit="ms",
     )
-    slowlog_max_len: int = _setting(integer(0, 4096), "commands that `SLOWLOG` keeps; 0 for none", 128)
+    slowlog_max_len: int = _setting(integer(0, 4096), "number of commands that `SLOWLOG` keeps; 0 keeps none", 128)
     batch_limit: int = _setting(
         integer(1, 1_000_000),
-        "maximum writes in an HTTP batch, up to 1024; if set, also in an `MSET`, transaction or script",
+        "maximum number of writes in an HTTP batch, up to 1024; if you set it, it also limits an `MSET`, a "
+        "transaction and a script",
         1000,
         ceiling=1024,
     )
     batch_limit_bytes: int = _setting(
         size(1, 64 * MIB),
-        "maximum size of an HTTP batch, up to 12 MiB; if set, also of an `MSET`, transaction or script",
+        "maximum size of an HTTP batch, up to 12 MiB; if you set it, it also limits an `MSET`, a transaction and a "
+        "script",
         4 * MIB,
         unit="bytes",
         ceiling=12 * MIB,
     )
     max_pending_writes: int = _setting(
-        integer(1, COUNT_MAX), "maximum pending writes; more are refused, but Redis pipelines wait", 65_536
+        integer(1, COUNT_MAX),
+        "maximum number of writes that wait for their quorum; further writes are refused, except that Redis "
+        "pipelines wait",
+        65_536,
     )
     max_pending_bytes: int = _setting(
         size(1, BYTES_MAX),
-        "maximum bytes of pending values; more are refused",
+        "maximum total size of the values that wait for their quorum; further writes are refused",
         unit="bytes",
-        default_text="`67108864`, or enough for two of the largest values or batches",
+        default_text="the larger of `67108864` and room for two values or batches of the maximum size",
         derive=lambda s: max(64 * MIB, 2 * s.value_limit_bytes, 2 * s.batch_limit_bytes),
     )
     max_data_bytes: int | None = _setting(
@@ -380,13 +401,19 @@ class Settings:
         default_text="about two thirds of the memory that the node may use, less its buffers",
     )
     log_retention: int = _setting(
-        integer(0, COUNT_MAX), "versions of history to keep for catch-up and retries", 100_000, unit="versions"
+        integer(0, COUNT_MAX),
+        "number of past log entries to keep, for followers that catch up and to recognise retried writes",
+        100_000,
+        unit="versions",
     )
     min_free_bytes: int = _setting(
         size(0, BYTES_MAX), "writes are refused while the disk has less free space than this", 64 * MIB, unit="bytes"
     )
     scrub_interval_s: float = _setting(
-        seconds(0, 30 * 86_400), "pause between two background checks of the store; 0 for no checks", 30.0, unit="s"
+        seconds(0, 30 * 86_400),
+        "pause between two background checks of the data file for damage; 0 turns the checks off",
+        30.0,
+        unit="s",
     )
     max_connections: int = _setting(integer(1, 1_000_000), "maximum open client connections", 1000)
     header_timeout_s: float = _setting(_SECONDS, "time a client may take to send headers", 5.0, unit="s")
@@ -394,11 +421,12 @@ class Settings:
     token_file: Path | None = _setting(
         optional(path),
         "file of client tokens, see `retinue token create`",
-        default_text="none: no token required, but see `require_token`",
+        default_text="none, so clients need no token unless `require_token` is set",
     )
     require_token: bool = _setting(
         switch,
-        "require a token even without a `token_file`: one of the whole cluster; needs `peer_secret_file`",
+        "require a token even without a `token_file`; clients then use the tokens that the cluster stores; needs "
+        "`peer_secret_file`",
         default=False,
     )
     peer_secret_file: Path | None = _setting(
@@ -409,17 +437,19 @@ class Settings:
     )
     tls: bool = _setting(
         switch,
-        "encrypt all ports, with certificates that follow from `peer_secret_file`; the same on all nodes",
+        "encrypt all ports, with certificates derived from `peer_secret_file`; must be the same on all nodes",
         default=False,
         aliases=("TLS",),
     )
     tls_cert_file: Path | None = _setting(
         optional(path),
         "your own certificate chain for clients, as PEM; reloaded when it changes",
-        default_text="none: the node signs its own",
+        default_text="none, so the node signs its own certificate",
     )
     tls_key_file: Path | None = _setting(optional(path), "the key of `tls_cert_file`, as PEM", default_text="none")
-    insecure: bool = _setting(switch, "allow listening beyond loopback without token and secret", default=False)
+    insecure: bool = _setting(
+        switch, "allow listening beyond loopback without client tokens and a peer secret", default=False
+    )
     allowed_hosts: tuple[str, ...] = _setting(
         host_names,
         "further names of this node to accept in the `Host` header, separated by commas",

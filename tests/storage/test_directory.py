@@ -22,6 +22,7 @@ from retinue.errors import DataDirError, DiskFull
 from retinue.storage.directory import Database, connect_sqlite
 from retinue.storage.rows import text_checksum
 from retinue.storage.store import Store
+from tests.manual import marked_part
 from tests.programs import fetched
 from tests.storage.samples import batch, load, numbers, parts, put, puts, tamper, write
 
@@ -309,8 +310,7 @@ def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_the_oldest_shell_that_the_manual_names_reads_the_views(tmp_path: Path) -> None:
-    manual = (Path(__file__).parents[2] / "docs/reference/settings.md").read_text()
-    [oldest] = re.findall(r"The views need SQLite ([\d.]+) or newer", manual)
+    [oldest] = re.findall(r"\b3\.\d+", marked_part("docs/reference/settings.md", "views"))
     write(tmp_path, SaveEntries(SHOWN))
     shell = [fetched("sqlite3", "sqlite", f"{oldest}.3"), "-readonly", tmp_path / "retinue.db"]
     shown = subprocess.check_output([*shell, "SELECT * FROM kvstore; SELECT count(*) FROM log"], text=True, timeout=60)

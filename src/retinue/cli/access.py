@@ -33,7 +33,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     listing = add_subcommand(actions, "list", _list, "show the tokens of the whole cluster")
     revoke = add_subcommand(actions, "revoke", _revoke, "revoke a token of the whole cluster")
     revoke.add_argument("name", metavar="NAME")
-    secrets = add_subcommand(subcommands, "secrets", _secrets, "create the secrets that containers mount, if missing")
+    secrets = add_subcommand(
+        subcommands, "secrets", _secrets, "create any missing secret files for a cluster in containers"
+    )
     secrets.add_argument("directory", metavar="DIR", help="gets peer-secret, ca.pem, and tokens for token_file")
     secrets.add_argument("clients", metavar="NAME=ROLE", nargs="*", help="also create a token, in the file NAME.token")
     secrets.set_defaults(needs_posix=True)

@@ -60,7 +60,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     )
     add_url_option(backup)
     restore = add_subcommand(
-        subcommands, "restore", _restore, "start a new cluster from a backup or a running Redis, locally or in a home"
+        subcommands, "restore", _restore, "start a new cluster with the data of a backup or a running Redis"
     )
     restore.add_argument(
         "file",

@@ -28,7 +28,11 @@ if TYPE_CHECKING:
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add this subcommand."""
     parser = add_subcommand(
-        subcommands, "dashboard", _dashboard, "show a cluster in the browser, by default a new one", with_json=False
+        subcommands,
+        "dashboard",
+        _dashboard,
+        "show a cluster in the browser; by default, start a temporary one",
+        with_json=False,
     )
     target = parser.add_mutually_exclusive_group()
     target.add_argument("--data-dir", metavar="DIR", type=Path, help="show the local cluster in this directory")

@@ -15,12 +15,21 @@ from retinue.settings import DEFINITIONS, Setting
 _INTRODUCTION = """\
 # Settings
 
-Precedence, from highest: a flag of `retinue serve`, the environment, a file (`--config FILE`: TOML or an env file with
-one `name = value` per line), the default. Each setting is the variable `RETINUE_<NAME>`; aliases are in parentheses.
-If two names conflict, the node does not start. An empty variable counts as unset. A misspelled `RETINUE_` variable is
-reported with the closest name; those that Kubernetes and Docker set for a service called retinue are ignored.
+A node takes each setting from the first of these places that has it:
 
-| kind of value | examples | |
+1. A flag of `retinue serve`, such as `--write-quorum`.
+2. An environment variable, such as `RETINUE_WRITE_QUORUM`. Some settings have further variables, which the table shows
+   in parentheses.
+3. The file that `--config FILE` names. This is a TOML file, or an env file with one `name = value` on each line.
+4. The default.
+
+If two variables give one setting different values, the node does not start. An empty variable counts as unset. The node
+reports a misspelled `RETINUE_` variable, and suggests the closest name. It ignores the variables that Kubernetes and
+Docker set for a service called retinue.
+
+## Values
+
+| kind of value | examples | note |
 |---|---|---|
 | duration | `250`, `250ms`, `1.5s`, `2 min`, `1m30s` | a bare number has the unit in the name of the setting |
 | size | `4096`, `512kB`, `2MB`, `2MiB`, `1G` | all units are powers of 1024 |
@@ -30,34 +39,60 @@ reported with the closest name; those that Kubernetes and Docker set for a servi
 | word | `warning`, `WARN`; `follower`, `replica` | case-insensitive |
 | list | `a,b`, `a; b`, `a b`, `["a", "b"]` | |
 
-Quotes around a value are stripped, and so is a trailing `# comment`, except after a path. An ambiguous number, such as
-the duration `1,500`, is refused.
+Quotes around a value are removed. A trailing `# comment` is removed too, unless the value is a path. An ambiguous
+number, such as the duration `1,500`, is refused.
+
+## All settings
 """
 
 _CLUSTER = """\
-A local cluster (`./run.sh start`, `retinue start`, `retinue up`) takes the same names for the settings that its nodes
-share, and sets the per-node ones itself. `PORT` is the leader's port, and the followers use the next ones. `DATA_DIR`
-(default `.retinue`) gets a subdirectory for each node. `FOLLOWER_COUNT` is the number of followers: by
-default 5, or the number that the existing data was created with.
+## A local cluster
+
+`./run.sh start`, `retinue start` and `retinue up` run several nodes on one machine. They accept every setting that the
+nodes share, and choose the settings that differ between nodes themselves. Three variables describe the cluster:
+
+- `PORT` is the leader's port. The followers use the next ports.
+- `DATA_DIR` gets a subdirectory for each node. The default is `.retinue`.
+- `FOLLOWER_COUNT` is the number of followers. The default is 5, or the number with which the existing data was created.
 
 ## The data directory
 
-A node keeps its data in one SQLite file, `retinue.db`, with a write-ahead log and a `watermark` beside it.
-Copy, move or delete only the whole directory: a node takes a missing or older file for [damage](disks.md).
+A node keeps its data in one SQLite file, `retinue.db`. Beside it are SQLite's write-ahead log and the file `watermark`,
+with which the node detects lost commits. Copy, move or delete only the whole directory, because a node treats a missing
+or older file as [damage](disks.md).
 
-- **Use a local disk.** SQLite's write-ahead log does not work on a network file system (NFS, SMB, CephFS, sshfs), and a
-  node warns when it starts on one. A network-attached block device is fine.
-- **Other programs may only read the file** while the node runs: `sqlite3 -readonly retinue.db 'select * from kvstore'`.
-  The views need SQLite 3.32 or newer, with its JSON functions. `kvstore` has each `key` and `value`, `keyspace` also
-  `version`, `type` and `expires_ms`, and `log` the retained writes. A collection's `value` is `NULL`.
-  SQLite 3.7.0 to 3.51.2 can lose commits when a second connection writes or checkpoints (the WAL-reset bug). Litestream
-  does both, and a shell without `-readonly` can. The node itself writes through one connection.
-- **A full disk or an exhausted quota** stops writes until space is freed; the node keeps running. `min_free_bytes`
-  checks the free space of the disk, not a user's quota. Any error during a sync stops the node.
-- **The file shrinks** after at least half of the data is deleted, unless free space is below `min_free_bytes`.
-- **A file of an earlier release** first needs a `VACUUM`, which a start runs if it is more than half free or holds at
-  most 16 MiB. Without room for the data, beside the file and in `TMPDIR`, the node warns and starts anyway. Earlier
-  releases can still open the file.
+Use a local disk or a network-attached block device. SQLite's write-ahead log does not work on a network file system
+such as NFS, SMB, CephFS or sshfs. A node warns when it starts on such a file system.
+
+### Reading the file
+
+> **Warning:** While the node runs, other programs may only read the file. SQLite 3.7.0 to 3.51.2 can lose commits when
+> a second connection writes or runs a checkpoint (the WAL-reset bug). Litestream does both, and the `sqlite3` shell may
+> do so without `-readonly`. The node itself writes through only one connection.
+
+```sh
+sqlite3 -readonly retinue.db 'select * from kvstore'
+```
+
+<!-- test: views -->
+The file has three views, which need SQLite 3.32 or newer with its JSON functions:
+
+- `kvstore` has the columns `key` and `value`. The `value` of a collection is `NULL`.
+- `keyspace` adds the columns `version`, `type` and `expires_ms`.
+- `log` has the past writes that the node still retains.
+
+### Disk space
+
+When the disk is full or a quota is exhausted, the node keeps running, but takes no writes until space is freed.
+`min_free_bytes` applies to the free space of the disk, and not to a user's quota. Any error during a sync stops the
+node.
+
+The file shrinks after at least half of the data is deleted, unless the disk has less than `min_free_bytes` free.
+
+A file that an earlier release created may need one `VACUUM` before it can shrink. A node runs the `VACUUM` when it
+starts, if the file is more than half empty or holds at most 16 MiB. The `VACUUM` needs room for a copy of the data,
+both beside the file and in `TMPDIR`. Without that room, the node warns and starts anyway. Earlier releases can still
+open the file afterwards.
 """
 
 

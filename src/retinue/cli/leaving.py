@@ -26,10 +26,12 @@ _NOTE_S = 5.0
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add these subcommands."""
-    leave = add_subcommand(subcommands, "leave", _leave, "remove this machine from its cluster; set its home aside")
+    leave = add_subcommand(subcommands, "leave", _leave, "remove this machine from its cluster; set its files aside")
     leave.add_argument("--force", action="store_true", help="only clean up this machine, without asking the cluster")
     leave.add_argument("--write-quorum", metavar="K", help="from then on: a number, majority or all")
-    resync = add_subcommand(subcommands, "resync", _resync, "set this machine's data aside, and fetch it again")
+    resync = add_subcommand(
+        subcommands, "resync", _resync, "set this machine's data aside, and fetch the leader's data"
+    )
     for parser in leave, resync:
         parser.set_defaults(needs_posix=True)
         parser.add_argument("--yes", action="store_true", help="do not ask")

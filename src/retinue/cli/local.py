@@ -66,7 +66,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     add_home_option(serve)
     add_setting_options(serve)
     start = add_subcommand(
-        subcommands, "start", _start, "start a local cluster in the background, or its stopped nodes"
+        subcommands, "start", _start, "start a local cluster in the background, or start stopped nodes"
     )
     restart = add_subcommand(subcommands, "restart", _restart, "stop and start with the same data and settings")
     stop = add_subcommand(subcommands, "stop", _stop, "stop the local cluster, or this machine's node")

@@ -25,8 +25,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     actions = parser.add_subparsers(metavar="ACTION", required=True)
     listing = add_subcommand(actions, "list", _list, "show the members")
     add = add_subcommand(actions, "add", _add, "add a running follower that has no data")
-    remove = add_subcommand(actions, "remove", _remove, "remove a member; a leader first hands its role to another")
-    replace = add_subcommand(actions, "replace", _replace, "move a dead member to a running follower that has no data")
+    remove = add_subcommand(actions, "remove", _remove, "remove a member; if it leads, another member takes over first")
+    replace = add_subcommand(actions, "replace", _replace, "replace a dead member with a running node that has no data")
     for each in remove, replace:
         each.add_argument("member", metavar="NAME")
     add.add_argument(

@@ -29,7 +29,7 @@ _POLL_S = 0.2
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add this subcommand."""
     parser = add_subcommand(
-        subcommands, "move", _move, "go on after the address of this machine, or of all, has changed"
+        subcommands, "move", _move, "reconnect the cluster after this machine or all machines got new addresses"
     )
     parser.set_defaults(needs_posix=True)
     parser.add_argument(

@@ -16,7 +16,11 @@ from retinue.settings import PORT_MAX
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add this subcommand."""
     parser = add_subcommand(
-        subcommands, "proxy", _proxy, "give Redis clients one address at which a failover is a pause", with_json=False
+        subcommands,
+        "proxy",
+        _proxy,
+        "give Redis clients one address that keeps working through a failover",
+        with_json=False,
     )
     add_url_option(parser)
     parser.add_argument(

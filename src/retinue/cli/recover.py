@@ -24,7 +24,7 @@ _POLL_S = 0.2
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     """Add this subcommand."""
-    summary = "when most machines are lost for good, make this one's node a cluster of one"
+    summary = "continue as a one-node cluster after most machines are lost for good"
     parser = add_subcommand(subcommands, "recover", _recover, summary)
     parser.set_defaults(needs_posix=True)
     parser.add_argument("--yes", action="store_true", help="do not ask")

@@ -19,20 +19,22 @@ _INTRODUCTION = """\
 
 <!-- Generated: .venv/bin/python -m retinue.cli.reference > docs/reference/subcommands.md -->
 
-In a checkout, `retinue` is `./run.sh retinue`. `retinue SUBCOMMAND --help` explains each option, and lists the further
-ones of an [experiment](lab-experiments.md). `retinue --completion bash` prints a completion script, also for `zsh` and
-`fish`.
+In a checkout, type `./run.sh retinue` for `retinue`. `retinue SUBCOMMAND --help` explains each option. For an
+[experiment](lab-experiments.md) of the lab, the help also lists options that this page leaves out.
+`retinue --completion SHELL` prints a completion script for `bash`, `zsh` or `fish`.
 
-`--url` names the nodes to contact, separated by commas. The default is `RETINUE_URL`, else the running local cluster,
-else the node in this machine's [home](../operate.md#the-home). For `check`, `lab`, `bench` and `dashboard`, see their
-help.
+`--url` names the nodes to contact, separated by commas. [Run a cluster](../operate.md#choose-how-to-run-it) explains
+which cluster a subcommand picks without `--url`. `check`, `lab`, `bench` and `dashboard` have their own defaults, which
+their help describes.
 
-With `DATA_DIR`, the default is only what runs in that directory: a local cluster, a `retinue serve` without TLS, or a
-home's node. If nothing does, the subcommand fails. Only for a directory without a store does `RETINUE_HOME` apply, or
-the default home if that directory exists.
+If `DATA_DIR` is set, a subcommand looks only for nodes that run in that directory, and fails if there are none. It
+finds a local cluster, a `retinue serve` without TLS, or the node of a [home](machines.md#the-home). Only if `DATA_DIR`
+holds no node's data does the subcommand fall back on `RETINUE_HOME`. It falls back on the default home only if, in
+addition, the directory `DATA_DIR` exists.
 
-In the JSON of `nodes`, `start` and `up`, a stopped node has the `pid` null. The node named `leader` has the `role`
-`none` while it is stopped, and `unknown` while it does not respond. The other nodes then have the role `follower`.
+In the JSON output of `nodes`, `start` and `up`, the `pid` of a stopped node is null. The `role` of the node named
+`leader` is `none` while that node is stopped, and `unknown` while it does not respond. Any other node that is stopped
+or does not respond has the role `follower`.
 """
 
 

@@ -23,7 +23,7 @@ EXPERIMENTS = {
     "staleness": "stale reads at followers, by time and quorum",
     "throughput": "requests per second by number of clients",
     "faults": "writes while nodes are killed, paused and cut off",
-    "ordering": "independent delays against in-order links",
+    "ordering": "write latency with and without in-order delivery",
 }
 """Help text by experiment. The module `quorum` defines the class `Quorum`, and so on."""
 
