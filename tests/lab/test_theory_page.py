@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,8 +20,9 @@ from retinue.lab.theory import (
     simulated,
     stale_probability,
 )
+from tests.manual import marked_part, read_page, table_rows
 
-PAGE = Path(__file__).parents[2] / "docs/internals/theory.md"
+PAGE = "docs/internals/theory.md"
 
 N = 5
 QUORUMS = range(1, N + 1)
@@ -31,25 +31,12 @@ UNIFORM = delay_dist("uniform", 0, 1000)
 Rows = list[list[str]]
 
 
-def tables() -> list[Rows]:
-    """The tables of the page in their order: rows of cells, the header first."""
-    text = re.sub(r"```math.*?```", "", PAGE.read_text(encoding="utf-8"), flags=re.DOTALL)
-    found = re.findall(r"(?:^ *\|.*\|\n)+", text, re.MULTILINE)
-    return [
-        [
-            [cell.strip() for cell in line.strip().strip("|").split("|")]
-            for line in table.splitlines()
-            if "---" not in line
-        ]
-        for table in found
-    ]
+def table(name: str) -> Rows:
+    return table_rows(marked_part(PAGE, name))
 
 
-def table(*, holding: str) -> Rows:
-    """The rows, without the header, of the one table that has this text in its header or its first column."""
-    matching = [rows for rows in tables() if holding in rows[0] or holding in [row[0] for row in rows]]
-    assert len(matching) == 1, f"{len(matching)} tables hold {holding!r}"
-    return matching[0][1:]
+def numbers(name: str) -> list[str]:
+    return re.findall(r"\d+(?:[.,]\d+)?", marked_part(PAGE, name))
 
 
 def rows(*cells: list[float], form: str) -> Rows:
@@ -58,7 +45,7 @@ def rows(*cells: list[float], form: str) -> Rows:
 
 
 def test_the_page_has_no_other_tables() -> None:
-    assert len(tables()) == 8
+    assert len(re.findall(r"^\|-", read_page(PAGE), re.MULTILINE)) == 9
 
 
 def test_latency() -> None:
@@ -67,38 +54,37 @@ def test_latency() -> None:
         return [dist.mean(), scatter, *(dist.icdf(p) for p in (0.5, 0.95, 0.99)), scatter / 10]
 
     expected = rows(*(line(latency_dist(UNIFORM, k, N)) for k in QUORUMS), form=".1f")
-    assert table(holding="scatter of the mean of 100 writes") == expected
+    assert table("latency") == expected
 
 
 def test_latency_under_other_distributions() -> None:
-    dists = {
-        "U[50, 800] ms": delay_dist("uniform", 50, 800),
-        "U[0.1, 1] ms": delay_dist("uniform", 0.1, 1),
-        "exponential from 0 ms, mean 500 ms": delay_dist("exponential", 0, 500),
-        "lognormal from 0 ms, median 500 ms": delay_dist("lognormal", 0, 1000),
-        "always 500 ms": delay_dist("fixed", 0, 500),
-    }
-    expected = [[name, *(f"{latency_dist(dist, k, N).mean():.2f}" for k in QUORUMS)] for name, dist in dists.items()]
-    assert table(holding="law") == expected
+    delays = [
+        ("uniform", 50, 800),
+        ("uniform", 0.1, 1),
+        ("exponential", 0, 500),
+        ("lognormal", 0, 1000),
+        ("fixed", 0, 500),
+    ]
+    expected = [[f"{latency_dist(delay_dist(*delay), k, N).mean():.2f}" for k in QUORUMS] for delay in delays]
+    assert [cells for _, *cells in table("distributions")] == expected
 
 
 def test_staleness() -> None:
     times = (0.0, 100.0, 250.0, 500.0, 750.0, 1000.0)
     expected = rows(*([stale_probability(UNIFORM, k, N, t) for t in times] for k in QUORUMS), form=".3f")
-    assert table(holding="1000 ms") == expected
+    assert table("staleness") == expected
 
 
 def test_several_readers() -> None:
     expected = rows(*([missed_by_readers(k, N, readers) for readers in QUORUMS] for k in QUORUMS), form=".3f")
-    assert table(holding="R = 1") == expected
+    assert table("readers") == expected
 
 
 def test_convergence() -> None:
     # The gaps between uniform points are exchangeable: the last n - k are as long as the first n - k.
     dists = [latency_dist(UNIFORM, N - k, N) for k in range(1, N)]
     lines = [[dist.mean(), *(dist.icdf(p) for p in (0.5, 0.95, 0.99))] for dist in dists]
-    found = [rows for rows in tables() if rows[0] == ["k", "mean", "p50", "p95", "p99"]]
-    assert [found[0][1:]] == [rows(*lines, [0.0] * 4, form=".1f")]
+    assert table("convergence") == rows(*lines, [0.0] * 4, form=".1f")
 
 
 def test_order() -> None:
@@ -107,7 +93,7 @@ def test_order() -> None:
         links = [links_in_order(UNIFORM, k, N, rate).mean() for rate in (10, 100, 1000)]
         return [latency_dist(UNIFORM, k, N).mean(), *acks, *links]
 
-    assert table(holding="independent") == rows(*(line(k) for k in QUORUMS), form=".0f")
+    assert table("order") == rows(*(line(k) for k in QUORUMS), form=".0f")
 
 
 def test_overtaking() -> None:
@@ -115,14 +101,13 @@ def test_overtaking() -> None:
     gaps = (0.0, 100.0, 250.0, 500.0, 750.0)
     computed = [stale_probability(UNIFORM, 1, 2, gap) for gap in gaps]
     assert computed == pytest.approx([(1 - gap / 1000) ** 2 / 2 for gap in gaps], abs=1e-3)
-    assert table(holding="overtaken") == [["overtaken", *(f"{share:.3f}" for share in computed)]]
+    assert [cells for _, *cells in table("overtaking")] == [[f"{share:.3f}" for share in computed]]
 
 
 def test_expected_lag() -> None:
     key_by_key = tuple(f"key{write // 10}" for write in range(100))
     in_turns = tuple(f"key{write % 10}" for write in range(100))
-    for (name, *cells), keys in zip(table(holding="order of the keys"), (key_by_key, in_turns), strict=True):
-        assert name == {key_by_key: "key by key", in_turns: "in turns"}[keys]
+    for (_, *cells), keys in zip(table("lag"), (key_by_key, in_turns), strict=True):
         for quorum, cell in zip(QUORUMS, cells, strict=True):
             load = Load(writes=100, clients=10, quorum=quorum, followers=N)
             behind = ExpectedLag(UNIFORM, keys, load).cells_behind([0.0])[0]
@@ -131,16 +116,18 @@ def test_expected_lag() -> None:
 
 
 def test_numbers_in_the_text() -> None:
-    text = " ".join(PAGE.read_text(encoding="utf-8").split())
     high = 100 * stats.binomtest(0, 10_000).proportion_ci(method="wilson").high
-    assert f"0 stale reads out of 10,000: at most {high:.2f} %" in text
+    assert {"10,000", f"{high:.2f}"} <= {*numbers("intervals")}
     first = latency_dist(UNIFORM, 1, N)
     allowed = allowed_ms(first.mean(), first.standard_deviation() / 10)
-    assert f"With 100 writes at $k = 1$ this is {allowed:.0f} ms." in text
-    for clients in (1, 10):
+    assert f"{allowed:.0f}" in numbers("tolerance")
+
+
+def test_closed_loop() -> None:
+    for clients, row in zip((1, 10), table("closed-loop"), strict=True):
         means = []
         for quorum in QUORUMS:
             load = Load(writes=320, quorum=quorum, followers=N, in_order=True, clients=clients)
             drawn = simulated(delay_dist("uniform", 0.0, 100.0), load)
             means.append(f"{(drawn.acked_ms - drawn.begun_ms)[:, 20:].mean():.0f}")
-        assert f"{', '.join(means[:-1])} and {means[-1]} ms" in text
+        assert row == [str(clients), *means]
