@@ -2,7 +2,6 @@
 
 import re
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -11,7 +10,8 @@ from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, collections, connection, forwarding, schemas, values
 from retinue.live import feed
-from retinue.node.limits import StepLimits
+from retinue.node.limits import ITEM_BYTES, StepLimits
+from retinue.node.memory import data_bytes_within
 from retinue.node.writes.commands import LISTED_KEYS
 from retinue.resp import keys, pubsub, server
 from retinue.resp.commands import keyspace
@@ -19,15 +19,17 @@ from retinue.resp.execution import scripts
 from retinue.resp.protocol import parser
 from retinue.resp.replication import psync
 from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
+from tests.manual import marked_part, read_page, table_rows
 from tests.resp.serving import Raw, encoded
 
-PAGE = (Path(__file__).parents[1] / "docs/reference/limits.md").read_text(encoding="utf-8")
-CELLS = [[cell.strip() for cell in line[1:-1].split("|")] for line in PAGE.splitlines() if line.startswith("| ")][1:]
+PAGE = "docs/reference/limits.md"
+CELLS = table_rows(read_page(PAGE))
 DEFAULTS = Settings()
 
 
-def row(what):
-    (found,) = [cells for cells in CELLS if cells[0].startswith(what)]
+def row(name):
+    """The cells of the row that has this name in a comment."""
+    (found,) = [cells for cells in CELLS if f"<!-- {name} -->" in cells[0]]
     return found
 
 
@@ -38,7 +40,7 @@ def amount(text):
 
 
 def test_the_defaults_are_those_of_the_settings():
-    stated = [(name[1], limit) for _, limit, setting, *_ in CELLS if (name := re.fullmatch(r"`(\w+)`", setting))]
+    stated = [(name[1], cells[1]) for cells in CELLS if cells[2:] and (name := re.fullmatch(r"`(\w+)`", cells[2]))]
     for name, limit in stated:
         if name != "max_data_bytes":
             assert amount(limit) * (1000 if name.endswith("_ms") else 1) == getattr(DEFAULTS, name), name
@@ -48,36 +50,46 @@ def test_the_defaults_are_those_of_the_settings():
 
 def test_the_other_values_are_those_of_the_source():
     expected = {
-        "key,": KEY_LIMIT_BYTES,
-        "memory of a step": StepLimits(DEFAULTS).step_bytes,
+        "http-key": KEY_LIMIT_BYTES,
+        "step-memory": StepLimits(DEFAULTS).step_bytes,
         "nesting": values.DEPTH_LIMIT,
-        "collection in": collections.READ_LIMIT_ELEMENTS,
+        "collection": collections.READ_LIMIT_ELEMENTS,
         "inline": parser.INLINE_LIMIT_BYTES,
-        "request before": parser.UNAUTHENTICATED_ARGUMENTS_MAX,
-        "request line": connection.HEADER_LIMIT_BYTES,
-        "body of": admin.BODY_LIMIT_BYTES,
+        "before-auth": parser.UNAUTHENTICATED_ARGUMENTS_MAX,
+        "headers": connection.HEADER_LIMIT_BYTES,
+        "admin-body": admin.BODY_LIMIT_BYTES,
         "page": schemas.PAGE_LIMIT,
-        "`COUNT`": keyspace.SCAN_COUNT_MAX,
+        "scan-count": keyspace.SCAN_COUNT_MAX,
         "pattern": keys.PATTERN_LIMIT_BYTES,
-        "cached scripts": scripts.CACHE_BYTES,
-        "keys of a `FLUSHALL`": LISTED_KEYS,
-        "unread replies": server.BUFFER_LIMIT_BYTES,
-        "watchers": DEFAULTS.max_connections // 2,
-        "[forwarded writes]": DEFAULTS.max_connections // 2,
-        "wait for the leader's": forwarding.GRACE_S,
-        "clients of": feed.VIEWERS,
+        "scripts": scripts.CACHE_BYTES,
+        "flush": LISTED_KEYS,
+        "redis-buffers": server.BUFFER_LIMIT_BYTES,
+        "watches": DEFAULTS.max_connections // 2,
+        "forwarded": DEFAULTS.max_connections // 2,
+        "forward-wait": forwarding.GRACE_S,
+        "viewers": feed.VIEWERS,
         "subscriptions": pubsub.SUBSCRIPTIONS_LIMIT,
-        "full syncs": psync.MAX_FULL_SYNCS,
-        "log kept": Limits().log_bytes,
-        "`timeout_ms`": TIMEOUT_LIMIT_MS / 1000,
+        "full-syncs": psync.MAX_FULL_SYNCS,
+        "log": Limits().log_bytes,
+        "timeout": TIMEOUT_LIMIT_MS / 1000,
         "lag": Limits().window,
         "followers": MAX_FOLLOWERS,
+        "key-overhead": KEY_OVERHEAD_BYTES,
+        "ttl-overhead": TTL_OVERHEAD_BYTES,
+        "argument-overhead": parser.ARGUMENT_OVERHEAD_BYTES,
+        "item-overhead": ITEM_BYTES,
     }
     assert {what: amount(row(what)[1]) for what in expected} == expected
-    text = " ".join(PAGE.split())
-    assert f"{KEY_OVERHEAD_BYTES} B for each key and {TTL_OVERHEAD_BYTES} B for each TTL" in text
-    assert f"`EXISTS` of {2 * keys.KEYS_PER_SLICE:,} keys or more" in text
-    assert f"counts {parser.ARGUMENT_OVERHEAD_BYTES} B more" in text
+    assert f"{2 * keys.KEYS_PER_SLICE:,}" in marked_part(PAGE, "sliced-reads").split()
+
+
+def test_the_guide_agrees_with_the_reference():
+    rows = table_rows(marked_part("docs/guarantees.md", "limits"))
+    assert rows
+    for what, limit, setting in rows:
+        name = re.search(r"<!-- (\S+) -->", what)[1]
+        expected = data_bytes_within(1024 * MIB, DEFAULTS) // MIB * MIB if name == "data" else amount(row(name)[1])
+        assert (amount(limit), setting) == (expected, row(name)[2]), name
 
 
 def batch(count, value):
@@ -85,26 +97,26 @@ def batch(count, value):
 
 
 HTTP = {
-    "key,": lambda: ("PUT", "/kv/" + "k" * 1025, {"value": 1}),
-    "value,": lambda: ("PUT", "/kv/k", {"value": "v" * (20 * MIB + 1)}),
+    "http-key": lambda: ("PUT", "/kv/" + "k" * 1025, {"value": 1}),
+    "value": lambda: ("PUT", "/kv/k", {"value": "v" * (20 * MIB + 1)}),
     "nesting": lambda: (
         "PUT",
         "/kv/k",
         b'{"value":%b}' % (b"[" * 33 + b"]" * 33),
         {"Content-Type": "application/json"},
     ),
-    "keys written": lambda: ("POST", "/batch", batch(1001, 1)),
-    "size of an": lambda: ("POST", "/batch", batch(5, "v" * MIB)),
-    "request line": lambda: ("GET", "/kv/k", None, {"X-Long": "x" * 16_384}),
-    "body of": lambda: ("PATCH", "/config", {"cut": ["x" * 65_536]}),
-    "`Idempotency-Key`": lambda: ("PUT", "/kv/k", {"value": 1}, {"Idempotency-Key": "x" * 256}),
+    "batch-keys": lambda: ("POST", "/batch", batch(1001, 1)),
+    "batch-size": lambda: ("POST", "/batch", batch(5, "v" * MIB)),
+    "headers": lambda: ("GET", "/kv/k", None, {"X-Long": "x" * 16_384}),
+    "admin-body": lambda: ("PATCH", "/config", {"cut": ["x" * 65_536]}),
+    "request-id": lambda: ("PUT", "/kv/k", {"value": 1}, {"Idempotency-Key": "x" * 256}),
     "page": lambda: ("GET", "/kv?limit=1001"),
-    "`timeout_ms`": lambda: ("PUT", "/kv/k?timeout_ms=60001", {"value": 1}),
+    "timeout": lambda: ("PUT", "/kv/k?timeout_ms=60001", {"value": 1}),
 }
 
 REDIS = {
-    "[key]": lambda: encoded("SET", "k" * 65_537, "v"),
-    "value,": lambda: encoded("SET", "k", "v" * (30 * MIB))[:100],
+    "redis-key": lambda: encoded("SET", "k" * 65_537, "v"),
+    "value": lambda: encoded("SET", "k", "v" * (30 * MIB))[:100],
     "inline": lambda: b"x" * 65_537,
     "pattern": lambda: encoded("KEYS", "*" * 1025),
 }
@@ -121,4 +133,4 @@ def test_redis_replies(alone, what):
         conn.send(REDIS[what]())
         reply = conn.line()
     assert reply.startswith(b"-ERR ")
-    assert reply.startswith(b"-ERR Protocol error") == row(what)[4].startswith("protocol error")
+    assert reply.startswith(b"-ERR Protocol error") != row(what)[4].startswith("`ERR`")

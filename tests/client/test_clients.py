@@ -8,12 +8,14 @@ import ssl
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
 from retinue import AsyncClient, Client, LocalCluster, LocalNode
 from retinue.client.exchange import tls_context
 from retinue.errors import ConditionFailed, KeyNotFound, Unreachable
+from tests.embedded.test_page import program, promised_output
 
 
 def urls_from(first: LocalNode, cluster: LocalCluster) -> str:
@@ -132,13 +134,13 @@ def test_importing_the_client_imports_no_store_or_server() -> None:
 def test_the_programs_of_the_documentation_run(
     retinue_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    text = (Path(__file__).parents[2] / "docs/python.md").read_text(encoding="utf-8")
-    for port, url in zip((8000, 8001, 8002), retinue_cluster.urls, strict=True):
-        text = text.replace(f"http://127.0.0.1:{port}", url)
+    parts = ("connect", "read-and-write", "expiry", "compare-and-set", "watch", "lock", "asyncio")
+    ports = [urlsplit(url).port for url in retinue_cluster.urls]
+    code = "".join(program("docs/python.md", part) for part in parts).replace("range(8000, 8006)", str(ports))
+    assert not re.search(r"\b800\d\b", code), "the programs must reach only this test's cluster"
     names: dict[str, object] = {}
-    for program in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
-        exec(program, names)
-    assert capsys.readouterr().out == "blue\n10\n"
+    exec(code, names)
+    assert capsys.readouterr().out == promised_output(code) != ""
     client = names["client"]
     assert isinstance(client, Client)
     client.close()

@@ -1,20 +1,55 @@
-"""The programs of the manual and the README. Its examples are tests, and test_plugin.py runs the fixture."""
+"""The programs of the manual and the README that use `LocalCluster`. test_plugin.py runs the session fixture."""
 
 import re
-from pathlib import Path
+from contextlib import nullcontext
 
-ROOT = Path(__file__).parents[2]
-
-
-def programs(page):
-    return re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(encoding="utf-8"), re.DOTALL)
+import retinue
+from tests.manual import code_blocks, marked_part, read_page
 
 
-def test_the_programs_run(tmp_path, monkeypatch, capsys):
-    first, excerpt, _, durable = programs("docs/reference/testing.md")
-    assert programs("README.md") == [first]
-    assert excerpt in (ROOT / "examples/test_stale_read.py").read_text(encoding="utf-8")
-    monkeypatch.chdir(tmp_path)
-    exec(f"{first}{durable}store.stop()", {})
+def program(page, name):
+    return code_blocks(marked_part(page, name), "python")[0]
+
+
+def promised_output(code):
+    """What a program prints according to the comments on its `print` lines."""
+    return "".join(re.findall(r"^ *print\(.*\)  # (.*\n)", code, re.MULTILINE))
+
+
+def test_the_readme_survives_a_failover(capsys):
+    (code,) = code_blocks(read_page("README.md"), "python")
+    exec(code, {})
     assert capsys.readouterr().out == "blue\n"
+
+
+def test_the_python_guide_keeps_its_data_in_a_directory(tmp_path, monkeypatch, capsys):
+    """Both programs open the same directory, so one node serves them."""
+    monkeypatch.chdir(tmp_path)
+    first, module = program("docs/python.md", "first-example"), {}
+    exec(program("docs/python.md", "shared-store"), module)
+    with module["store"]:
+        exec(first, {})
+    assert capsys.readouterr().out == promised_output(first) != ""
     assert (tmp_path / "data/leader/retinue.db").is_file()
+
+
+def test_the_three_outcomes_of_a_write(retinue_cluster, monkeypatch, capsys):
+    def running_cluster(nodes):
+        assert nodes == len(retinue_cluster.nodes)
+        return nullcontext(retinue_cluster)
+
+    monkeypatch.setattr(retinue, "LocalCluster", running_cluster)
+    code = program("docs/guarantees.md", "first-example")
+    exec(code, {})
+    assert capsys.readouterr().out == promised_output(code) != ""
+
+
+def test_the_test_of_the_python_guide_passes(retinue_cluster):
+    defined = {}
+    exec(program("docs/python.md", "pytest"), {}, defined)
+    (test,) = defined.values()
+    test(retinue_cluster)
+
+
+def test_the_excerpt_is_from_its_example():
+    assert program("docs/reference/testing.md", "stale-read") in read_page("examples/test_stale_read.py")

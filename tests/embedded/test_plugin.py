@@ -13,7 +13,7 @@ import pytest
 from hatchling.builders.wheel import WheelBuilder
 
 from retinue.cluster import processes
-from tests.embedded.test_page import programs
+from tests.embedded.test_page import program
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -105,7 +105,7 @@ def create_app(redis_url):
 
 
 def test_the_fixture_the_marker_and_the_logs(run_pytest, tmp_path):
-    (tmp_path / "test_suite.py").write_text(SUITE + programs("docs/reference/testing.md")[2])
+    (tmp_path / "test_suite.py").write_text(SUITE + program("docs/python.md", "session-fixture"))
     output, _ = run_pytest().communicate()
     assert "1 failed, 9 passed, 1 error" in output
     assert "The marker retinue takes keywords" in output
