@@ -18,6 +18,7 @@ import pytest
 
 from tests.containers.compose import docker
 from tests.containers.engine import ROOT
+from tests.manual import code_blocks, marked_part
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(1500)
@@ -67,10 +68,9 @@ class Example:
         assert ended.returncode == 0, f"{line} ended with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
         return ended.stdout.strip()
 
-    def follow(self, heading: str) -> str:
-        """Run the commands under a heading of the manual."""
-        section = (ROOT / "docs/reference/containers.md").read_text().split(f"# {heading}\n")[1].partition("\n#")[0]
-        commands = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL))
+    def follow(self, marker: str, page: str = "docs/reference/containers.md") -> str:
+        """Run the commands in a marked part of the manual."""
+        (commands,) = code_blocks(marked_part(page, marker), "sh")
         return self.shell(commands.removeprefix("cd examples/compose\n"))
 
     def compose(self, arguments: str) -> str:
@@ -135,7 +135,7 @@ def started(docker_engine: None) -> Iterator[Example]:
     with tempfile.TemporaryDirectory() as checkout:  # Only its owner can enter the one of pytest.
         example = Example(Path(checkout))
         try:
-            assert "Hello, Ada" in example.follow("Start")
+            assert "Hello, Ada" in example.follow("containers", "docs/operate.md")
             yield example
         finally:
             example.compose("down --volumes --remove-orphans --timeout 5")
@@ -188,7 +188,7 @@ def test_only_the_nodes_have_volumes_and_the_secrets_are_made_without_a_network(
 def test_secrets_are_replaced_as_the_manual_says(example: Example) -> None:
     example.admin("put kept 1")
     before = example.files()
-    example.follow("Replacing a secret")
+    example.follow("replace-secret")
     after = example.files()
     assert {name for name in before if before[name] == after[name]} == {"admin.token", "proxy.token"}
     assert example.admin("get kept") == "1"
@@ -245,7 +245,7 @@ def test_jobs_flow_while_the_nodes_are_upgraded(example: Example) -> None:
     old = example.inspect("node1")["Image"]
     example.shell("echo '# a later release' >> ../../src/retinue/errors.py")
     with example.jobs("upgrade"):
-        example.follow("Upgrade")
+        example.follow("upgrade")
     example.compose("stop worker")
     example.up()
     [new] = {example.inspect(service)["Image"] for service in (*NODES, "proxy")}
@@ -285,11 +285,11 @@ def test_a_leader_that_has_lost_its_volume_fetches_the_data_again(example: Examp
 
 def test_doctor_backup_and_restore(example: Example) -> None:
     example.admin("put color blue")
-    printed = example.follow("Doctor and backup")
+    printed = example.follow("backup")
     assert "3 of 3 nodes" in printed
     assert "The file is intact." in printed
     example.admin("put color red")
-    example.follow("Restore")
+    example.follow("restore")
     assert example.admin("get color") == "blue"
     with example.jobs("restored") as await_results:
         example.compose(f"kill {example.leader()}")

@@ -16,14 +16,22 @@ from pathlib import Path
 
 import pytest
 
+from tests.manual import ROOT, code_blocks, marked_part
 from tests.waiting import wait_until
 
-ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/operate.md").read_text(encoding="utf-8")
+OPERATE, TROUBLESHOOTING, MACHINES = "docs/operate.md", "docs/troubleshooting.md", "docs/reference/machines.md"
 HOSTS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3", "d": "10.0.0.4", "app": "10.0.0.9"}
 GATEWAY = "10.0.0.254"
 NOBODY = 65534
 AS_NOBODY = ("setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups")
+
+WRITE_THROUGH_SENTINEL = """
+from redis.sentinel import Sentinel
+
+access = {"password": "TOKEN", "ssl": True, "ssl_ca_certs": "ca.pem", "socket_timeout": 5}
+nodes = [(host, 6400) for host in ("10.0.0.1", "10.0.0.2", "10.0.0.3")]
+Sentinel(nodes, sentinel_kwargs=access, **access).master_for("mymaster").set("visits", "many")
+"""
 
 pytestmark = pytest.mark.long
 
@@ -100,13 +108,24 @@ class Network:
             self.url, self.token = found[1], found[2]
         return printed
 
-    def follow(self, heading: str) -> str:
-        """Run all commands under a heading of the page."""
-        section = PAGE.split(f"# {heading}\n")[1].split("\n## ")[0]
-        printed = [self.type(*each) for each in re.findall(r"^(\w+)\$ (.*)", section, re.MULTILINE)]
-        for program in re.findall(r"```python\n(.*?)```", section, re.DOTALL):
-            self.type("app", f"python -c {shlex.quote(program)}")
+    def follow(self, page: str, marker: str) -> str:
+        """Run the commands in a marked part of the manual, and check the output that it shows without placeholders."""
+        session = "".join(code_blocks(marked_part(page, marker), "console"))
+        steps = re.findall(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", session, re.MULTILINE)
+        assert steps, f"{page} has no commands after {marker}"
+        printed = []
+        for host, command, shown in steps:
+            printed.append(self.type(host, command))
+            for line in shown.splitlines():
+                assert re.search("TICKET|TOKEN", line) or line in printed[-1], f"{command}: {printed[-1]}"
         return "".join(printed)
+
+    def start_cluster(self) -> str:
+        """Start three nodes as the guide says, and write from `app` with each kind of client."""
+        printed = self.follow(OPERATE, "first-example")
+        self.follow(OPERATE, "application")
+        self.type("app", f"python -c {shlex.quote(WRITE_THROUGH_SENTINEL)}")
+        return printed
 
 
 @pytest.fixture
@@ -148,12 +167,11 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
     with capture.open("wb") as file, subprocess.Popen(tcpdump, stdout=file, stderr=subprocess.PIPE) as capturing:
         try:
             assert b"listening on lan" in capturing.stderr.readline()
-            printed = network.follow("Running on several machines")
+            network.start_cluster()
             network.type("app", "retinue put a-telling-key a-telling-value")
             values = [network.type("c", f"retinue get {key}").strip() for key in ("beta", "color", "visits")]
         finally:
             capturing.terminate()
-    assert [line for line in re.findall(r"^\w+ has joined.*", PAGE, re.MULTILINE) if line not in printed] == []
     assert values == ["true", "blue", "many"]
     for port in (8000, 9000, 6400):
         assert run("sh", "-c", f"tcpdump -nr - 'tcp port {port} and greater 200' < {shlex.quote(str(capture))}")
@@ -162,7 +180,7 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
     assert [text for text in hidden if text.encode() in capture.read_bytes()] == []
 
     increment = start_proxy(network)
-    network.follow("Backup")
+    network.follow(OPERATE, "backup")
     network.type("a", "retinue invite")
     refusal = network.type("d", "! retinue join TICKET --address 10.0.0.77 2>&1 && test ! -e .local")
     assert "does not reach the new node at 10.0.0.77:9000" in refusal
@@ -170,7 +188,7 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
     run("ip", "-n", namespace("c"), "link", "set", "eth0", "down")
     switch_off("c")
     wait_until(lambda: [each["state"] for each in status(network)["followers"]].count("live") == 1, "c is missed")
-    assert "d has joined: 3 nodes" in network.follow("Replacing a machine")
+    assert "d has joined: 3 nodes" in network.follow(TROUBLESHOOTING, "replace")
     network.type("a", "retinue stop")
     network.type("app", "retinue put after replacement")
     assert [network.type("d", f"retinue get {key}") for key in ("after", "visits")] == ["replacement", "many"]
@@ -179,7 +197,7 @@ def test_from_empty_machines_to_a_replaced_one(network) -> None:
 
 def start_proxy(network: Network) -> str:
     """Run the command of the proxy's unit on `app`, with its own token. Returns a line that writes through it."""
-    section = PAGE.split("# A proxy beside the application\n")[1]
+    section = marked_part(MACHINES, "proxy-unit")
     (url,) = re.findall(r"`(redis://\S+)`", section)
     program = f"import redis; print(redis.from_url('{url.replace('TOKEN', network.token)}').incr('count'))"
     increment, own = f"python -c {shlex.quote(program)}", (network.url, network.token)

@@ -18,7 +18,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.home.test_hosts import PAGE, Network, namespace, network, run  # noqa: F401
+from tests.home.test_hosts import MACHINES, OPERATE, TROUBLESHOOTING, Network, namespace, network, run  # noqa: F401
+from tests.manual import code_blocks, marked_part
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
@@ -146,11 +147,11 @@ def test_from_empty_machines_to_one_that_has_left(hosts) -> None:
     is_root = hosts.user == "root"
     if not is_root:
         assert "enable-linger" in hosts.type("d", "retinue init 2>&1 && retinue leave --force --yes")
-        hosts.follow("systemd")
+        hosts.follow(OPERATE, "lingering")
         for host in "bcd":
             hosts.type(host, "sudo loginctl enable-linger $USER")
-    assert "c has joined: 3 nodes" in hosts.follow("Running on several machines")
-    hosts.follow("Backup")
+    assert "c has joined: 3 nodes" in hosts.start_cluster()
+    hosts.follow(OPERATE, "backup")
     assert [hosts.unit(host, "UnitFileState") for host in "abc"] == ["enabled"] * 3
     if is_root:
         check_confinement(hosts)
@@ -173,11 +174,11 @@ def test_from_empty_machines_to_one_that_has_left(hosts) -> None:
     assert re.search(
         r"^.{15} a retinue\[\d+\]: retinue: node \S+ serves https", hosts.type("a", "retinue logs"), re.MULTILINE
     )
-    assert "d has joined: 3 nodes" in hosts.follow("Replacing a machine")
+    assert "d has joined: 3 nodes" in hosts.follow(TROUBLESHOOTING, "replace")
 
-    assert "b has caught up" in hosts.follow("Fetching the data again")
+    assert "b has caught up" in hosts.follow(TROUBLESHOOTING, "resync")
     assert hosts.unit("b", "ActiveState") == "active"
-    assert "b has left" in hosts.follow("Leaving")
+    assert "b has left" in hosts.follow(OPERATE, "leave")
     assert (
         hosts.as_root("b", "find /etc /home -name 'retinue*.service'; ! grep -sal 'retinue.[s]erve' /proc/*/cmdline")
         == ""
@@ -191,15 +192,15 @@ def test_from_empty_machines_to_one_that_has_left(hosts) -> None:
 @pytest.mark.parametrize("hosts", ["root"], indirect=True)
 def test_the_unit_of_the_proxy_outlasts_a_failover_a_crash_and_a_reboot(hosts) -> None:
     """The application's machine is `d`."""
-    hosts.follow("Running on several machines")
-    section = PAGE.split("# A proxy beside the application\n")[1].split("\n## ")[0]
+    hosts.start_cluster()
+    section = marked_part(MACHINES, "proxy-unit")
     (url,) = re.findall(r"`(redis://\S+)`", section)
     program = f"import redis; print(redis.from_url('{url.replace('TOKEN', hosts.token)}', socket_timeout=60).incr('n'))"
     create, enable = re.findall(r"^\w+\$ (.*)", section, re.MULTILINE)
     variables, unit = (hosts.root("d") / path for path in re.findall(r"`/(etc/\S+)`", section))
     variables.touch(0o600)
     variables.write_text(hosts.type("a", create))
-    unit.write_text(re.findall(r"```ini\n(.*?)```", section, re.DOTALL)[0])
+    unit.write_text(code_blocks(section, "ini")[0])
     # DynamicUser hides /tmp, where only this test has installed retinue.
     (drop_ins := unit.with_suffix(".service.d")).mkdir()
     (drop_ins / "test.conf").write_text(f"[Service]\nBindReadOnlyPaths={hosts.folder}/venv\n")

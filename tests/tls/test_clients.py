@@ -5,7 +5,6 @@ import pickle
 import shutil
 import ssl
 import subprocess
-from pathlib import Path
 
 import pytest
 import redis
@@ -18,6 +17,7 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import BadRequest, NotLeader, SettingsError, Unreachable
 from retinue.tls.contexts import operator_context
 from retinue.tls.identity import ca_hash
+from tests.manual import code_blocks, marked_part
 from tests.serving import wait_until
 from tests.tls.encrypted import CA, OTHER_CA, settings_in, wait_for_leader
 
@@ -131,8 +131,8 @@ def test_a_ca_that_fails_strict_verification_can_be_reissued(start, home_made, m
     monkeypatch.setattr(ssl, "create_default_context", as_in_python_3_13)
     with pytest.raises(Unreachable, match=r"key usage.*reissue the CA.*docs/reference/tls.md"):
         Client(served.http.url, ca=home_made / "ca.crt", retry=False).put("a", 1)
-    manual = (Path(__file__).parents[2] / "docs/reference/tls.md").read_text().partition("### Your own certificate")[2]
-    run("sh", "-ec", 'cd "$0"' + manual.split("```")[1], str(home_made))
+    (reissue,) = code_blocks(marked_part("docs/reference/tls.md", "reissue-ca"), "sh")
+    run("sh", "-ec", f'cd "$0"\n{reissue}', str(home_made))
     with Client(served.http.url, ca=home_made / "new-ca.crt") as client:
         assert client.put("a", 1).committed
 
