@@ -23,7 +23,8 @@ from bench import jobs_program
 from retinue.cluster import processes
 from retinue.errors import ClusterError
 
-PAGE = Path(__file__).resolve().parents[1] / "docs/reference/queues.md"
+ROOT = Path(__file__).resolve().parents[1]
+PAGE = ROOT / "docs/reference/queues.md"
 SUPERVISOR_POLL_S = 0.2
 STOP_TIMEOUT_S = 60.0
 
@@ -38,7 +39,7 @@ class Recipes(msgspec.Struct, frozen=True):
     """The options that are left out of the page's commands, with their values."""
 
 
-SENTINEL = Recipes(PAGE.parents[1] / "examples" / "queues", "RETINUE_URL")
+SENTINEL = Recipes(ROOT / "examples" / "queues", "RETINUE_URL")
 PROXY = Recipes(SENTINEL.folder / "proxy", "REDIS_URL")
 DEFAULTS = Recipes(
     Path(__file__).with_name("jobs_defaults"), "REDIS_URL", "traffic", ("--worker-ttl", "--maintenance-interval")
@@ -47,7 +48,7 @@ DEFAULTS = Recipes(
 
 def _worker_command(library: str, packages: Path | None, without_options: Sequence[str]) -> list[str]:
     """The page's command, with the program in `packages` or else of this Python environment."""
-    (line,) = re.findall(rf"```sh\n(.* {library}_app .*)\n```", PAGE.read_text())
+    (line,) = re.findall(rf"<!-- test: {library} -->\n```sh\n(.*)\n```", PAGE.read_text(encoding="utf-8"))
     for option in without_options:
         line = re.sub(rf" {option} \S+", "", line)
     words = shlex.split(line)

@@ -1,4 +1,4 @@
-"""Celery with settings that keep jobs through a failover. docs/reference/queues.md has the command of the worker."""
+"""Celery through Sentinel, with settings that keep jobs through a failover. See docs/reference/queues.md."""
 
 from typing import Any
 from urllib.parse import quote

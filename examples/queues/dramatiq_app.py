@@ -1,4 +1,4 @@
-"""dramatiq with settings that keep jobs through a failover. docs/reference/queues.md has the command of the worker."""
+"""dramatiq through Sentinel, with settings that keep jobs through a failover. See docs/reference/queues.md."""
 
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker

@@ -1,4 +1,4 @@
-"""RQ with settings that keep jobs through a failover. docs/reference/queues.md has the command of the worker."""
+"""RQ through Sentinel, with settings that keep jobs through a failover. See docs/reference/queues.md."""
 
 from datetime import timedelta
 

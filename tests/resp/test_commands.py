@@ -11,6 +11,7 @@ import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS, CommandSpec
 from retinue.resp.server import NO_TOKENS
+from tests.manual import marked_part
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Served, StartLeader
@@ -361,7 +362,7 @@ def test_every_command_is_described(conn: Raw) -> None:
     get = b"*10\r\n$3\r\nget\r\n:2\r\n*2\r\n+readonly\r\n+fast\r\n:1\r\n:1\r\n:1\r\n*1\r\n+@read\r\n*0\r\n*0\r\n*0"
     assert conn("COMMAND", "INFO", "get") == b"*1\r\n" + get
     assert conn("COMMAND").startswith(b"*%d\r\n" % len(COMMANDS))
-    page = (Path(__file__).parents[2] / "docs" / "redis.md").read_text(encoding="utf-8")
+    page = marked_part("docs/reference/redis.md", "commands")
     names = [command.name.upper() for command in COMMANDS.values()]
     assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
 

@@ -13,12 +13,12 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS
 from retinue.resp.protocol.floats import score_text
+from tests.manual import marked_part
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.sequences import (
     CLOCK_READS,
@@ -51,7 +51,7 @@ NOT_DATA_COMMANDS = {
     *("psubscribe", "publish", "pubsub", "punsubscribe", "subscribe", "unsubscribe"),  # in test_pubsub.py
 }
 
-# The rows of the table in docs/redis.md, each with examples whose last reply shows the difference.
+# The differences in docs/reference/redis.md, each with examples whose last reply shows the difference.
 # The sequences avoid them, or `agree` allows for them.
 DIFFERENCES = {
     "data": ["SWAPDB 0 1", "SETRANGE k 70000000 v"],
@@ -400,6 +400,8 @@ def test_each_listed_difference_exists(cluster: Cluster, valkey_port: int, examp
 
 
 def test_the_page_lists_the_same_differences() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "redis.md").read_text(encoding="utf-8")
-    section = page.partition("## Differences from Redis\n")[2].partition("\n## ")[0]
-    assert re.findall(r"^\| (.+?) \|", section, re.MULTILINE) == ["area", *DIFFERENCES]
+    """Each item of the page's list names a command of its examples."""
+    items = re.split(r"(?m)^- ", marked_part("docs/reference/redis.md", "differences"))[1:]
+    for item, examples in zip(items, DIFFERENCES.values(), strict=True):
+        commands = {line.split()[0] for example in examples for line in example.split(";")}
+        assert commands & set(re.findall(r"`([A-Z]+)", item)), item

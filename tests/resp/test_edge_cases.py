@@ -97,7 +97,7 @@ CASES = [
     ("HELLO 3; SUBSCRIBE a; SET edge 1; GET edge", "$1 1"),
 ]
 
-# Where "What differs from Redis" in docs/redis.md applies.
+# Where a difference in docs/reference/redis.md applies.
 DELIBERATE_CASES = [
     ("INCRBYFLOAT edge 1e-20", "$22 0.00000000000000000001"),
     ("INCRBYFLOAT edge 1e308; INCRBYFLOAT edge 1e308", NOT_FINITE),

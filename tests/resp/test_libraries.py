@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import importlib.metadata
 import os
-import re
 import subprocess
 import sys
 import threading
@@ -29,6 +28,7 @@ from dogpile.cache import make_region
 from dogpile.cache.api import NO_VALUE
 from redis.exceptions import LockNotOwnedError
 
+from tests.manual import marked_part, table_rows
 from tests.resp.serving import in_threads
 from tests.serving import WAIT_S, Cluster, Host
 from tests.waiting import in_loop, wait_until
@@ -318,8 +318,7 @@ def test_the_django_recipe(url: str, client: redis.Redis) -> None:
 
 
 def test_the_page_gives_the_tested_versions() -> None:
-    page = (ROOT / "docs" / "redis.md").read_text(encoding="utf-8")
-    listed = dict(re.findall(r"^\| ([\w.-]+)[^|]* \| ([\d.]+) \|.*\| yes \|$", page, re.MULTILINE))
+    listed = {name: version for name, version, _ in table_rows(marked_part("docs/reference/redis.md", "libraries"))}
     names = ["redis-py", "Django", "django-redis", "limits", "Flask-Limiter", "Flask-Session", "cachelib"]
     installed = {name: importlib.metadata.version(name.removesuffix("-py")) for name in [*names, "dogpile.cache"]}
     assert listed == installed

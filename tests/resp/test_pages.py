@@ -18,6 +18,7 @@ from redis.retry import Retry
 
 from retinue.cluster.ports import free_ports
 from retinue.settings import PEER_PORT_OFFSET
+from tests.manual import code_blocks, marked_part
 from tests.resp.psync import VALKEY, everything, external_server, path_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Cluster, Served, wait_until
@@ -32,11 +33,10 @@ def is_running(process):
 
 
 class Page:
-    """The commands of a page from a heading on, with free ports in place of its own, in a folder of their own."""
+    """The commands in the marked parts of a page, with free ports in place of its own, in a folder of their own."""
 
-    def __init__(self, folder: Path, name: str, heading: str, retinue_port: int) -> None:
-        text = (ROOT / "docs" / name).read_text(encoding="utf-8").partition(f"# {heading}\n")[2]
-        assert text
+    def __init__(self, folder: Path, name: str, parts: list[str], retinue_port: int) -> None:
+        text = "".join(marked_part(f"docs/{name}", part) for part in parts)
         servers = sorted({*re.findall(r"(?:6379|6380|700\d)\b", text)})
         self.ports = dict(zip(servers, free_ports(len(servers)), strict=True))
         for port, free in {**self.ports, "6400": retinue_port}.items():
@@ -45,7 +45,7 @@ class Page:
         # The port on which the nodes of a cluster talk would be 10,000 higher, and may be taken.
         bus = f"--cluster-enabled yes --cluster-port $((port + {PEER_PORT_OFFSET}))"
         text = text.replace("--cluster-enabled yes", bus).replace("python tests", f"{sys.executable} {ROOT}/tests")
-        self._blocks = iter(re.findall(r"```sh\n(.*?)```", text, re.DOTALL))
+        self._blocks = iter(code_blocks(text, "sh"))
         self._environment = {**os.environ, "PATH": f"{path_of(VALKEY).parent}:{os.environ['PATH']}"}
         self._folder = folder
         self._ran = []
@@ -90,8 +90,8 @@ class Page:
                 client.shutdown(nosave=True, now=True, force=True)
 
 
-OpenPage = Callable[[str, str, Served], Page]
-"""Gives the page of this name from a heading on, for this node."""
+OpenPage = Callable[[str, list[str], Served], Page]
+"""Gives these parts of the page of this name, for this node."""
 
 
 @pytest.fixture
@@ -99,8 +99,8 @@ def open_page(tmp_path: Path) -> Iterator[OpenPage]:
     """Opens pages whose servers end with the test."""
     opened = []
 
-    def open_one(name: str, heading: str, served: Served) -> Page:
-        opened.append(Page(tmp_path, name, heading, served.resp.port))
+    def open_one(name: str, parts: list[str], served: Served) -> Page:
+        opened.append(Page(tmp_path, name, parts, served.resp.port))
         return opened[-1]
 
     yield open_one
@@ -122,7 +122,7 @@ def everything_of(served: Served) -> dict[bytes, tuple[bytes, int]]:
 @pytest.mark.timeout(180)
 @pytest.mark.long
 def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Connect, open_page: OpenPage) -> None:
-    page = open_page("reference/outgrow.md", "To a replicated Valkey", new_cluster.leader)
+    page = open_page("reference/outgrow.md", ["replicated", "cluster", "application"], new_cluster.leader)
     conn = connect(new_cluster.leader)
     fill(conn)
     page.run_next()
@@ -164,7 +164,7 @@ def test_valkey_loads_a_backup(start_leader, connect, open_page, tmp_path):
     conn = connect(served)
     fill(conn)
     before = everything_of(served)
-    page = open_page("redis.md", "Backups", served)
+    page = open_page("reference/redis.md", ["rdb"], served)
     page.run_next()
     (tmp_path / "backup.rdb").rename(tmp_path / "primary.rdb")
     with external_server(VALKEY, tmp_path, dir=str(tmp_path)) as valkey:

@@ -8,7 +8,7 @@ from redis import Redis
 from rq import Queue, Retry
 from rq.job import Job
 
-REDIS_URL = URL = os.environ["REDIS_URL"]  # The worker reads the first name.
+REDIS_URL = URL = os.environ["REDIS_URL"]  # `rq worker --config` reads REDIS_URL.
 queue = Queue(connection=Redis.from_url(URL))
 retry = Retry(max=5)  # without it, an interrupted job counts as failed
 

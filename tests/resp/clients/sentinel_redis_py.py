@@ -16,7 +16,7 @@ from redis.retry import Retry
 
 PAUSE_S = 0.02
 
-brief = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 1}  # as in docs/redis.md
+brief = {"retry": Retry(NoBackoff(), 0), "socket_timeout": 1}  # as in docs/reference/redis.md
 nodes = [("127.0.0.1", int(port)) for port in sys.argv[1:]]
 Sentinel: Any = redis.sentinel.Sentinel
 leader = Sentinel(nodes, sentinel_kwargs=brief, **brief).master_for("mymaster")

@@ -10,6 +10,8 @@ import pytest
 import redis.asyncio
 
 from bench.jobs_apps import App
+from tests.manual import code_blocks, marked_part
+from tests.tls.encrypted import application_url
 
 
 def ports(sentinel):
@@ -38,7 +40,7 @@ def in_tasks(sentinel, delays_s):
 
 
 def for_asyncio(code):
-    """The changes that docs/redis.md names."""
+    """The changes that docs/reference/redis.md names."""
     code = re.sub(r"from redis(?=\.(retry|sentinel))", "from redis.asyncio", code)
     code = code.replace("def discover_master", "async def discover_master")
     return code.replace("= unpatched(", "= await unpatched(")
@@ -61,3 +63,20 @@ def test_overlapping_lookups_past_a_silent_node_forget_no_node(retinue_cluster, 
         assert address == addresses[leader]
         assert sorted(known) == sorted(port for _, port in listed)
         assert known[0] != addresses[silent][1], "the next lookup does not wait for the silent node"
+
+
+@pytest.mark.retinue(tls=True, require_token=True)
+def test_the_sentinel_recipe_of_the_manual_writes_and_forgets_no_node(retinue_cluster, monkeypatch):
+    (code,) = code_blocks(marked_part("docs/reference/redis.md", "sentinel"), "python")
+    monkeypatch.setattr(redis.Sentinel, "discover_master", redis.Sentinel.discover_master)  # to undo the patch
+    monkeypatch.setenv("RETINUE_URL", application_url(retinue_cluster).with_token())
+    names = {}
+    exec(code, names)
+    with names["leader"] as leader:
+        assert leader.get("color") == b"blue"
+
+    sentinel, silent = leader.connection_pool.sentinel_manager, retinue_cluster.followers[0]
+    sentinel.sentinels.insert(0, sentinel.sentinels.pop(ports(sentinel).index(silent.redis_address[1])))
+    silent.pause()
+    for _, known in in_threads(sentinel, [0] * 8 + [0.5]):
+        assert sorted(known) == sorted(port for _, port in retinue_cluster.sentinels)

@@ -1,12 +1,14 @@
 """The recipes in examples/queues/proxy, with TLS and tokens, by the commands of docs/reference/queues.md."""
 
+import ast
 import re
 import time
 
 import pytest
 
-from bench.jobs_apps import PAGE, PROXY, App
+from bench.jobs_apps import PROXY, App
 from bench.proxy_process import running_proxy
+from tests.manual import code_blocks, marked_part
 from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
@@ -28,10 +30,29 @@ def app(request, retinue_cluster, tmp_path):
         print(running.log("worker"))
 
 
-def test_the_settings_on_the_page_are_those_of_the_recipes():
-    for library in LIBRARIES:
-        (block,) = re.findall(rf"(?ims)^### {library}\n.*?```python\n(.*?)```", PAGE.read_text())
-        assert block in (PROXY.folder / f"{library}_app.py").read_text()
+def keywords(code):
+    return {node.arg: ast.unparse(node.value) for node in ast.walk(ast.parse(code)) if isinstance(node, ast.keyword)}
+
+
+@pytest.mark.parametrize(
+    ("library", "names"),
+    [
+        ("celery", ["task_acks_late", "task_reject_on_worker_lost", "broker_transport_options"]),
+        ("rq", ["max"]),
+        ("dramatiq", ["maintenance_chance"]),
+    ],
+)
+def test_the_settings_in_the_guide_are_those_of_the_recipes(library, names):
+    guide = marked_part("docs/redis.md", library)
+    code = code_blocks(guide, "python")[0]
+    settings = keywords(code)
+    for node in ast.parse(code).body:
+        if isinstance(node, ast.Assign):
+            settings[node.targets[0].id.removeprefix("CELERY_").lower()] = ast.unparse(node.value)
+    recipe = keywords((PROXY.folder / f"{library}_app.py").read_text())
+    assert [settings[name] for name in names] == [recipe[name] for name in names]
+    (command,) = code_blocks(marked_part("docs/reference/queues.md", library), "sh")
+    assert re.search(r"--(?!config).*", command)[0] in code_blocks(guide, "sh")[0]
 
 
 @pytest.mark.long

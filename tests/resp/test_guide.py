@@ -1,0 +1,95 @@
+"""docs/redis.md as a reader follows it: one cluster, from its start through Django and Celery to a failover."""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from retinue.cluster.processes import RETINUE
+from tests.manual import FENCE, marked_part
+from tests.serving import ports_in_a_row
+
+PAGE = "docs/redis.md"
+
+
+class Reader:
+    """Appends each Python block to the file that its first line names, and types each line of the other blocks."""
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.workers = []
+        self._output = ""
+        self._environment = {
+            "HOME": str(folder),
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "PORT": str(ports_in_a_row(3)),
+        }
+
+    def follow(self, part):
+        blocks = FENCE.findall(marked_part(PAGE, part))
+        assert blocks
+        for language, code in blocks:
+            if language == "python":
+                with (self.folder / code.split()[1]).open("a") as file:
+                    file.write(code)
+            else:
+                for line in code.splitlines():
+                    self.type(line)
+
+    def type(self, line):
+        """A comment `prints TEXT` gives the last line of the output."""
+        command, _, expected = line.partition(" # prints ")
+        if command.startswith(("pip install", "mkdir")):
+            return  # The test has its packages and its folder.
+        if command.startswith("export PROXY_URL="):
+            self._environment["PROXY_URL"] = re.search(r"(?i)proxy.*(redis://[\d.:]+)", self._output)[1]
+            return
+        if "PID" in command:
+            (pid,) = re.findall(r"(?m)^ *\S+ +leader +\S+ +(\d+) ", self._output)
+            command = command.replace("PID", pid)
+        words = ["bash", "-c", re.sub(r"^retinue", shlex.join(RETINUE), command).removesuffix("&")]
+        options = {"cwd": self.folder, "env": self._environment, "text": True}
+        if command.endswith("&"):
+            self.workers.append(subprocess.Popen(words, start_new_session=True, **options))
+            return
+        done = subprocess.run(words, capture_output=True, timeout=100, check=False, **options)
+        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        self._output = done.stdout
+        if expected:
+            assert done.stdout.splitlines()[-1] == expected
+
+
+@pytest.fixture
+def reader(tmp_path):
+    reader = Reader(tmp_path)
+    yield reader
+    for worker in reader.workers:
+        with suppress(ProcessLookupError):
+            os.killpg(worker.pid, signal.SIGKILL)
+        worker.wait()
+    reader.type("retinue stop")
+
+
+@pytest.mark.timeout(180)
+def test_django_and_celery_from_the_start_to_a_failover(reader):
+    for part in ("start", "django", "celery", "failover"):
+        reader.follow(part)
+    assert "Traceback" not in (reader.folder / "worker.log").read_text()
+    session_outlasts_clear = (
+        "from django.core.cache import cache; from django.test import Client; "
+        "session = Client().session; cache.clear(); print(session.exists(session.session_key))"
+    )
+    reader.type(f"python manage.py shell -c '{session_outlasts_clear}' # prints True")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(180)
+def test_rq_and_dramatiq(reader):
+    for part in ("start", "rq", "dramatiq"):
+        reader.follow(part)
