@@ -1,42 +1,29 @@
-"""The documentation: links and paths resolve, prose is wrapped, and the commands of README and tutorial work.
-
-The Python examples run in tests/client/test_clients.py, the Valkey procedures in tests/resp/test_pages.py.
-"""
+"""The documentation: links and paths resolve, the index is complete, and prose is wrapped."""
 
 from __future__ import annotations
 
+import fnmatch
 import os
 import re
-import shlex
-import shutil
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
-from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 from urllib.parse import unquote
 
 import pytest
 
-from retinue import Client
-from retinue.cli import build_parser
-from tests.serving import ports_in_a_row
-from tests.waiting import wait_until
+from tests.manual import FENCE, ROOT, read_page
 
-ROOT = Path(__file__).resolve().parents[1]
-README = (ROOT / "README.md").read_text(encoding="utf-8")
-TUTORIAL = (ROOT / "docs/tutorial.md").read_text(encoding="utf-8")
-LAB = (ROOT / "docs/lab.md").read_text(encoding="utf-8")
 MAX_COLUMNS = 120
 
-FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 CODE_SPAN = re.compile(r"`([^`]+)`")
 LINK = re.compile(r"\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: +(\S+)|\b(?:src|href)=\"([^\"]+)\"", re.MULTILINE)
 RELATIVE_PATH = re.compile(r"[\w.-]+(/[\w.-]+)*/?")
 SOURCE_SUFFIXES = (".py", ".js", ".c", ".sh", ".md", ".txt", ".toml")
-
-
-# --- links, paths and line length ---
+CITED_PATH = re.compile(r"(?<![\w/.-])(?:\.\.?/)*(docs/[\w./*-]*[\w*])(?:#([\w-]+))?")
+# Recorded releases cite the pages of their time, and this file cites made-up pages.
+MAY_CITE_MISSING = re.compile(r"tests/releases/[0-9a-f]{7}/|tests/test_docs\.py")
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +39,7 @@ def tracked() -> set[str]:
 @pytest.fixture(scope="module")
 def pages(tracked: set[str]) -> dict[str, str]:
     """The text of each Markdown file, by path."""
-    return {name: (ROOT / name).read_text(encoding="utf-8") for name in sorted(tracked) if name.endswith(".md")}
+    return {name: read_page(name) for name in sorted(tracked) if name.endswith(".md")}
 
 
 def without_fences(text: str) -> str:
@@ -103,6 +90,15 @@ def missing_paths(text: str, tracked: set[str]) -> Iterator[str]:
             yield word
 
 
+def broken_citations(source: str, pages: dict[str, str], tracked: set[str]) -> Iterator[str]:
+    """Paths under docs/, or their anchors, that do not exist. A decision may be cited by its number alone."""
+    for match in CITED_PATH.finditer(source):
+        path, anchor = match.groups()
+        pattern = re.sub(r"/\d{4}$", r"\g<0>-*", path)
+        if not fnmatch.filter(tracked, pattern) or (anchor and anchor not in anchors(pages.get(path, ""))):
+            yield match[0]
+
+
 def long_lines(text: str) -> Iterator[int]:
     """Numbers of the prose lines that are too long. Table rows, code and a lone image cannot be wrapped."""
     for number, line in enumerate(without_fences(text).splitlines(), 1):
@@ -118,6 +114,18 @@ def test_named_paths_exist(pages: dict[str, str], tracked: set[str]) -> None:
     assert [f"{name}: {path}" for name, text in pages.items() for path in missing_paths(text, tracked)] == []
 
 
+def test_paths_cited_outside_the_manual_exist(pages: dict[str, str], tracked: set[str]) -> None:
+    broken = []
+    for name in sorted(tracked - pages.keys()):
+        if (
+            (ROOT / name).is_file()
+            and not MAY_CITE_MISSING.match(name)
+            and b"docs/" in (data := (ROOT / name).read_bytes())
+        ):
+            broken += [f"{name}: {path}" for path in broken_citations(data.decode(errors="replace"), pages, tracked)]
+    assert broken == []
+
+
 def test_prose_is_wrapped(pages: dict[str, str]) -> None:
     assert [f"{name}:{number}" for name, text in pages.items() for number in long_lines(text)] == []
 
@@ -131,159 +139,16 @@ def test_the_checks_catch_mistakes() -> None:
     assert list(broken_links("docs/a.md", pages, tracked)) == ["../b.md#code", "gone.png"]
     text = "`core/log.py` `log.py` `a/b` `cat core/gone.py` `gone.py`\n```\ncat docs/gone\n```"
     assert list(missing_paths(text, tracked)) == ["core/gone.py", "docs/gone", "gone.py"]
+    source = "See docs/a.md. (docs/0001) docs/*.md https://x.org/docs/y docs/0002 ../docs/b.md docs/a.md#gone"
+    cited = broken_citations(source, pages, {*tracked, "docs/0001-why.md"})
+    assert list(cited) == ["docs/0002", "../docs/b.md", "docs/a.md#gone"]
     wide = "word " * 25
     assert list(long_lines(f"```\n{wide}\n```\n| {wide}\n{wide}")) == [5]
 
 
 def test_the_index_has_every_page(pages: dict[str, str]) -> None:
-    linked = {f"docs/{match[1]}" for match in LINK.finditer(pages["docs/README.md"])}
-    assert {name for name in pages if PurePosixPath(name).parent.name == "docs"} - linked == {"docs/README.md"}
-
-
-# --- the commands of the README, the tutorial and the lab's first page ---
-
-
-def commands_of(text: str) -> list[tuple[str, str]]:
-    """Each line of the fenced sh blocks, as its command and its comment."""
-    lines = [line for language, code in FENCE.findall(text) if language == "sh" for line in code.splitlines() if line]
-    return [(command.rstrip(), comment) for command, _, comment in (line.partition(" # ") for line in lines)]
-
-
-COMMANDS = list(dict.fromkeys(command for text in (README, TUTORIAL, LAB) for command, _ in commands_of(text)))
-
-# Parsed in every run, and executed only with the `long` marker.
-SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
-
-# Parsed here, and executed by the tests named.
-TESTED_ELSEWHERE = {
-    "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
-    "pip install .": "tests/platforms/test_dependencies.py",
-    "./run.sh retinue up": "tests/cluster/test_up.py",
-    "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
-    "./run.sh check ../my-solution": "tests/containers/test_check.py",
-    "docker compose up -d --build --wait": "tests/containers/test_compose.py",
-}
-
-# Every other command belongs to the walkthrough, so a new one is executed unless it is listed above.
-WALKTHROUGH = [command for command in COMMANDS if not SLOW.match(command) and command not in TESTED_ELSEWHERE]
-
-
-def walkthrough_of(text: str) -> list[tuple[str, str]]:
-    return [(command, comment) for command, comment in commands_of(text) if command in WALKTHROUGH]
-
-
-class Terminal:
-    """Runs commands in a temporary directory, with free ports in place of 8000 to 8005."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.port = ports_in_a_row(6)
-        self.urls = [f"http://127.0.0.1:{self.port + number}" for number in range(6)]
-
-    def run(self, command: str, timeout_s: float = 100, exit_code: int = 0) -> str:
-        """Check the exit code, and return the standard output."""
-        script = re.sub(r"(?<=:)800(\d)\b", lambda port: str(self.port + int(port[1])), command)
-        script = script.replace("./run.sh", shlex.quote(str(ROOT / "run.sh")))
-        environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}
-        environment |= {"PORT": str(self.port), "DATA_DIR": str(self.directory / "data")}
-        done = subprocess.run(
-            ["bash", "-c", script],
-            env=environment,
-            cwd=self.directory,
-            text=True,
-            capture_output=True,
-            timeout=timeout_s,
-            check=False,
-        )
-        assert done.returncode == exit_code, f"{command}\n{done.stdout}{done.stderr}"
-        return done.stdout
-
-    def responds(self, curl: str, text: str) -> bool:
-        """Whether the status is 200, and the body has this text."""
-        output = self.run(f"{curl} --silent --show-error --write-out '\\n%{{http_code}}'")
-        return output.endswith("\n200") and text in output
-
-
-@pytest.fixture
-def terminal(tmp_path: Path) -> Iterator[Terminal]:
-    opened = Terminal(tmp_path)
-    yield opened
-    opened.run("./run.sh stop")
-
-
-@pytest.mark.parametrize(
-    ("text", "languages"), [(README, {"sh", "python"}), (TUTORIAL, {"sh"})], ids=["readme", "tutorial"]
-)
-def test_no_command_is_overlooked(text: str, languages: set[str]) -> None:
-    assert {language for language, _ in FENCE.findall(text)} == languages
-    prose = without_fences(text)
-    assert not re.search(r"^    ", prose, re.MULTILINE), "use a fenced sh block"
-    inline = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm|kill) ")
-    assert [span for span in CODE_SPAN.findall(prose) if inline.match(span)] == [], "use a fenced sh block"
-
-
-def test_every_command_has_a_test() -> None:
-    """The README's requests are the tutorial's first steps, so one cluster serves both."""
-    in_readme, in_tutorial = ([command for command, _ in walkthrough_of(text)] for text in (README, TUTORIAL))
-    assert in_readme == in_tutorial[: len(in_readme)]
-    assert set(WALKTHROUGH) == set(in_tutorial)
-    for command, tests in TESTED_ELSEWHERE.items():
-        assert command in COMMANDS
-        assert (ROOT / tests).is_file()
-
-
-def test_the_tutorial(terminal: Terminal) -> None:
-    """A comment `prints TEXT` or `exits with CODE` is checked."""
-    steps = walkthrough_of(TUTORIAL)
-    assert (steps[0][0], steps[-1][0]) == ("./run.sh start", "./run.sh stop")
-    output = ""
-    with Client(terminal.urls) as client:
-        for command, comment in steps:
-            text = comment.removeprefix("prints ") if comment.startswith("prints ") else ""
-            code = int(comment.removeprefix("exits with ")) if comment.startswith("exits with ") else 0
-            if command.startswith("curl -X"):
-                assert terminal.responds(command, text), command
-            elif command.startswith("curl"):
-                # A follower outside the write quorum may not have the key yet.
-                wait_until(partial(terminal.responds, command, text), command)
-            elif command == "kill -9 PID":
-                (pid,) = re.findall(r"^ *leader +leader +\S+ +(\d+) ", output, re.MULTILINE)
-                terminal.run(command.replace("PID", pid))
-                # The client retries during the election, which is over before a reader has typed the next command.
-                assert client.put("after", command).committed, "writes continue without the leader"
-            else:
-                output = terminal.run(command, exit_code=code)
-                assert text in output, command
-
-
-@pytest.mark.parametrize("command", [command for command in COMMANDS if command not in WALKTHROUGH])
-def test_the_other_commands_parse(command: str) -> None:
-    program, subcommand, *arguments = shlex.split(command)
-    if program == "docker":
-        assert command in (ROOT / "docker-compose.yml").read_text(encoding="utf-8")
-        if has_compose():  # Compose rejects unknown options before it prints its help.
-            subprocess.run([program, subcommand, *arguments, "--help"], capture_output=True, check=True)
-        return
-    if program == "pip":
-        assert (ROOT / command.split()[-1] / "pyproject.toml").is_file()
-        return
-    script = (ROOT / program).read_text(encoding="utf-8")
-    dispatch = re.search(rf'^(?:\w+ \| )*{subcommand}(?: \| \w+)*\) (\w+) (.*)"\$@"', script, re.MULTILINE)
-    assert dispatch, f"run.sh has no subcommand {subcommand}"
-    if dispatch[1] == "run_tests":
-        assert arguments == []
-    else:
-        words = [*dispatch[2].split(), *arguments]
-        build_parser(laboratory=words).parse_args(words)
-
-
-def has_compose() -> bool:
-    version = ["docker", "compose", "version"]
-    return bool(shutil.which("docker")) and subprocess.run(version, capture_output=True, check=False).returncode == 0
-
-
-@pytest.mark.long
-@pytest.mark.timeout(1800)
-@pytest.mark.parametrize("command", [command for command in COMMANDS if SLOW.match(command)])
-def test_the_slow_commands(terminal: Terminal, command: str) -> None:
-    terminal.run(command, timeout_s=1700)
+    index, decisions = "docs/README.md", "docs/internals/decisions"
+    links = ("".join(groups).partition("#")[0] for groups in LINK.findall(pages[index]))
+    linked = {os.path.normpath(f"docs/{link}").removesuffix("/README.md") for link in links}
+    wanted = {decisions if name.startswith(decisions) else name for name in pages if name.startswith("docs/")}
+    assert wanted - linked - {index} == set()

@@ -10,9 +10,11 @@ from retinue.cli import main
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_USAGE
 from tests.containers.compose import FOLLOWERS, SERVICES, Project, until
-from tests.containers.engine import ROOT
+from tests.manual import code_blocks, marked_part
 
 pytestmark = pytest.mark.timeout(1500)
+
+[DOCUMENTED_FILE] = code_blocks(marked_part("docs/teach.md", "compose-file"), "yaml")
 
 
 @pytest.fixture
@@ -57,7 +59,7 @@ def test_a_usual_compose_file_works_with_the_lines_that_it_is_told_to_add(projec
     lines = advised(checks("leader"))
     assert all(advised(project.run("logs", service)) == lines for service in SERVICES)
     assert "Start the others" not in project.run("logs") + checks("leader")
-    assert set(re.findall(r"- (\S+) +# add", (ROOT / "docs/teach.md").read_text())) == lines
+    assert set(re.findall(r"- (\S+) +#", DOCUMENTED_FILE)) == lines
 
     project.file.write_text(usual_file(project.image, ports, lines))
     project.up()
@@ -77,8 +79,7 @@ def test_a_usual_compose_file_works_with_the_lines_that_it_is_told_to_add(projec
 
 
 def test_the_compose_file_of_the_manual(project, ports, tmp_path):
-    text = (ROOT / "docs/teach.md").read_text().partition("```yaml")[2].partition("```")[0]
-    text = text.replace("image: retinue", f"image: {project.image}")
+    text = DOCUMENTED_FILE.replace("image: retinue", f"image: {project.image}")
     project.file = tmp_path / "docker-compose.yml"
     project.file.write_text(re.sub(r":800(\d):", lambda match: f":{ports[int(match[1])]}:", text))
     project.up()

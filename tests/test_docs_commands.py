@@ -1,0 +1,193 @@
+"""The shell commands of the README, the tutorial, and the guides to teaching and measuring work."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from retinue import Client
+from retinue.cli import build_parser
+from tests.manual import FENCE, ROOT, code_blocks, marked_part, read_page
+from tests.serving import ports_in_a_row
+from tests.waiting import wait_until
+
+README = read_page("README.md")
+TUTORIAL = read_page("docs/tutorial.md")
+TEACH = read_page("docs/teach.md")
+LAB = read_page("docs/lab.md")
+
+
+def commands_of(text: str) -> list[tuple[str, str]]:
+    """Each line of the fenced sh blocks, as its command and its comment."""
+    lines = [line for code in code_blocks(text, "sh") for line in code.splitlines() if line]
+    return [(command.rstrip(), comment) for command, _, comment in (line.partition(" # ") for line in lines)]
+
+
+COMMANDS = list(dict.fromkeys(command for text in (README, TUTORIAL, LAB) for command, _ in commands_of(text)))
+
+# Parsed in every run, and executed only with the `long` marker.
+SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
+
+# Parsed here, and executed by the tests named.
+TESTED_ELSEWHERE = {
+    "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
+    "pip install .": "tests/platforms/test_dependencies.py",
+    "./run.sh retinue up": "tests/cluster/test_up.py",
+    "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
+    "./run.sh check ../my-solution": "tests/containers/test_check.py",
+    "docker compose up -d --build --wait": "tests/containers/test_compose.py",
+}
+
+# Every other command belongs to the walkthrough, so a new one is executed unless it is listed above.
+WALKTHROUGH = [command for command in COMMANDS if not SLOW.match(command) and command not in TESTED_ELSEWHERE]
+
+
+def walkthrough_of(text: str) -> list[tuple[str, str]]:
+    return [(command, comment) for command, comment in commands_of(text) if command in WALKTHROUGH]
+
+
+class Terminal:
+    """Runs commands in a temporary directory, with free ports in place of 8000 to 8005, or of 8100 to 8105."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.port = ports_in_a_row(6)
+        self.urls = [f"http://127.0.0.1:{self.port + number}" for number in range(6)]
+
+    def run(self, command: str, timeout_s: float = 100, exit_code: int = 0) -> str:
+        """Check the exit code, and return the standard output."""
+        script = re.sub(r"(?<=[:=])8[01]0(\d)\b", lambda port: str(self.port + int(port[1])), command)
+        script = script.replace("./run.sh", shlex.quote(str(ROOT / "run.sh")))
+        environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}
+        environment |= {"PORT": str(self.port), "DATA_DIR": str(self.directory / "data")}
+        done = subprocess.run(
+            ["bash", "-c", script],
+            env=environment,
+            cwd=self.directory,
+            text=True,
+            capture_output=True,
+            timeout=timeout_s,
+            check=False,
+        )
+        assert done.returncode == exit_code, f"{command}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
+    def responds(self, curl: str, text: str) -> bool:
+        """Whether the status is 200, and the body has this text."""
+        output = self.run(f"{curl} --silent --show-error --write-out '\\n%{{http_code}}'")
+        return output.endswith("\n200") and text in output
+
+
+@pytest.fixture
+def terminal(tmp_path: Path) -> Iterator[Terminal]:
+    opened = Terminal(tmp_path)
+    yield opened
+    opened.run("./run.sh stop")
+
+
+@pytest.mark.parametrize(
+    ("text", "languages"), [(README, {"sh", "python"}), (TUTORIAL, {"sh"})], ids=["readme", "tutorial"]
+)
+def test_no_command_is_overlooked(text: str, languages: set[str]) -> None:
+    assert {language for language, _ in FENCE.findall(text)} == languages
+    prose = FENCE.sub("", text)
+    assert not re.search(r"^    ", prose, re.MULTILINE), "use a fenced sh block"
+    inline = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm|kill) ")
+    assert [span for span in re.findall(r"`([^`]+)`", prose) if inline.match(span)] == [], "use a fenced sh block"
+
+
+def test_every_command_has_a_test() -> None:
+    """The README's requests are the tutorial's first steps, so one cluster serves both."""
+    in_readme, in_tutorial = ([command for command, _ in walkthrough_of(text)] for text in (README, TUTORIAL))
+    assert in_readme == in_tutorial[: len(in_readme)]
+    assert set(WALKTHROUGH) == set(in_tutorial)
+    for command, tests in TESTED_ELSEWHERE.items():
+        assert command in COMMANDS
+        assert (ROOT / tests).is_file()
+
+
+def test_the_tutorial(terminal: Terminal) -> None:
+    """A comment `prints TEXT` or `exits with CODE` is checked."""
+    steps = walkthrough_of(TUTORIAL)
+    assert (steps[0][0], steps[-1][0]) == ("./run.sh start", "./run.sh stop")
+    output = ""
+    with Client(terminal.urls) as client:
+        for command, comment in steps:
+            text = comment.removeprefix("prints ") if comment.startswith("prints ") else ""
+            code = int(comment.removeprefix("exits with ")) if comment.startswith("exits with ") else 0
+            if command.startswith("curl -X"):
+                assert terminal.responds(command, text), command
+            elif command.startswith("curl"):
+                # A follower outside the write quorum may not have the key yet.
+                wait_until(partial(terminal.responds, command, text), command)
+            elif command == "kill -9 PID":
+                (pid,) = re.findall(r"^ *leader +leader +\S+ +(\d+) ", output, re.MULTILINE)
+                terminal.run(command.replace("PID", pid))
+                # The client retries during the election, which is over before a reader has typed the next command.
+                assert client.put("after", command).committed, "writes continue without the leader"
+            else:
+                output = terminal.run(command, exit_code=code)
+                assert text in output, command
+
+
+def test_the_first_check_of_a_student(tmp_path: Path) -> None:
+    example = marked_part("docs/teach.md", "first-example")
+    [script], [shown] = code_blocks(example, "sh"), code_blocks(example, "text")
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    assert_shows(Terminal(tmp_path).run(script), shown)
+    assert list(tmp_path.glob("results/*/report.html"))
+
+
+def assert_shows(output: str, shown: str) -> None:
+    """The output has every line of a page's sample, in which `...` stands for any text."""
+    for line in shown.splitlines():
+        assert re.search(".*".join(map(re.escape, line.split("..."))), output), f"{line}\n{output}"
+
+
+# The tests in tests/containers execute checks of projects.
+PROJECT_CHECKS = [command for command, _ in commands_of(TEACH) if re.match(r"\./run\.sh check [^-]", command)]
+
+
+@pytest.mark.parametrize("command", sorted({*COMMANDS, *PROJECT_CHECKS} - {*WALKTHROUGH}))
+def test_the_other_commands_parse(command: str) -> None:
+    program, subcommand, *arguments = shlex.split(command)
+    if program == "docker":
+        assert command in (ROOT / "docker-compose.yml").read_text(encoding="utf-8")
+        if has_compose():  # Compose rejects unknown options before it prints its help.
+            subprocess.run([program, subcommand, *arguments, "--help"], capture_output=True, check=True)
+        return
+    if program == "pip":
+        assert (ROOT / command.split()[-1] / "pyproject.toml").is_file()
+        return
+    script = (ROOT / program).read_text(encoding="utf-8")
+    dispatch = re.search(rf'^(?:\w+ \| )*{subcommand}(?: \| \w+)*\) (\w+) (.*)"\$@"', script, re.MULTILINE)
+    assert dispatch, f"run.sh has no subcommand {subcommand}"
+    if dispatch[1] == "run_tests":
+        assert arguments == []
+    else:
+        words = [*dispatch[2].split(), *arguments]
+        build_parser(laboratory=words).parse_args(words)
+
+
+def has_compose() -> bool:
+    version = ["docker", "compose", "version"]
+    return bool(shutil.which("docker")) and subprocess.run(version, capture_output=True, check=False).returncode == 0
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("command", [command for command in COMMANDS if SLOW.match(command)])
+def test_the_slow_commands(terminal: Terminal, command: str) -> None:
+    output = terminal.run(command, timeout_s=1700)
+    example = marked_part("docs/lab.md", "first-example")
+    if command in dict(commands_of(example)):
+        [shown] = code_blocks(example, "text")
+        assert_shows(output, re.sub(r" +\d*", "...", shown))  # The numbers vary, and so does their padding.
