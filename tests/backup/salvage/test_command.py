@@ -140,6 +140,17 @@ def test_commits_that_a_start_has_dropped_are_found_in_its_copy(capsys) -> None:
     assert (report["keys"], report["keys_in_doubt"]) == (100, [])
 
 
+def test_a_node_that_started_empty_points_to_its_damaged_files(capsys) -> None:
+    _, files, _ = stored(MANY)
+    with closing(Store(Path("my node"))) as store:
+        store.load()
+    (copy := Path("my node/damaged")).mkdir()
+    for name, content in files.items():
+        (copy / name).write_bytes(content)
+    hint = re.search(r"give (--data-dir .*)\.", run(capsys, "salvage", "saved", "--data-dir", "my node", code=2))
+    assert json.loads(run(capsys, "salvage", "saved", *shlex.split(hint[1]), "--json"))["keys"] == 100
+
+
 def test_the_copy_of_an_earlier_damage_is_named_but_never_passes_for_the_store(capsys) -> None:
     _, files, _ = stored(MANY)
     for directory in (data_dir := Path("node"), data_dir / "damaged"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import os
+import shlex
 import time
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -24,6 +25,7 @@ from retinue.core.names import DATABASES_FLAG, Names, likely_mark, new_mark
 from retinue.core.origin import supersedes
 from retinue.errors import DataDirError
 from retinue.files import replacing
+from retinue.storage.directory import COPY_NAME
 from retinue.storage.formats import DATABASES_FORMAT, NEWEST_FORMAT
 from retinue.storage.watermark import member_count
 
@@ -77,7 +79,10 @@ def _read(data_dir: Path) -> Remains:
     if remains.format > NEWEST_FORMAT:
         raise DataDirError(f"{data_dir} has store format {remains.format}: use the release that wrote it.")
     if not (remains.entries or remains.slices or remains.damaged_slices):
-        raise DataDirError(f"No row of a store is left in {data_dir}: check --data-dir, or restore an earlier backup.")
+        advice = "check --data-dir, or restore an earlier backup"
+        if (copy := data_dir / COPY_NAME).is_dir():
+            advice = f"to read the damaged files that the node has set aside, give --data-dir {shlex.quote(str(copy))}"
+        raise DataDirError(f"No row of a store is left in {data_dir}: {advice}.")
     ids = {hard.cluster_id for hard in remains.states if hard.cluster_id}
     if len([each for each in ids if not any(supersedes(other, each) for other in ids)]) > 1:
         raise DataDirError(
