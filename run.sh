@@ -47,6 +47,7 @@ usage() {
   restore FILE              start a new local cluster from such a file
   test [--long] [--containers]
                             linters, type check and tests; --long adds the slow tests, --containers the Compose tests
+  test --quick              the linter and the tests of the protocol, the store and the main requests, within a minute
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
   perf (or analyze) [OPTION...]
                             measure write latency at write quorum 1 to 5 and write a report (a minute or two)
@@ -169,10 +170,18 @@ run_for_cluster() {
     run_retinue "$@"
 }
 
+# These tests need no cluster of processes, no browser and no download.
+quick_tests=(
+    tests/{core,scenarios,checking,storage,links,pinned}
+    tests/http/test_{keys,quorum,ttl,versions}.py
+    tests/test_{docs,errors,house_rules,parsing,settings}.py
+)
+
 run_tests() {
-    local option selected=()
+    local option quick='' selected=()
     for option in "$@"; do
         case $option in
+        --quick) quick=1 ;;
         --long) export RETINUE_LONG=1 ;;
         --containers) export RETINUE_CONTAINERS=1 ;;
         *) selected+=("$option") ;;
@@ -184,7 +193,11 @@ run_tests() {
     ensure_installed requirements/runtime.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
-    if ((${#selected[@]})); then
+    if [[ -n $quick ]]; then
+        ruff check .
+        ruff format --check .
+        exec pytest -q -n 3 --dist worksteal "${quick_tests[@]}" ${selected[@]+"${selected[@]}"}
+    elif ((${#selected[@]})); then
         exec pytest "${selected[@]}"
     fi
     echo '1 of 3: style, types and import rules'
