@@ -38,8 +38,8 @@ SYSTEMS: dict[str, Callable[[Tools], System]] = {
     "Redis TLS": EncryptedRedis,
     "etcd": Etcd,
     "PostgreSQL ANY 2": Postgres,
-    "PySyncObj inside": lambda tools: PySyncObj(tools, resp=False),
-    "PySyncObj door": lambda tools: PySyncObj(tools, resp=True),
+    "PySyncObj in-process": lambda tools: PySyncObj(tools, resp=False),
+    "PySyncObj server": lambda tools: PySyncObj(tools, resp=True),
 }
 """A factory for each system that a goal names."""
 
@@ -144,8 +144,8 @@ def all_goals() -> Sequence[Goal]:
         goals += _against(4, "the same, p99", OURS_HTTP, "etcd", {connections: 0.3}, P99)
     goals += _against(5, "synced write / PostgreSQL ANY 2", OURS_SYNCED, "PostgreSQL ANY 2", {64: 2.0, 256: 2.0})
     goals += _against(5, "synced HTTP PUT / PostgreSQL ANY 2", OURS_HTTP, "PostgreSQL ANY 2", {64: 1.3})
-    goals += _against(6, "write in memory / PySyncObj door", OURS_MEMORY, "PySyncObj door", {64: 4.0, 256: 4.0})
-    goals += _against(6, "write in memory / PySyncObj inside", OURS_MEMORY, "PySyncObj inside", {64: 4.0, 256: 4.0})
+    for peer in ("PySyncObj server", "PySyncObj in-process"):
+        goals += _against(6, f"write in memory / {peer}", OURS_MEMORY, peer, {64: 4.0, 256: 4.0})
     reads = [Side(system, 64, "read") for system in (OURS_MEMORY, "Redis memory")]
     goals.append(Goal(number=7, what="GET / Redis GET, 64 connections", ours=reads[0], peer=reads[1], bound=0.8))
     goals += [

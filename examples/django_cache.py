@@ -18,7 +18,7 @@ settings.configure(
     CACHES={
         "default": {
             "BACKEND": "django.core.cache.backends.redis.RedisCache",
-            # The leader, and database 0: there is no other. Beware that cache.clear() deletes every key of the cluster.
+            # Beware that cache.clear() deletes every key of this database.
             "LOCATION": os.environ.get("REDIS_URL", "redis://127.0.0.1:6400/0"),
         }
     },

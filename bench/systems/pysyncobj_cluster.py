@@ -1,8 +1,9 @@
 """PySyncObj: Raft as a Python library, five nodes in memory.
 
-It has no client protocol: the program that writes is itself a node. So it is measured in two ways. "PySyncObj inside"
-writes from the leader's process, without network requests, with as many writes in flight as the others get connections.
-"PySyncObj door" adds a minimal Redis-protocol server to that process, and uses the same load generator as the others.
+It has no client protocol: the program that writes is itself a node. So it is measured in two ways. "PySyncObj
+in-process" writes from the leader's process, without network requests, with as many writes in flight as the others get
+connections. "PySyncObj server" adds a minimal Redis-protocol server to that process, and uses the same load generator
+as the others.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ class PySyncObj(Engine):
     servers: PySyncObjServers
 
     def __init__(self, tools: Tools, *, resp: bool) -> None:
-        super().__init__(tools, "PySyncObj door" if resp else "PySyncObj inside", PySyncObjServers(tools))
+        super().__init__(tools, "PySyncObj server" if resp else "PySyncObj in-process", PySyncObjServers(tools))
         self.resp = resp
         self.configuration = (
             "5 nodes in memory, no journal, ReplDict, "

@@ -6,7 +6,7 @@
 
 A run fails if a node serves an altered value or logs a traceback, if a cluster loses an acknowledged write or needs
 more than a restart, if a single node loses a write in silence, or if it takes no writes after the advice. The two
-losses that docs/guarantees.md calls undetectable are counted.
+losses that docs/reference/guarantees.md calls undetectable are counted.
 
 A seed determines the writes and the damage, but not the timing, on which the files depend.
 """

@@ -20,3 +20,8 @@ def test_the_version_is_above_that_of_every_recorded_release(release: str, tmp_p
 
 def test_the_package_is_built_with_that_version() -> None:
     assert ProjectMetadata(str(HERE.parents[1]), PluginManager()).version == __version__
+
+
+def test_the_package_has_the_readme_as_its_description() -> None:
+    root = HERE.parents[1]
+    assert ProjectMetadata(str(root), PluginManager()).core.readme == (root / "README.md").read_text(encoding="utf-8")

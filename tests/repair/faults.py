@@ -1,7 +1,7 @@
 """The faults of a schedule. Each round draws some for a healthy cluster.
 
-Two assumptions of docs/guarantees.md limit the draw: one machine with the data is left, and a disk is set back only
-while the others work.
+Two assumptions of docs/reference/guarantees.md limit the draw: one machine with the data is left, and a disk is set
+back only while the others work.
 """
 
 from __future__ import annotations

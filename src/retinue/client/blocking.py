@@ -173,7 +173,7 @@ class Client:
         """Return a lock on the key `name`, for a `with` statement or for `acquire` and `release`.
 
         `ttl`: how long the lock outlives a holder that has died. A thread renews it after each third of that time,
-        while the program refers to the lock object.
+        until the lock is released or lost.
         `timeout`: how long to wait for other holders; by default for ever. `with` then raises `LockTimeout`.
         `on_lost`: called with the lock, in that thread, if the lock is lost before its release.
         """

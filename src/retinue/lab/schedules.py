@@ -89,7 +89,7 @@ class ScheduleBuilder:
     def successors(self) -> list[str]:
         """Nodes that could take over now and then commit writes; none if too few nodes are healthy.
 
-        A take-over needs N - k nodes (docs/guarantees.md), and the new leader needs k followers.
+        A take-over needs N - k nodes (docs/reference/guarantees.md), and the new leader needs k followers.
         """
         healthy = [node for node in self.healthy if node != self.leader]
         enough = len(self.healthy) >= max(len(self.nodes) - self.quorum, self.quorum + 1)

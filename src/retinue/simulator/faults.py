@@ -237,7 +237,7 @@ class FaultInjector:
         """A node stops, and comes back on a snapshot of its disk from now.
 
         It forgets no promise, and only entries that all others trust by then. Any more could be lost before a node can
-        know: see docs/guarantees.md.
+        know: see docs/reference/guarantees.md.
         """
         node = self._any()
         if self._may_lose(node):
