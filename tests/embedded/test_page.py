@@ -51,5 +51,10 @@ def test_the_test_of_the_python_guide_passes(retinue_cluster):
     test(retinue_cluster)
 
 
+def test_every_program_of_the_python_guide_has_a_marker():
+    page = read_page("docs/python.md")
+    assert len(code_blocks(page, "python")) == len(re.findall(r"<!-- test: \S+ -->\n```python", page))
+
+
 def test_the_excerpt_is_from_its_example():
     assert program("docs/reference/testing.md", "stale-read") in read_page("examples/test_stale_read.py")

@@ -67,6 +67,8 @@ def test_latency_under_other_distributions() -> None:
     ]
     expected = [[f"{latency_dist(delay_dist(*delay), k, N).mean():.2f}" for k in QUORUMS] for delay in delays]
     assert [cells for _, *cells in table("distributions")] == expected
+    stated = [re.findall(r"\d[\d.]*", name) for name, *_ in table("distributions")]
+    assert stated == [["50", "800"], ["0.1", "1"], ["0", "500"], ["0", "500"], ["500"]]
 
 
 def test_staleness() -> None:

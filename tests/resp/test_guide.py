@@ -29,6 +29,9 @@ class Reader:
             "HOME": str(folder),
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "PORT": str(ports_in_a_row(3)),
+            # Here retinue is not installed as a package, so pytest would not find its plugin.
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTEST_PLUGINS": "retinue.pytest_plugin",
         }
 
     def follow(self, part):
@@ -78,7 +81,7 @@ def reader(tmp_path):
 
 @pytest.mark.timeout(180)
 def test_django_and_celery_from_the_start_to_a_failover(reader):
-    for part in ("start", "django", "celery", "failover"):
+    for part in ("start", "django", "celery", "failover", "pytest"):
         reader.follow(part)
     assert "Traceback" not in (reader.folder / "worker.log").read_text()
     session_outlasts_clear = (

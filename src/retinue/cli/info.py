@@ -89,7 +89,7 @@ node.
 
 The file shrinks after at least half of the data is deleted, unless the disk has less than `min_free_bytes` free.
 
-A file that an earlier release created may need one `VACUUM` before it can shrink. A node runs the `VACUUM` when it
+A file from 0.1.0 with peer protocol 4 or 6 needs one `VACUUM` before it can shrink. A node runs the `VACUUM` when it
 starts, if the file is more than half empty or holds at most 16 MiB. The `VACUUM` needs room for a copy of the data,
 both beside the file and in `TMPDIR`. Without that room, the node warns and starts anyway. Earlier releases can still
 open the file afterwards.

@@ -130,7 +130,10 @@ class Home:
                     f"{self.path} is not complete: wait for the `retinue init`, `join` or `restore` that makes it, or "
                     "repeat that if it was interrupted."
                 ) from None
-            raise SettingsError(f"{self.path} is not a node's home: run `retinue init` or `retinue join`.") from None
+            raise SettingsError(
+                f"{self.path} is not a node's home: run `retinue init` or `retinue join`. If this machine has lost its "
+                "home, run `retinue invite --replace NAME` on another member first, and join with that ticket."
+            ) from None
         except OSError as error:
             raise SettingsError(f"{self.path} cannot be read ({error.strerror}): run this as its owner.") from None
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -77,7 +77,7 @@ def _no_intact_copy(survey: Survey) -> Finding:
         restore = Step(salvages[0].machine, action="restore that backup, by the steps that the salvage prints")
         steps = [*salvages, restore]
     else:
-        steps = _attempts(salvages, "take the steps of the salvage with the highest version whose doubts you accept")
+        steps = _attempts(salvages, "compare their versions, keys and doubts, and take the steps of the best salvage")
     cure = Cure(steps, "always" if is_last else "machine_lost")
     return Finding("wrong", "last_copy", None, problem, [cure])
 
