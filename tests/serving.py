@@ -6,15 +6,19 @@ import asyncio
 import contextlib
 import http.client
 import math
+import shutil
 import socket
 import threading
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
 from typing import Any, TypeVar
 
 import uvloop
 from msgspec import structs
 
-from retinue.client.blocking import Connections
+from retinue import tokens
+from retinue.client.blocking import Connections, call
 from retinue.client.exchange import Request, Response, encoded, parse_address
 from retinue.cluster.ports import free_ports, release_ports, reserve_ports
 from retinue.core.entries import Change, Kind
@@ -29,8 +33,10 @@ from tests.waiting import wait_until as wait_until
 
 WAIT_S = 20.0
 PEER_SECRET = "p" * 40
+NAMED_FOLLOWERS = {1: {"follower_id": "1"}, 2: {"follower_id": "2"}}
 
 T = TypeVar("T")
+Name = int | str
 
 
 Reply = Response
@@ -236,20 +242,112 @@ def lone_leader(host: Host, **changes: Any) -> Served:
     return served
 
 
-class Cluster:
+class Nodes:
+    """Nodes in this process, by number or name. Each keeps its port and its directory when it is started again.
+
+    Node 0 leads nodes 1 and 2 with a write quorum of 1, and any other node starts as a blank follower. `settings`
+    changes that for all nodes, and `own` for one. With a `secret`, each new node gets it in a file of its own.
+    """
+
+    def __init__(self, host: Host, folder: Path | None = None, **settings: Any) -> None:
+        self.host, self.folder, self.secret = host, folder, b""
+        self.settings = ({"synchronous": "OFF"} if folder else {"memory": True}) | settings
+        self.own: dict[Name, dict[str, Any]] = {}
+        self.ports: dict[Name, int] = defaultdict(lambda: free_ports(1)[0])
+        self.running: dict[Name, Served] = {}
+
+    def __getitem__(self, name: Name) -> Served:
+        return self.running[name]
+
+    def node(self, name: Name) -> Node:
+        return self[name].node
+
+    def url(self, name: Name) -> str:
+        return f"{'https' if self.settings.get('tls') else 'http'}://127.0.0.1:{self.ports[name]}"
+
+    def directory(self, name: Name) -> Path:
+        return self.folder / str(name)
+
+    def secret_file(self, name: Name) -> Path:
+        return self.directory(name) / "secret"
+
+    def start(self, *names: Name, **changes: Any) -> None:
+        for name in names:
+            given = {"followers": (self.url(1), self.url(2)), "write_quorum": 1} if name == 0 else {"role": "follower"}
+            if self.folder:
+                given["data_dir"] = self.directory(name)
+            if self.secret:
+                file = given["peer_secret_file"] = self.secret_file(name)
+                if not file.exists():
+                    file.parent.mkdir(exist_ok=True)
+                    file.touch(0o600)
+                    file.write_bytes(self.secret)
+            given |= self.settings | self.own.get(name, {}) | changes
+            self.running[name] = self.host.start(Settings(port=self.ports[name], **given))
+
+    def stop(self, *names: Name) -> None:
+        """Stop these nodes in this order. By default all stop, the newest first."""
+        for name in names or list(reversed(self.running)):
+            if (served := self.running.pop(name)) in self.host._served:
+                self.host.stop(served)
+
+    def wipe(self, *names: Name) -> None:
+        """Stop these nodes, and delete their directories."""
+        self.stop(*names)
+        for name in names:
+            shutil.rmtree(self.directory(name))
+
+    def copy(self, name: Name, to: Name) -> None:
+        shutil.rmtree(self.directory(to), ignore_errors=True)
+        shutil.copytree(self.directory(name), self.directory(to))
+
+    def access(self, name: Name) -> dict[str, Any]:
+        """The token and the CA of this node's operator."""
+        token = tokens.operator_token(tokens.read_secret(self.secret_file(name))) if self.secret else ""
+        return {"token": token, "ca": self.node(name).credentials.ca_pem if self.settings.get("tls") else None}
+
+    def send(self, method: str, path: str, body: object = None, number: Name = 0, **access: Any) -> Reply:
+        return call(self.url(number), method, path, body, timeout_s=60, **self.access(number) | access)
+
+    def change(self, *request: Any, **options: Any) -> Reply:
+        """Repeat a request for as long as its change is in progress."""
+        responses = (self.send(*request, **options) for _ in range(30))
+        return next(each for each in responses if each.status != 202)
+
+    def at_leader(self, *request: Any) -> None:
+        """Repeat a request until a node that leads has accepted it."""
+
+        def succeeds() -> bool:
+            leaders = [name for name in self.running if self.status(name)["writable"]]
+            return any(self.send(*request, number=name).status == 200 for name in leaders)
+
+        wait_until(succeeds)
+
+    def put(self, color: str) -> None:
+        self.at_leader("PUT", "/kv/color", {"value": color})
+
+    def status(self, name: Name) -> dict[str, Any]:
+        return self.send("GET", "/status", number=name).json_object
+
+    def wait_for(self, followers: int, number: Name = 0) -> None:
+        """Wait until a node serves with this many live followers."""
+
+        def are_live() -> bool:
+            status = self.status(number)
+            return status["serving"] and sum(each["state"] == "live" for each in status["followers"]) == followers
+
+        wait_until(are_live)
+
+
+class Cluster(Nodes):
     """A leader and two followers; the write quorum is 2 by default. `on_leader` has settings for the leader only."""
 
     def __init__(self, host: Host, on_leader: dict[str, Any] | None = None, **changes: Any) -> None:
-        self.host = host
-        ports = free_ports(3)
-        common: dict[str, Any] = {"memory": True} | changes
-        urls = tuple(f"http://127.0.0.1:{port}" for port in ports[1:])
-        self.followers = [
-            host.start(Settings(role="follower", port=port, follower_id=str(number), **common))
-            for number, port in enumerate(ports[1:], 1)
-        ]
-        leader = {"write_quorum": 2} | common | (on_leader or {})
-        self.leader = host.start(Settings(port=ports[0], followers=urls, **leader))
+        super().__init__(host, **changes)
+        self.ports.update(enumerate(free_ports(3)))
+        self.own = NAMED_FOLLOWERS | {0: {"write_quorum": 2} | changes | (on_leader or {})}
+        self.start(1, 2, 0)
+        self.leader, self.followers = self[0], [self[1], self[2]]
         wait_until(lambda: self.leader("GET", "/leader").status == 200)
         wait_until(lambda: all(follower.node.leader_url() is not None for follower in self.followers))
         wait_until(lambda: all(state == "live" for state in self.states().values()))
@@ -272,11 +370,6 @@ class Cluster:
             yield
         finally:
             self.host.run(set_reading(True))
-
-    def stop(self) -> None:
-        for served in (self.leader, *self.followers):
-            if served in self.host._served:
-                self.host.stop(served)
 
 
 class Secured:

@@ -7,57 +7,45 @@ import pytest
 
 from retinue import AsyncClient, Client
 from retinue.backup.seeding import seed
-from retinue.cluster.ports import free_ports
 from retinue.core.entries import Configuration
 from retinue.core.origin import successor_id
-from retinue.settings import Settings
 from retinue.storage.store import Store
-from tests.serving import Host, wait_until
-
-
-class Clusters:
-    """Two clusters of one node, out of each other's reach. `new` was recovered from `old`."""
-
-    def __init__(self, host, folder):
-        self.host, self.folder = host, folder
-        self.urls = []
-        self.old = self.start("old")
-        with closing(Store(folder / "new")) as store:
-            seed(store, successor_id(self.old.node.replica.cluster_id, 1000, "f" * 32), Configuration(0), [], {})
-        self.new = self.start("new")
-
-    def start(self, name):
-        [port] = free_ports(1)
-        self.urls.append(f"http://127.0.0.1:{port}")
-        settings = Settings(port=port, followers=(), write_quorum=0, synchronous="OFF", data_dir=self.folder / name)
-        served = self.host.start(settings)
-        wait_until(lambda: served("PUT", "/kv/color", {"value": name}).status == 200)
-        return served
-
-    def show_new(self, client):
-        """Have the client learn of the recovery, and then write to the old cluster."""
-        client._router.seen.learn(client._router.seen.state, self.new.node.replica.cluster_id, "")
-        assert self.old("PUT", "/kv/color", {"value": "split"}).status == 200
+from tests.serving import wait_until
 
 
 @pytest.fixture
-def clusters(tmp_path):
-    with closing(Host()) as host:
-        yield Clusters(host, tmp_path)
+def urls(nodes):
+    """Two clusters of one node, out of each other's reach. `new` was recovered from `old`."""
+
+    def start(name):
+        nodes.start(name, role="leader", followers=(), write_quorum=0)
+        wait_until(lambda: nodes[name]("PUT", "/kv/color", {"value": name}).status == 200)
+
+    start("old")
+    with closing(Store(nodes.directory("new"))) as store:
+        seed(store, successor_id(nodes.node("old").replica.cluster_id, 1000, "f" * 32), Configuration(0), [], {})
+    start("new")
+    return [nodes.url("old"), nodes.url("new")]
 
 
-def test_an_open_watch_moves_to_the_recovered_cluster(clusters):
-    with Client(clusters.urls) as client, closing(client.watch(timeout=60)) as changes:
+def show_new(nodes, client):
+    """Have the client learn of the recovery, and then write to the old cluster."""
+    client._router.seen.learn(client._router.seen.state, nodes.node("new").replica.cluster_id, "")
+    assert nodes["old"]("PUT", "/kv/color", {"value": "split"}).status == 200
+
+
+def test_an_open_watch_moves_to_the_recovered_cluster(nodes, urls):
+    with Client(urls) as client, closing(client.watch(timeout=60)) as changes:
         assert next(changes).value == "old"
-        clusters.show_new(client)
+        show_new(nodes, client)
         assert next(changes).value == "new"
 
 
-def test_an_open_async_watch_does_too(clusters):
+def test_an_open_async_watch_does_too(nodes, urls):
     async def values():
-        async with AsyncClient(clusters.urls) as client, aclosing(client.watch(timeout=60)) as changes:
+        async with AsyncClient(urls) as client, aclosing(client.watch(timeout=60)) as changes:
             first = await anext(changes)
-            clusters.show_new(client)
+            show_new(nodes, client)
             return first.value, (await anext(changes)).value
 
     assert asyncio.run(values()) == ("old", "new")

@@ -10,12 +10,10 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from retinue import tokens
-from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
 from retinue.core.collection import HASH
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
-from retinue.settings import Settings, peer_address
+from retinue.settings import peer_address
 from tests.http.patches import put_patch
 from tests.serving import PEER_SECRET, WAIT_S, wait_until
 
@@ -58,56 +56,44 @@ def test_every_field_of_the_status_is_described_and_required():
         assert [field for field, each in schema["properties"].items() if each["description"]] == schema["required"]
 
 
-class Nodes:
-    """Nodes with TLS and tokens, whose responses are all validated. Node 0 leads node 1."""
-
-    def __init__(self, host, folder):
-        self.host, self.folder, self.ports, self.running, self.seen = host, folder, free_ports(4), {}, set()
-        self.urls = [f"https://127.0.0.1:{port}" for port in self.ports]
-        self.token = tokens.create(folder / "tokens", "admin")
-        (folder / "ca.pem").touch()
-
-    def start(self, number):
-        secret = self.folder / f"secret{number}"
-        secret.touch(0o600)
-        secret.write_text(PEER_SECRET)
-        own = {"role": "follower"} if number else {"followers": self.urls[1], "write_quorum": 1}
-        access = {"tls": True, "require_token": True, "token_file": self.folder / "tokens", "peer_secret_file": secret}
-        settings = Settings(port=self.ports[number], memory=True, failover_ms=0, **own, **access)
-        self.running[number] = self.host.start(settings)
-        (self.folder / "ca.pem").write_text(self.running[number].node.credentials.ca_pem)
-
-    def send(self, operation, body=None, *, tail="", query="", node=0, token=""):
-        method, path = operation.split()
-        target = path.partition("{")[0] + tail + query
-        access = {"token": token or self.token, "ca": self.folder / "ca.pem"}
-        response = call(self.urls[node], method, target, body, **access, timeout_s=WAIT_S)
-        schema = RESPONSES[operation, response.status][response.headers["content-type"]]["schema"]
-        Draft202012Validator(schema | {"components": {"schemas": CLOSED}}).validate(response.json())
-        self.seen.add((operation, response.status))
-        return response
-
-    def until_done(self, *request, **options):
-        wait_until(lambda: self.send(*request, **options).status == 200, str(request))
+@pytest.fixture
+def seen():
+    """The operations and statuses of the responses that `send` has validated."""
+    return set()
 
 
 @pytest.fixture
-def nodes(host, tmp_path):
-    made = Nodes(host, tmp_path)
-    yield made
-    for served in made.running.values():
-        host.stop(served)
+def send(nodes, seen):
+    """Sends a request to nodes with TLS and tokens, and validates the response."""
+    admin = tokens.create(nodes.folder / "tokens", "admin")
+    nodes.secret = PEER_SECRET.encode()
+    nodes.settings = {"tls": True, "require_token": True, "token_file": nodes.folder / "tokens"}
+    nodes.settings |= {"memory": True, "failover_ms": 0}
+
+    def validated(operation, body=None, *, tail="", query="", node=0, token=admin):
+        method, path = operation.split()
+        response = nodes.send(method, path.partition("{")[0] + tail + query, body, node, token=token)
+        schema = RESPONSES[operation, response.status][response.headers["content-type"]]["schema"]
+        Draft202012Validator(schema | {"components": {"schemas": CLOSED}}).validate(response.json())
+        seen.add((operation, response.status))
+        return response
+
+    return validated
 
 
-def use_keys(nodes):
-    send, value = nodes.send, {"key": "a", "value": 1}
+def until_done(send, *request, **options):
+    wait_until(lambda: send(*request, **options).status == 200, str(request))
+
+
+def use_keys(nodes, send):
+    value = {"key": "a", "value": 1}
     version = send("PUT /kv/{key}", {"value": "/w==", "encoding": "base64", "ttl": 600}, tail="a").json()["version"]
     send("GET /writes/{version}", tail=str(version))
     send("PATCH /kv/{key}", tail="a", query="?ttl=900")
     for operation in "GET /kv/{key}", "GET /get/{key}":
         send(operation, tail="a")
     send("GET /read", query="?key=a")
-    nodes.host.run(put_patch(nodes.running[0].node, "hash", HASH, {b"field": b"\xff"}))
+    nodes.host.run(put_patch(nodes.node(0), "hash", HASH, {b"field": b"\xff"}))
     assert send("GET /kv/{key}", tail="hash").json()["type"] == "hash"
     for path in "/kv", "/all", "/dump", "/data", "/previews", "/replicas", "/keyspace":
         send(f"GET {path}")
@@ -119,50 +105,50 @@ def use_keys(nodes):
     assert send("POST /set", value, node=1).status == 403
 
 
-def inspect(nodes):
-    nodes.send("PATCH /config", {"seed": 1, "links": {"follower1": {"min_ms": 1, "max_ms": 1}}})
-    nodes.until_done("GET /replica", node=1)
-    assert nodes.send("GET /replica", query="?max_lag_ms=0", node=1).status == 503
+def inspect(send):
+    send("PATCH /config", {"seed": 1, "links": {"follower1": {"min_ms": 1, "max_ms": 1}}})
+    until_done(send, "GET /replica", node=1)
+    assert send("GET /replica", query="?max_lag_ms=0", node=1).status == 503
     probes = [route.path for route in ROUTES if route.probe]
     for path in *probes, "/status", "/links", "/config", "/members", "/openapi.json":
         for node in 0, 1:
-            nodes.send(f"GET {path}", node=node)
+            send(f"GET {path}", node=node)
 
 
-def change_members(nodes):
+def change_members(nodes, send):
     for node, operation, tail in (2, "POST /members", ""), (3, "PUT /members/{name}", "follower2"):
-        assert nodes.send(operation, {"url": nodes.urls[node]}, tail=tail).status == 202
+        assert send(operation, {"url": nodes.url(node)}, tail=tail).status == 202
         nodes.start(node)
-        nodes.until_done(operation, {"url": nodes.urls[node]}, tail=tail)
-        nodes.host.stop(nodes.running.pop(node))
-        wait_until(lambda: nodes.running[0].node.cluster.missing)
-    assert nodes.send("DELETE /members/{name}", tail="leader").status == 409
-    nodes.send("DELETE /members/{name}", tail="follower2", query="?write_quorum=1")
-    nodes.send("PUT /addresses", {"urls": {}})
+        until_done(send, operation, {"url": nodes.url(node)}, tail=tail)
+        nodes.stop(node)
+        wait_until(lambda: nodes.node(0).cluster.missing)
+    assert send("DELETE /members/{name}", tail="leader").status == 409
+    send("DELETE /members/{name}", tail="follower2", query="?write_quorum=1")
+    send("PUT /addresses", {"urls": {}})
 
 
-def change_credentials(nodes):
-    nodes.until_done("POST /tokens", {"name": "app", "role": "read"})
-    nodes.send("GET /tokens")
-    nodes.send("DELETE /tokens/{name}", tail="app")
-    nodes.until_done("POST /rotation", {"stage": "begin"})
-    key, nonce = nodes.send("POST /tickets", {}).json()["ticket"].rpartition(".")[2], "0" * 32
-    with socket.create_server(peer_address(nodes.urls[2])) as peer_port, ThreadPoolExecutor() as pool:
+def change_credentials(nodes, send):
+    until_done(send, "POST /tokens", {"name": "app", "role": "read"})
+    send("GET /tokens")
+    send("DELETE /tokens/{name}", tail="app")
+    until_done(send, "POST /rotation", {"stage": "begin"})
+    key, nonce = send("POST /tickets", {}).json()["ticket"].rpartition(".")[2], "0" * 32
+    with socket.create_server(peer_address(nodes.url(2))) as peer_port, ThreadPoolExecutor() as pool:
         peer_port.settimeout(WAIT_S)
-        joined = pool.submit(nodes.send, "POST /join", {"ticket": key, "url": nodes.urls[2], "nonce": nonce})
+        joined = pool.submit(send, "POST /join", {"ticket": key, "url": nodes.url(2), "nonce": nonce})
         with peer_port.accept()[0] as connection:
             connection.sendall(nonce.encode())
         assert joined.result().json()["rotation"]
 
 
-def test_real_responses_conform(nodes):
+def test_real_responses_conform(nodes, send, seen):
     nodes.start(1)
-    nodes.start(0)
-    nodes.until_done("GET /leader")
-    nodes.until_done("POST /promote", {})
-    use_keys(nodes)
-    inspect(nodes)
-    change_members(nodes)
-    change_credentials(nodes)
-    nodes.send("POST /replicate", {"key": "b", "value": 1, "version": 100}, node=1, token=PEER_SECRET)
-    assert SUCCESSES.keys() - nodes.seen == set(), "send a request that gets each of these"
+    nodes.start(0, followers=nodes.url(1))
+    until_done(send, "GET /leader")
+    until_done(send, "POST /promote", {})
+    use_keys(nodes, send)
+    inspect(send)
+    change_members(nodes, send)
+    change_credentials(nodes, send)
+    send("POST /replicate", {"key": "b", "value": 1, "version": 100}, node=1, token=PEER_SECRET)
+    assert SUCCESSES.keys() - seen == set(), "send a request that gets each of these"

@@ -5,69 +5,24 @@ import asyncio
 import pytest
 import redis
 
-from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
 from retinue.errors import DiskFull
 from retinue.links.handshake import PROTOCOLS, Protocols
-from retinue.node.node import Node
-from retinue.settings import Settings
 from tests.waiting import wait_until
 
 
-class Nodes:
-    """Node 0 leads nodes 1 and 2; node 3 is a spare."""
+def flush(nodes, number=0):
+    with redis.Redis("127.0.0.1", nodes.node(number).resp_port) as client:
+        return client.flushall()
 
-    def __init__(self, host, folder):
-        self.host, self.folder, self.ports, self.running = host, folder, free_ports(4), {}
 
-    def url(self, number):
-        return f"http://127.0.0.1:{self.ports[number]}"
-
-    def start(self, *numbers):
-        for number in numbers:
-            own = {"role": "follower"} if number else {"followers": f"{self.url(1)},{self.url(2)}", "write_quorum": 1}
-            shared = {"resp": True, "failover_ms": 0, "synchronous": "OFF", "data_dir": self.folder / str(number)}
-            self.running[number] = self.host.start(Settings(port=self.ports[number], **own, **shared))
-
-    def stop(self, *numbers):
-        for number in numbers:
-            self.host.stop(self.running.pop(number))
-
-    def node(self, number) -> Node:
-        return self.running[number].node
-
-    def send(self, method, path, body=None, number=0):
-        return call(self.url(number), method, path, body, timeout_s=60)
-
-    def change(self, method, path, body=None, number=0):
-        responses = (self.send(method, path, body, number) for _ in range(30))
-        return next(each for each in responses if each.status != 202)
-
-    def wait_for(self, followers, number=0):
-        def are_live():
-            status = self.send("GET", "/status", number=number).json_object
-            return status["serving"] and sum(each["state"] == "live" for each in status["followers"]) == followers
-
-        wait_until(are_live)
-
-    def flush(self, number=0):
-        with redis.Redis("127.0.0.1", self.node(number).resp_port) as client:
-            return client.flushall()
-
-    def fill_disk(self, monkeypatch):
-        """The leader's commits fail until `monkeypatch` is undone, as they do without space."""
-
-        def commit(_):
-            raise DiskFull("The disk is full.")
-
-        monkeypatch.setattr(self.node(0).driver.store, "commit", commit)
+def commit_without_space(_):
+    raise DiskFull("The disk is full.")
 
 
 @pytest.fixture
-def nodes(host, tmp_path):
-    made = Nodes(host, tmp_path)
-    yield made
-    made.stop(*list(made.running))
+def nodes(nodes):
+    nodes.settings |= {"resp": True, "failover_ms": 0}
+    return nodes
 
 
 @pytest.fixture
@@ -84,7 +39,7 @@ def test_features_outlast_a_restart_and_a_new_leader_while_a_member_is_down(thre
     three.wait_for(1)
     assert three.send("POST", "/promote", {}, number=1).status == 200
     three.wait_for(1, number=1)
-    assert three.flush(1)
+    assert flush(three, 1)
     three.start(3)
     assert three.change("POST", "/members", {"url": three.url(3)}, number=1).status == 200
 
@@ -93,10 +48,10 @@ def test_features_wait_for_a_member_that_was_never_reached_unless_it_leaves(node
     nodes.start(1, 3, 0)
     nodes.wait_for(1)
     with pytest.raises(redis.ResponseError, match="was never reached"):
-        nodes.flush()
+        flush(nodes)
     assert "follower2 was never reached" in nodes.send("POST", "/members", {"url": nodes.url(3)}).json()["detail"]
     assert nodes.change("PUT", "/members/follower2", {"url": nodes.url(3)}).status == 200
-    assert nodes.flush()
+    assert flush(nodes)
 
 
 def test_a_downgraded_member_closes_the_features_for_later_leaders(three):
@@ -110,12 +65,12 @@ def test_a_downgraded_member_closes_the_features_for_later_leaders(three):
     three.wait_for(1)
     assert three.send("POST", "/promote", {}, number=1).status == 200
     with pytest.raises(redis.ResponseError, match="earlier release"):
-        three.flush(1)
+        flush(three, 1)
     refused = three.send("POST", "/members", {"url": three.url(3)}, number=1)
     assert "follower2 runs an older release" in refused.json()["detail"]
     three.start(2)
     three.wait_for(2, number=1)
-    assert three.flush(1)
+    assert flush(three, 1)
 
 
 @pytest.mark.parametrize(
@@ -123,7 +78,7 @@ def test_a_downgraded_member_closes_the_features_for_later_leaders(three):
     [("DELETE", "/members/follower2?write_quorum=1", None), ("PATCH", "/config", {"write_quorum": 2})],
 )
 def test_a_change_that_fills_the_disk_ends_and_later_ones_are_refused(three, monkeypatch, method, path, body):
-    three.fill_disk(monkeypatch)
+    monkeypatch.setattr(three.node(0).driver.store, "commit", commit_without_space)
     first = three.send(method, path, body).json()
     assert (first["outcome"], "disk is full" in first["detail"]) == ("unknown", True)
     for request in ("PUT", "/members/follower1", {"url": three.url(3)}), ("POST", "/promote", {}):
