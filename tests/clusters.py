@@ -1,28 +1,40 @@
 """The three fixtures for clusters. Take the first that can show what a test is about, because it costs least.
 
 - `nodes`: nodes in the test's process.
-- `start_cluster`: node processes, for signals, exit codes and logs.
+- `retinue_cluster`: node processes, which the next test reuses. `start_cluster` starts new ones instead, for a test
+  of `retinue serve` itself, of its files, or of a recorded history.
 - `machines`: homes, for the subcommands of an operator.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from retinue import LocalCluster
+from retinue.checking.history import Operation
 from retinue.cli import main
 from retinue.cluster import processes
+from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
+from retinue.errors import RetinueError
 from retinue.home import process
 from retinue.home.files import Home
+from tests.cluster.verification import POLL_S, status, wait_for_agreement
+from tests.cluster.workload import Load, NodesClient
 from tests.serving import Host, Nodes
+from tests.waiting import wait_until
+
+RESTORED_SETTINGS = ("write_quorum", "min_delay_ms", "max_delay_ms")
 
 
 @pytest.fixture
@@ -31,6 +43,109 @@ def nodes(host: Host, tmp_path: Path) -> Iterator[Nodes]:
     yield made
     made.stop()
     assert host.failures == earlier
+
+
+def paused_afterwards(local: LocalCluster) -> Iterator[LocalCluster]:
+    """Pause the nodes after a test, until their next reset, because idle nodes use CPU for the rest of the run."""
+    yield local
+    if local.is_running and (cluster := Cluster.load(local.directory)):
+        processes.send([*filter(None, map(cluster.find_process, cluster.names))], signal.SIGSTOP)
+
+
+@pytest.fixture
+def retinue_cluster(retinue_cluster: LocalCluster) -> Iterator[LocalCluster]:
+    yield from paused_afterwards(retinue_cluster)
+
+
+@pytest.fixture
+def retinue_node(retinue_node: LocalCluster) -> Iterator[LocalCluster]:
+    yield from paused_afterwards(retinue_node)
+
+
+class Processes(Cluster):
+    """Node processes and the history of their clients, which `verify` checks.
+
+    So every write to a key that a recording client uses must be recorded, and client and key names are never reused.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.history: list[Operation] = []
+        self._numbers = itertools.count(1)
+
+    def client(self, node: str = "leader") -> NodesClient:
+        """A new client of this node, without retries."""
+        return NodesClient(f"c{next(self._numbers)}", self, self.history, [node])
+
+    def workload(self, clients: int = 8) -> Load:
+        """Clients that read and write keys of their own."""
+        return Load(self, self.history, f"load{next(self._numbers)}", clients)
+
+    def promote(self, name: str, **body: object) -> dict[str, Any]:
+        """Make a node the leader."""
+        return self.request(name, "POST", "/promote", body, timeout_s=15).checked().json_object
+
+    def configure(self, **settings: object) -> None:
+        """Change settings on the leader."""
+        self.request("leader", "PATCH", "/config", settings, timeout_s=15).checked()
+
+    def converge(self) -> None:
+        """Heal the cluster and wait until all nodes have converged. No client may write meanwhile."""
+        self.heal_all()
+        wait_for_agreement(self, 60)
+        wait_until(self._are_all_live, "the leader has a link to each follower", 60, POLL_S)
+
+    def heal_all(self) -> None:
+        """Get all nodes running, connected and following `leader`, with the settings of the start."""
+        for name in self.names:
+            if self.running(name):
+                self.resume(name)
+        self.launch()
+        wait_until(lambda: all(self._responds(name) for name in self.names), "all nodes respond", 60, POLL_S)
+        for name in self.names:
+            self.heal(name)
+        wait_until(self._follows_first_leader, "all nodes follow the first leader", 60, 0.3)
+        config = self.request("leader", "GET", "/config").checked().json_object
+        baseline = {name: getattr(self.leader_settings, name) for name in RESTORED_SETTINGS}
+        if any(config[name] != value for name, value in baseline.items()):
+            self.configure(**baseline)
+
+    def _are_all_live(self) -> bool:
+        """A follower that has missed no write agrees with the others before its link is back."""
+        return {each["state"] for each in status(self, "leader")["followers"]} == {"live"}
+
+    def _responds(self, name: str) -> bool:
+        try:
+            return self.request(name, "GET", "/livez").status == 200
+        except RetinueError:
+            return False
+
+    def _follows_first_leader(self) -> bool:
+        """Whether all nodes follow the first leader; if not, it is promoted again."""
+        statuses = [status(self, name) for name in self.names]
+        if statuses[0]["role"] == "leader" and {each["leader"] for each in statuses} == {"leader"}:
+            return True
+        self.request("leader", "POST", "/promote?timeout_ms=5000", {}, timeout_s=15)
+        return False
+
+
+StartCluster = Callable[..., Processes]
+
+
+@pytest.fixture
+def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
+    """A function that starts a cluster with these settings: `start_cluster(followers=5, write_quorum=3, ...)`."""
+    made: list[Processes] = []
+
+    def start(followers: int = 5, **settings: object) -> Processes:
+        texts = {name: str(value) for name, value in settings.items()}
+        made.append(Processes(tmp_path / f"cluster{len(made)}", free_ports(followers + 1), texts))
+        made[-1].start()
+        return made[-1]
+
+    yield start
+    for cluster in made:
+        cluster.stop()
 
 
 class Homes:

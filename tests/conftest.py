@@ -15,7 +15,7 @@ from typing import Any
 import hypothesis
 import pytest
 
-from tests.clusters import machines, nodes  # noqa: F401 - fixtures
+from tests.clusters import machines, nodes, retinue_cluster, retinue_node, start_cluster  # noqa: F401 - fixtures
 from tests.fast_forward import FastForwardHost
 from tests.inherited import UMASK, reset_environment, reset_signals
 from tests.serving import Host, Served, StartLeader, lone_leader

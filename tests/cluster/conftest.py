@@ -1,58 +1,28 @@
-"""Fixtures for clusters of real processes: free ports, a temporary directory, and always stopped at the end."""
+"""Six node processes that the tests break and heal in turn."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
 
 import pytest
 
-from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import verify
-
-StartCluster = Callable[..., Cluster]
-
-
-@pytest.fixture
-def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
-    """A function that starts a cluster with these settings: `start_cluster(followers=5, write_quorum=3, ...)`."""
-    made: list[Cluster] = []
-
-    def start(followers: int = 5, **settings: object) -> Cluster:
-        texts = {name: str(value) for name, value in settings.items()}
-        cluster = Cluster(tmp_path / f"cluster{len(made)}", free_ports(followers + 1), texts)
-        made.append(cluster)
-        cluster.start()
-        return cluster
-
-    yield start
-    for cluster in made:
-        cluster.stop()
+from tests.clusters import Processes, start_cluster  # noqa: F401
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Six nodes shared by a module's tests; each test must leave them running and healthy.
-
-    Elections are off, so the test chooses the leader.
-    """
+def _shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
+    """Elections are off, so the test chooses the leader. The history is checked after the module's last test."""
     settings = {"write_quorum": "3", "peer_timeout_ms": "2000", "failover_ms": "0"}
-    with Cluster(tmp_path_factory.mktemp("cluster"), free_ports(6), settings) as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
-def _shared(cluster: Cluster) -> Iterator[SharedCluster]:
-    shared = SharedCluster(cluster)
-    yield shared
-    if shared.history:
-        verify(cluster, shared.history)
+    with Processes(tmp_path_factory.mktemp("cluster"), free_ports(6), settings) as cluster:
+        yield cluster
+        if cluster.history:
+            verify(cluster, cluster.history)
 
 
 @pytest.fixture
-def shared(_shared: SharedCluster) -> Iterator[SharedCluster]:
+def cluster(_shared: Processes) -> Iterator[Processes]:
     """Six nodes to inject faults into. Each test starts with all of them healthy and the original leader leading."""
     yield _shared
-    _shared.restore()
+    _shared.converge()

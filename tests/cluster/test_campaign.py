@@ -11,38 +11,37 @@ import pytest
 
 from retinue.lab.schedules import REPAIRS, Schedule, SchedulePlayer, draw_schedule
 from retinue.lab.targets.retinue import opened
-from tests.cluster.conftest import StartCluster
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import verify
+from tests.clusters import Processes, StartCluster
 
 SCHEDULE_MS = 4000
 
 
-async def play(schedule: Schedule, shared: SharedCluster) -> None:
+async def play(schedule: Schedule, cluster: Processes) -> None:
     """Run the schedule's actions."""
     with ThreadPoolExecutor(1) as worker:
-        async with opened(shared.cluster, worker) as target:
+        async with opened(cluster, worker) as target:
             player = SchedulePlayer(target, schedule)
             async for record in player.play():
                 print(f"{schedule.name}, {record.at_ms:.0f} ms: {record} {record.detail}")
     assert any(record.action in REPAIRS and not record.detail for record in player.records)
 
 
-def campaign(shared: SharedCluster, seed: int, schedules: int, write_quorum: int = 3) -> None:
-    names = shared.cluster.names
-    with shared.load(clients=6) as load:
+def campaign(cluster: Processes, seed: int, schedules: int, write_quorum: int = 3) -> None:
+    names = cluster.names
+    with cluster.workload(clients=6) as load:
         for number in range(schedules):
             schedule = draw_schedule(seed + number, names, write_quorum, SCHEDULE_MS)
-            asyncio.run(play(schedule, shared))
-            shared.heal()
+            asyncio.run(play(schedule, cluster))
+            cluster.heal_all()
             load.wait_for_writes(50)
-    shared.restore()
+    cluster.converge()
     print(f"{len(load.history)} operations, {load.acknowledged()} acknowledged writes")
 
 
 @pytest.mark.long
-def test_a_short_campaign(shared: SharedCluster) -> None:
-    campaign(shared, 2, 3)
+def test_a_short_campaign(cluster: Processes) -> None:
+    campaign(cluster, 2, 3)
 
 
 @pytest.mark.long
@@ -53,6 +52,5 @@ def test_a_short_campaign(shared: SharedCluster) -> None:
 def test_a_long_campaign(start_cluster: StartCluster, write_quorum: int, max_delay_ms: float) -> None:
     seed = int(os.environ.get("RETINUE_SEED", "0")) or random.SystemRandom().randrange(1 << 32)
     cluster = start_cluster(peer_timeout_ms=1000, write_quorum=write_quorum, max_delay_ms=max_delay_ms)
-    shared = SharedCluster(cluster, write_quorum=write_quorum, max_delay_ms=max_delay_ms)
-    campaign(shared, seed, 40, write_quorum)
-    verify(cluster, shared.history)
+    campaign(cluster, seed, 40, write_quorum)
+    verify(cluster, cluster.history)

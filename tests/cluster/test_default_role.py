@@ -1,18 +1,21 @@
 """The role of a node that has a FOLLOWER_ID, on real processes."""
 
 import os
-import subprocess
+import signal
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import pytest
 
 from retinue.cli.role import load_with_role
 from retinue.client.blocking import call
+from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.errors import DataDirError, RetinueError
 from retinue.storage.store import Store
 from tests.waiting import wait_until
+
+LOG = Path("nodes.log")
 
 
 @pytest.fixture(autouse=True)
@@ -25,18 +28,19 @@ def serving(port=None, **environment):
     """A healthy node's URL. The node is killed afterwards."""
     port = port or free_ports(1)[0]
     url = f"http://127.0.0.1:{port}"
-    with subprocess.Popen([*RETINUE, "serve"], env=os.environ | environment | {"PORT": str(port)}) as node:
+    node = processes.spawn([*processes.RETINUE, "serve"], os.environ | environment | {"PORT": str(port)}, LOG)
 
-        def is_healthy():
-            assert node.poll() is None
-            with suppress(RetinueError):
-                return call(url, "GET", "/health").status == 200
+    def is_healthy():
+        assert processes.alive(node), LOG.read_text()
+        with suppress(RetinueError):
+            return call(url, "GET", "/health").status == 200
 
-        try:
-            wait_until(is_healthy, "the node is healthy", 60)
-            yield url
-        finally:
-            node.kill()
+    try:
+        wait_until(is_healthy, "the node is healthy", 60, 0.05)
+        yield url
+    finally:
+        processes.send([node], signal.SIGKILL)
+        processes.wait([node], 20)
 
 
 def role_with(**environment):
@@ -59,13 +63,13 @@ def test_other_settings_still_make_a_leader(given):
     assert role_with(**given) == "leader"
 
 
-def test_a_node_with_the_data_of_a_leader_stays_one(capfd):
+def test_a_node_with_the_data_of_a_leader_stays_one():
     with serving(ROLE="leader", FOLLOWER_ID="1") as url:
         call(url, "POST", "/write?key=a&value=1").checked()
     with serving(FOLLOWER_ID="1") as url:
         assert call(url, "GET", "/get/a").json()["value"] == "1"
         call(url, "POST", "/write?key=a&value=2").checked()
-    assert "To make this node a follower, give it an empty data directory" in capfd.readouterr().err
+    assert "To make this node a follower, give it an empty data directory" in LOG.read_text()
     assert (role_with(DATA_DIR=".retinue/leader"), role_with(DATA_DIR="empty")) == ("leader", "follower")
 
 

@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 from retinue.checking.history import Operation, OperationKind, OperationOutcome
 from retinue.client.asynchronous import AsyncClient
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import dump, follower, status
 from tests.cluster.workload import NodesClient
+from tests.clusters import Processes
 from tests.waiting import in_loop, until, wait_until
 
 FOLLOWERS = 5
@@ -21,11 +21,11 @@ NEVER_EARLY_MS = -0.5
 
 
 @in_loop
-async def test_a_write_takes_the_kth_smallest_delay(shared: SharedCluster) -> None:
+async def test_a_write_takes_the_kth_smallest_delay(cluster: Processes) -> None:
     """The real network's share depends on the machine; the laboratory measures it."""
-    client = AsyncClient(shared.cluster.url("leader"), retry=False)
+    client = AsyncClient(cluster.url("leader"), retry=False)
     for quorum in (1, 3, 5):
-        shared.configure(write_quorum=quorum, max_delay_ms=1000, seed=7)
+        cluster.configure(write_quorum=quorum, max_delay_ms=1000, seed=7)
         written = await asyncio.gather(*(client.put(f"key{number % 10}", number) for number in range(30)))
         receipts = [receipt.answer for receipt in written]
         for receipt in receipts:
@@ -39,17 +39,17 @@ async def test_a_write_takes_the_kth_smallest_delay(shared: SharedCluster) -> No
     await client.close()
 
     version = receipts[0]["version"]
-    shared.configure(write_quorum=1)
+    cluster.configure(write_quorum=1)
     await until(
-        lambda: len(shared.cluster.request("leader", "GET", f"/writes/{version}").json_object["acked_by"]) == FOLLOWERS,
+        lambda: len(cluster.request("leader", "GET", f"/writes/{version}").json_object["acked_by"]) == FOLLOWERS,
         "the slowest followers get a write too",
     )
 
 
-def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(shared: SharedCluster) -> None:
+def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(cluster: Processes) -> None:
     """This happens with the first writes after a start, when the links are new."""
-    cluster, delay_ms = shared.cluster, 4000
-    shared.configure(write_quorum=1, min_delay_ms=delay_ms, max_delay_ms=delay_ms)
+    delay_ms = 4000
+    cluster.configure(write_quorum=1, min_delay_ms=delay_ms, max_delay_ms=delay_ms)
     cluster.cut_off("leader", ["follower5"])
     wait_until(lambda: not follower(cluster, "follower5")["link"]["connected"], "the link is gone")
     last = status(cluster, "leader")["last_version"]
@@ -61,10 +61,9 @@ def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(shared
 
 
 @in_loop
-async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(shared: SharedCluster) -> None:
+async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(cluster: Processes) -> None:
     """Entries are reordered, and an older write never resurrects a deleted key."""
-    cluster = shared.cluster
-    clients = [shared.client() for _ in range(24)]
+    clients = [cluster.client() for _ in range(24)]
     newest: dict[str, Operation] = {}
 
     async def change(client: NodesClient, numbers: Iterator[int]) -> None:
@@ -77,7 +76,7 @@ async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(shared: SharedC
                 newest[op.key] = max(op, newest.get(op.key, op), key=lambda op: op.version if op.ok else 0)
 
     for quorum in (0, 1, 3, 5):
-        shared.configure(write_quorum=quorum, max_delay_ms=300)
+        cluster.configure(write_quorum=quorum, max_delay_ms=300)
         numbers = iter(range(70))
         await asyncio.gather(*(change(client, numbers) for client in clients))
         await until(lambda: len({dump(cluster, name) for name in cluster.names}) == 1, f"equal at k={quorum}")

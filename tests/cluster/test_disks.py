@@ -10,9 +10,8 @@ import pytest
 
 from retinue.cluster.local import Cluster
 from retinue.errors import ClusterError, Unreachable
-from tests.cluster.conftest import StartCluster
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import agree, dump, follower, put, status, wait_for_agreement
+from tests.clusters import Processes, StartCluster
 from tests.waiting import wait_until
 
 
@@ -44,8 +43,7 @@ def damage(cluster: Cluster, name: str) -> None:
 
 
 @pytest.mark.long
-def test_wiped_followers_come_back_as_learners_and_are_admitted(shared: SharedCluster) -> None:
-    cluster = shared.cluster
+def test_wiped_followers_come_back_as_learners_and_are_admitted(cluster: Processes) -> None:
     for number in range(50):
         put(cluster, f"key{number}", number)
     for name in ("follower2", "follower3"):
@@ -58,12 +56,12 @@ def test_wiped_followers_come_back_as_learners_and_are_admitted(shared: SharedCl
     cluster.kill("follower1")
     put(cluster, "color", "blue")
     cluster.kill("leader")
-    shared.promote("follower2")
+    cluster.promote("follower2")
     assert get(cluster, "color", "follower2") == "blue"
 
 
-def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(shared: SharedCluster) -> None:
-    cluster, followers = shared.cluster, shared.cluster.names[1:]
+def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(cluster: Processes) -> None:
+    followers = cluster.names[1:]
     put(cluster, "color", "blue")
     wait_for_agreement(cluster)
     state, epoch = dump(cluster, "follower1"), status(cluster, "follower1")["epoch"]
@@ -73,7 +71,7 @@ def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(sh
     refused = cluster.request("leader", "PUT", "/kv/color", {"value": "red"}, timeout_s=10)
     assert (refused.status, refused.json_object["outcome"]) == (503, "not_written")
     assert [(dump(cluster, name), status(cluster, name)["epoch"]) for name in followers] == [(state, epoch)] * 5
-    shared.promote("follower1")
+    cluster.promote("follower1")
     wait_until(lambda: agree(cluster), "the wiped node follows and has caught up")
     put(cluster, "color", "green", "follower1")
     wait_until(lambda: status(cluster, "leader")["voter"], "it is admitted")
@@ -100,14 +98,14 @@ def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_clust
 
 
 @pytest.mark.long
-def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(shared: SharedCluster) -> None:
-    cluster, lost = shared.cluster, ["leader", "follower4", "follower5"]
+def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(cluster: Processes) -> None:
+    lost = ["leader", "follower4", "follower5"]
     put(cluster, "kept", "blue")
     for process in [cluster.process(name) for name in lost]:
         process.kill()
 
     # Three of six nodes are enough to lead, however fresh the last write is; writes need a fourth.
-    assert shared.promote("follower1")["role"] == "leader"
+    assert cluster.promote("follower1")["role"] == "leader"
     refused = [cluster.request("follower1", "PUT", "/kv/color", {"value": "blue"})]
     refused += [cluster.request("follower1", "PATCH", "/config", {"write_quorum": quorum}) for quorum in (2, 4)]
     for response in refused:
@@ -128,7 +126,7 @@ def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(s
     refusal = cluster.request("follower1", "PUT", "/kv/color", {"value": "blue"}).json_object
     assert refusal["without_vote"] == lost
     assert "retinue promote --accept-loss" in refusal["detail"]
-    shared.promote("follower1", accept_loss=True)
+    cluster.promote("follower1", accept_loss=True)
     put(cluster, "color", "blue", "follower1")
     assert get(cluster, "kept", "follower1") == "blue"
     wait_until(lambda: all(status(cluster, name)["voter"] for name in cluster.names), "all may vote")

@@ -8,21 +8,20 @@ from collections.abc import Callable
 import pytest
 
 from retinue.checking.history import OperationOutcome
-from tests.cluster.conftest import StartCluster
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import led, put, status, verify, wait_for_agreement
 from tests.cluster.workload import Load
+from tests.clusters import Processes, StartCluster
 from tests.waiting import wait_until
 
 
 def gaps_ms(
-    shared: SharedCluster, times: int, fault: Callable[[str], object], heal: Callable[[str], object]
+    cluster: Processes, times: int, fault: Callable[[str], object], heal: Callable[[str], object]
 ) -> list[float]:
     """Fail the leader repeatedly under load, and return the times until the next acknowledged write."""
     gaps = []
-    with shared.load(clients=6) as load:
+    with cluster.workload(clients=6) as load:
         for _ in range(times):
-            leader = led(shared.cluster)
+            leader = led(cluster)
             load.wait_for_writes(30)
             fault_ms = time.monotonic() * 1000
             fault(leader)
@@ -68,42 +67,41 @@ def test_distances_survive_a_failover(start_cluster: StartCluster) -> None:
 
 
 def test_failover_when_the_leader_dies(start_cluster: StartCluster) -> None:
-    shared = SharedCluster(start_cluster(leader_returns=False))
-    gaps_ms(shared, 2, shared.cluster.kill, lambda name: shared.cluster.start([name]))
-    body = status(shared.cluster, led(shared.cluster))
+    cluster = start_cluster(leader_returns=False)
+    gaps_ms(cluster, 2, cluster.kill, lambda name: cluster.start([name]))
+    body = status(cluster, led(cluster))
     assert "it was elected" in body["leader_reason"]
     assert body["leader_changes"] > 0
-    metrics = shared.cluster.request(body["leader"], "GET", "/metrics").body.decode()
+    metrics = cluster.request(body["leader"], "GET", "/metrics").body.decode()
     assert f'retinue_leader_age_seconds{{leader="{body["leader"]}",reason="election"}}' in metrics
-    verify(shared.cluster, shared.history)
+    verify(cluster, cluster.history)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 def test_a_hundred_leaders_die(start_cluster: StartCluster) -> None:
-    shared = SharedCluster(start_cluster(leader_returns=False))
-    gaps = gaps_ms(shared, 100, shared.cluster.kill, lambda name: shared.cluster.start([name]))
+    cluster = start_cluster(leader_returns=False)
+    gaps = gaps_ms(cluster, 100, cluster.kill, lambda name: cluster.start([name]))
     assert gaps[-1] < 10_000
-    verify(shared.cluster, shared.history)
+    verify(cluster, cluster.history)
 
 
 @pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster, times: int) -> None:
     cluster = start_cluster(leader_returns=False)
-    shared = SharedCluster(cluster)
-    gaps_ms(shared, times, cluster.pause, cluster.resume)
-    gaps_ms(shared, times, cluster.cut_off, cluster.heal)
-    verify(cluster, shared.history)
+    gaps_ms(cluster, times, cluster.pause, cluster.resume)
+    gaps_ms(cluster, times, cluster.cut_off, cluster.heal)
+    verify(cluster, cluster.history)
 
 
 def test_a_promotion_leaves_no_write_in_doubt(start_cluster: StartCluster) -> None:
-    shared = SharedCluster(start_cluster(leader_returns=False))
-    with Load(shared.cluster, shared.history, "load", clients=6, retry_s=0) as load:
+    cluster = start_cluster(leader_returns=False)
+    with Load(cluster, cluster.history, "load", clients=6, retry_s=0) as load:
         for name in ("follower2", "follower5", "leader"):
-            shared.promote(name)
+            cluster.promote(name)
             load.wait_for_writes(30)
     assert [op.brief() for op in load.history if op.is_write and op.outcome is OperationOutcome.UNKNOWN] == []
-    verify(shared.cluster, shared.history)
+    verify(cluster, cluster.history)
 
 
 def test_the_configured_leader_leads_again_after_a_start(start_cluster: StartCluster) -> None:

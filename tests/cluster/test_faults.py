@@ -16,9 +16,9 @@ from retinue.checking.history import Level, OperationOutcome
 from retinue.client.exchange import Response, ResponseLost
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import taken_port
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import dump, follower, position, status, stop_cleanly, wait_for_agreement
 from tests.cluster.workload import NodesClient
+from tests.clusters import Processes
 from tests.waiting import in_loop, until, wait_until
 
 THREE = ("follower1", "follower2", "follower3")
@@ -28,8 +28,8 @@ THREE = ("follower1", "follower2", "follower3")
 
 
 @in_loop
-async def test_two_followers_may_die_and_the_third_stops_writes(shared: SharedCluster) -> None:
-    cluster, client = shared.cluster, shared.client()
+async def test_two_followers_may_die_and_the_third_stops_writes(cluster: Processes) -> None:
+    client = cluster.client()
     assert (await client.put("color")).ok
     cluster.kill("follower1")
     cluster.kill("follower2")
@@ -57,8 +57,8 @@ async def test_two_followers_may_die_and_the_third_stops_writes(shared: SharedCl
 
 
 @in_loop
-async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(shared: SharedCluster) -> None:
-    cluster, client = shared.cluster, shared.client()
+async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(cluster: Processes) -> None:
+    client = cluster.client()
     first = await client.put("paused")
     for name in THREE:
         cluster.pause(name)
@@ -87,17 +87,17 @@ async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(sh
 
 
 @in_loop
-async def test_session_reads_are_monotonic_on_any_node_under_delay(shared: SharedCluster) -> None:
-    shared.configure(write_quorum=2, max_delay_ms=40)
+async def test_session_reads_are_monotonic_on_any_node_under_delay(cluster: Processes) -> None:
+    cluster.configure(write_quorum=2, max_delay_ms=40)
 
     async def run_session(number: int) -> None:
-        rng, client = random.Random(number), shared.client()
+        rng, client = random.Random(number), cluster.client()
         for _ in range(10):
             key = f"session{rng.randrange(3)}"
             written = await client.put(key)
             assert written.ok
             for _ in range(4):
-                seen = await client.read(key, Level.SESSION, rng.choice(shared.cluster.names))
+                seen = await client.read(key, Level.SESSION, rng.choice(cluster.names))
                 assert seen.ok
                 assert seen.version >= written.version
         await client.close()
@@ -106,8 +106,8 @@ async def test_session_reads_are_monotonic_on_any_node_under_delay(shared: Share
 
 
 @in_loop
-async def test_a_session_read_waits_for_a_follower_that_is_behind(shared: SharedCluster) -> None:
-    cluster, client, other = shared.cluster, shared.client(), shared.client()
+async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: Processes) -> None:
+    client, other = cluster.client(), cluster.client()
     cluster.cut_off("leader", ["follower5"])
     written = await client.put("behind")
     reading = asyncio.create_task(client.read("behind", Level.SESSION, "follower5"))
@@ -126,9 +126,8 @@ async def test_a_session_read_waits_for_a_follower_that_is_behind(shared: Shared
 
 
 @pytest.mark.long
-def test_nodes_are_killed_and_restarted_under_load(shared: SharedCluster) -> None:
-    cluster = shared.cluster
-    with shared.load() as load:
+def test_nodes_are_killed_and_restarted_under_load(cluster: Processes) -> None:
+    with cluster.workload() as load:
         for names in (["leader"], ["leader"], cluster.names):
             load.wait_for_writes(40)
             for name in names:
@@ -142,12 +141,11 @@ def test_nodes_are_killed_and_restarted_under_load(shared: SharedCluster) -> Non
         load.wait_for_writes(40)
 
 
-def test_leadership_transfers_under_load(shared: SharedCluster) -> None:
-    cluster = shared.cluster
-    with shared.load() as load:
+def test_leadership_transfers_under_load(cluster: Processes) -> None:
+    with cluster.workload() as load:
         load.wait_for_writes(40)
         cluster.kill("leader")
-        promoted = shared.promote("follower2")
+        promoted = cluster.promote("follower2")
         assert (promoted["node"], promoted["role"]) == ("follower2", "leader")
         load.wait_for_writes(40)
         logged_before = len(cluster.log_file("leader").read_bytes())
@@ -158,7 +156,7 @@ def test_leadership_transfers_under_load(shared: SharedCluster) -> None:
         assert (refused.status, refused.json_object["leader"]) == (403, cluster.url("follower2"))
         for name in ("follower3", "leader", "follower5"):
             load.wait_for_writes(40)
-            shared.promote(name)
+            cluster.promote(name)
         load.wait_for_writes(40)
         cluster.kill("follower5")
         cluster.start(["follower5"])
@@ -169,8 +167,8 @@ def test_leadership_transfers_under_load(shared: SharedCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(shared: SharedCluster) -> None:
-    cluster, left = shared.cluster, ("follower1", "follower2")
+def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: Processes) -> None:
+    left = ("follower1", "follower2")
     for name in ("leader", "follower3", "follower4", "follower5"):
         cluster.kill(name)
     before = [(status(cluster, name)["epoch"], dump(cluster, name)) for name in left]
@@ -178,7 +176,7 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(shared: S
     assert (refused.status, refused.json_object["acks"], refused.json_object["required_quorum"]) == (503, 2, 3)
     assert [(status(cluster, name)["epoch"], dump(cluster, name)) for name in left] == before
     assert [status(cluster, name)["role"] for name in left] == ["follower"] * 2
-    assert shared.promote("follower1", accept_loss=True)["node"] == "follower1"
+    assert cluster.promote("follower1", accept_loss=True)["node"] == "follower1"
     assert cluster.request("follower1", "PUT", "/kv/few", {"value": "red"}).status == 503
     cluster.start(["follower3", "follower4"])
     wait_until(
@@ -188,22 +186,22 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(shared: S
 
 
 @in_loop
-async def test_a_leader_deposed_while_paused_serves_no_stale_read(shared: SharedCluster) -> None:
+async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: Processes) -> None:
     async def read_strongly(client: NodesClient) -> Response | None:
         try:
             return await client.request("leader", "GET", "/kv/slept?read=strong&timeout_ms=3000")
         except ResponseLost:
             return None
 
-    cluster, client, sleeper, successor = shared.cluster, shared.client(), shared.client(), shared.client("follower1")
+    client, sleeper, successor = cluster.client(), cluster.client(), cluster.client("follower1")
     old = await client.put("slept")
     assert (await sleeper.read("slept")).observed == old.value
     cluster.pause("leader")
-    readers = [shared.client() for _ in range(8)]
+    readers = [cluster.client() for _ in range(8)]
     reads = [asyncio.create_task(read_strongly(reader)) for reader in readers]
     lost = asyncio.create_task(sleeper.put("slept"))
     await asyncio.sleep(0.1)
-    await asyncio.to_thread(shared.promote, "follower1")
+    await asyncio.to_thread(cluster.promote, "follower1")
     new = await successor.put("slept")
     assert new.ok
     cluster.resume("leader")
@@ -219,13 +217,12 @@ async def test_a_leader_deposed_while_paused_serves_no_stale_read(shared: Shared
 
 
 @in_loop
-async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(shared: SharedCluster) -> None:
-    cluster = shared.cluster
+async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(cluster: Processes) -> None:
     cluster.cut_off("leader")
-    waiting = [shared.client() for _ in range(4)]
+    waiting = [cluster.client() for _ in range(4)]
     pending = [asyncio.create_task(client.put(f"pending{client.name}")) for client in waiting]
     await until(lambda: status(cluster, "leader")["pending_writes"] == 4, "all have a version")
-    await asyncio.to_thread(shared.promote, "follower1")
+    await asyncio.to_thread(cluster.promote, "follower1")
     cluster.heal("leader")
     assert {(await task).outcome for task in pending} == {OperationOutcome.UNKNOWN}
     for client in waiting:
@@ -235,12 +232,11 @@ async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(shared: Sha
 # --- the write quorum changes ---
 
 
-def test_the_quorum_is_changed_under_load_and_survives_the_leader(shared: SharedCluster) -> None:
-    cluster = shared.cluster
-    with shared.load() as load:
+def test_the_quorum_is_changed_under_load_and_survives_the_leader(cluster: Processes) -> None:
+    with cluster.workload() as load:
         for quorum in (5, 0, 2):
             load.wait_for_writes(30)
-            shared.configure(write_quorum=quorum)
+            cluster.configure(write_quorum=quorum)
             receipt = cluster.request("leader", "PUT", "/kv/own", {"value": quorum}).checked().json_object
             assert receipt["required_quorum"] == quorum
             assert receipt["acks"] >= quorum
@@ -250,7 +246,7 @@ def test_the_quorum_is_changed_under_load_and_survives_the_leader(shared: Shared
         refused = cluster.request("follower1", "POST", "/promote?timeout_ms=500", {}, timeout_s=15)
         assert refused.json_object["required_quorum"] == 4, "a smaller write quorum needs more nodes for a take-over"
         cluster.start(["follower4"])
-        shared.promote("follower1")
+        cluster.promote("follower1")
         load.wait_for_writes(20)
 
 
@@ -268,10 +264,9 @@ def processes_of(cluster: Cluster) -> list[int]:
 
 
 @pytest.mark.long
-def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(shared: SharedCluster) -> None:
-    cluster = shared.cluster
+def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(cluster: Processes) -> None:
     assert len(processes_of(cluster)) == 6
-    with shared.load() as load, closing(socket.create_connection(("127.0.0.1", cluster.ports[0]))) as idle:
+    with cluster.workload() as load, closing(socket.create_connection(("127.0.0.1", cluster.ports[0]))) as idle:
         idle.sendall(b"GET /health HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
         assert idle.recv(4096).startswith(b"HTTP/1.1 200")
         load.wait_for_writes(50)

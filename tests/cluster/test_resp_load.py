@@ -21,10 +21,9 @@ from retinue.lab.targets.opening import Where
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.verify import verify
 from retinue.settings import RESP_PORT_OFFSET
-from tests.cluster.conftest import StartCluster
-from tests.cluster.shared import SharedCluster
 from tests.cluster.verification import follower, wait_for_agreement
 from tests.cluster.workload import Load
+from tests.clusters import Processes, StartCluster
 from tests.waiting import wait_until
 
 CONNECTIONS = 32
@@ -114,9 +113,8 @@ def check(cluster: Cluster, load: RespLoad) -> None:
 
 
 @pytest.mark.long
-def test_a_follower_is_frozen_under_full_load_and_catches_up(shared: SharedCluster) -> None:
+def test_a_follower_is_frozen_under_full_load_and_catches_up(cluster: Processes) -> None:
     """The leader drops the link, and buffers nothing for it."""
-    cluster = shared.cluster
     with RespLoad(cluster, "frozen") as load:
         load.wait_for_writes(1000)
         leader = psutil.Process(cluster.pid("leader"))
@@ -150,8 +148,8 @@ def kill_all_under_load(cluster: Cluster, times: int, pipeline: int) -> None:
     check(cluster, load)
 
 
-def test_all_nodes_are_killed_under_full_load(shared: SharedCluster) -> None:
-    kill_all_under_load(shared.cluster, 1, 16)
+def test_all_nodes_are_killed_under_full_load(cluster: Processes) -> None:
+    kill_all_under_load(cluster, 1, 16)
 
 
 @pytest.mark.long

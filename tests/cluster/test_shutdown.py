@@ -6,9 +6,9 @@ import pytest
 
 from retinue import cli
 from retinue.checking.history import Operation, OperationOutcome
-from tests.cluster.conftest import StartCluster
 from tests.cluster.verification import led, status, verify
 from tests.cluster.workload import Load
+from tests.clusters import StartCluster
 from tests.waiting import wait_until
 
 

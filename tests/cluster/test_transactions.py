@@ -178,22 +178,22 @@ def read_reply(connection):
         return refused
 
 
-def run_and_check(shared, prefix, max_delay_ms, faults, writes):
-    cluster, workload = shared.cluster, Workload(shared.cluster, prefix)
+def run_and_check(cluster, prefix, max_delay_ms, faults, writes):
+    workload = Workload(cluster, prefix)
     since = status(cluster, "leader")["trusted"]
     with ThreadPoolExecutor(5) as pool:
         clients = [pool.submit(workload.run_redis_client, seed) for seed in range(4)]
         clients.append(pool.submit(workload.run_http_client, 0))
         try:
             for _ in range(faults):
-                shared.configure(max_delay_ms=max_delay_ms)
+                cluster.configure(max_delay_ms=max_delay_ms)
                 cluster.pause("follower1")
                 workload.wait_for_writes(writes // 4)
                 cluster.kill("follower2")
                 workload.wait_for_writes(writes // 4)
                 cluster.kill("leader")
-                shared.heal()
-            shared.configure(max_delay_ms=max_delay_ms)
+                cluster.heal_all()
+            cluster.configure(max_delay_ms=max_delay_ms)
             workload.wait_for_writes(writes)
         finally:
             workload.stopped.set()
@@ -213,12 +213,12 @@ def run_and_check(shared, prefix, max_delay_ms, faults, writes):
         pytest.param(0, 1, 400, marks=pytest.mark.long),
     ],
 )
-def test_the_history_is_linearizable_across_keys_and_a_watch_replays_it(shared, max_delay_ms, faults, writes):
-    run_and_check(shared, f"short{max_delay_ms}-{faults}/", max_delay_ms, faults, writes)
+def test_the_history_is_linearizable_across_keys_and_a_watch_replays_it(cluster, max_delay_ms, faults, writes):
+    run_and_check(cluster, f"short{max_delay_ms}-{faults}/", max_delay_ms, faults, writes)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("max_delay_ms", [0, 5, 40])
-def test_the_same_through_many_crashes(shared, max_delay_ms):
-    run_and_check(shared, f"long{max_delay_ms}/", max_delay_ms, 8, 1000)
+def test_the_same_through_many_crashes(cluster, max_delay_ms):
+    run_and_check(cluster, f"long{max_delay_ms}/", max_delay_ms, 8, 1000)

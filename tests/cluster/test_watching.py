@@ -19,9 +19,9 @@ from retinue.client.asynchronous import AsyncClient
 from retinue.client.pool import Pools
 from retinue.cluster.local import Cluster
 from retinue.storage.store import Store
-from tests.cluster.conftest import StartCluster
 from tests.cluster.verification import put, status, stop_cleanly, wait_for_agreement
 from tests.cluster.workload import Load
+from tests.clusters import StartCluster
 from tests.waiting import in_loop
 
 Changes = list[tuple[int, str, Any]]

@@ -14,6 +14,9 @@ from retinue.errors import RetinueError
 from retinue.storage.store import Store
 from tests.waiting import wait_until
 
+POLL_S = 0.05
+"""The pause between polls that ask every node for its status."""
+
 
 def status(cluster: Cluster, name: str) -> dict[str, Any]:
     """`GET /status` of a node."""
@@ -55,7 +58,7 @@ def agree(cluster: Cluster, names: Sequence[str] | None = None) -> bool:
 def wait_for_agreement(cluster: Cluster, timeout_s: float = 20, names: Sequence[str] | None = None) -> float:
     """Wait until these nodes have identical dumps, and return the seconds taken."""
     names = names or cluster.names
-    took_s = wait_until(lambda: agree(cluster, names), f"{', '.join(names)} agree", timeout_s)
+    took_s = wait_until(lambda: agree(cluster, names), f"{', '.join(names)} agree", timeout_s, POLL_S)
     assert len({dump(cluster, name) for name in names}) == 1
     return took_s
 
@@ -118,5 +121,5 @@ def led(cluster: Cluster) -> str:
             return False
         return cluster.request(name, "GET", "/leader").status == 200
 
-    wait_until(agreed, "all nodes follow one leader", 60)
+    wait_until(agreed, "all nodes follow one leader", 60, POLL_S)
     return str(leaders.pop())

@@ -30,7 +30,7 @@ def fate_of(error: RetinueError) -> OperationOutcome:
     return OperationOutcome.UNKNOWN if error.outcome == UNKNOWN else OperationOutcome.FAILED
 
 
-class Nodes:
+class HttpEndpoint:
     """Real nodes behind a recording client. An `AsyncClient` finds the leader; session reads go to any node.
 
     The client knows the nodes `named`, and retries for `retry_s` seconds.
@@ -111,16 +111,16 @@ class NodesClient(RecordingClient):
     def __init__(
         self, name: str, cluster: Cluster, history: list[Operation], named: Sequence[str], retry_s: float = 0
     ) -> None:
-        self._nodes = Nodes(cluster, named, retry_s)
-        super().__init__(name, self._nodes, history)
+        self._http = HttpEndpoint(cluster, named, retry_s)
+        super().__init__(name, self._http, history)
 
     async def request(self, node: str, method: str, path: str, body: object = None) -> Response:
         """Any other request; not recorded."""
-        return await self._nodes.request(node, method, path, body)
+        return await self._http.request(node, method, path, body)
 
     async def close(self) -> None:
         """Close the connections."""
-        await self._nodes.close()
+        await self._http.close()
 
 
 class Load:
