@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -20,7 +19,9 @@ import pytest
 from retinue import Client
 from retinue.backup.format import Encoder
 from retinue.backup.saving import save
+from retinue.cli import main
 from retinue.cluster.local import Cluster
+from retinue.cluster.processes import RETINUE
 from retinue.core.entries import Row
 from retinue.errors import ConditionFailed, NoQuorum, NotServing
 from tests.serving import ports_in_a_row
@@ -30,40 +31,35 @@ VALUES = {"number": 220, "digits": "220", "object": {"a": [None, 1.5]}, "bytes":
 GAUGE = "retinue_last_backup_timestamp_seconds"
 
 
-class Machine:
-    """A directory with a local cluster of three nodes."""
+@pytest.fixture
+def run(capsys):
+    """Runs a subcommand, and returns its JSON."""
 
-    def __init__(self, directory: Path) -> None:
-        self.directory, port = directory, ports_in_a_row(3)
-        self.cluster = Cluster(directory / "data", range(port, port + 3), {"write_quorum": "1"})
-        self.urls = [self.cluster.url(name) for name in self.cluster.names]
-        self._environment = {"DATA_DIR": "data", "PORT": str(port), "FOLLOWER_COUNT": "2", "WRITE_QUORUM": "1"}
+    def run(*arguments: str, code: int = 0) -> dict:
+        capsys.readouterr()
+        assert main([*arguments, "--json"]) == code, capsys.readouterr()
+        return json.loads(capsys.readouterr().out)
 
-    def run(self, *arguments: str, code: int = 0, stdin: bytes = b"") -> dict:
-        done = subprocess.run(
-            [sys.executable, "-m", "retinue", *arguments, "--json"],
-            cwd=self.directory,
-            env=os.environ | self._environment,
-            input=stdin,
-            capture_output=True,
-            check=False,
-        )
-        assert done.returncode == code, done.stderr
-        return json.loads(done.stdout)
-
-    def last_backup_s(self) -> float:
-        lines = self.cluster.request("leader", "GET", "/metrics").body.decode().splitlines()
-        return next(float(line.split()[1]) for line in lines if line.startswith(GAUGE))
+    return run
 
 
 @pytest.fixture
-def machine(tmp_path: Path) -> Iterator[Machine]:
-    made = Machine(tmp_path)
-    yield made
-    made.run("stop")
+def cluster(tmp_path: Path, monkeypatch) -> Iterator[Cluster]:
+    """The local cluster of the current directory. It has three nodes, and is not started."""
+    port = ports_in_a_row(3)
+    monkeypatch.chdir(tmp_path)
+    for name, text in {"DATA_DIR": "data", "PORT": str(port), "FOLLOWER_COUNT": "2", "WRITE_QUORUM": "1"}.items():
+        monkeypatch.setenv(name, text)
+    yield Cluster(tmp_path / "data", range(port, port + 3), {"write_quorum": "1"})
+    assert main(["stop"]) == 0
 
 
-def backup_under_load(machine: Machine, client: Client) -> tuple[dict, int]:
+def last_backup_s(cluster: Cluster) -> float:
+    lines = cluster.request("leader", "GET", "/metrics").body.decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(GAUGE))
+
+
+def backup_under_load(run, client: Client) -> tuple[dict, int]:
     """Back up while batches give 20 keys one rising number. Returns the result and the last number before it began."""
     acknowledged, done = [], threading.Event()
 
@@ -77,31 +73,33 @@ def backup_under_load(machine: Machine, client: Client) -> tuple[dict, int]:
         try:
             wait_until(lambda: len(acknowledged) > 5)
             before = acknowledged[-1]
-            return machine.run("backup", "shop.jsonl.gz"), before
+            return run("backup", "shop.jsonl.gz"), before
         finally:
             done.set()
             load.result()
 
 
-def test_backup_under_load_delete_everything_restore(machine: Machine) -> None:
-    cluster, file = machine.cluster, machine.directory / "shop.jsonl.gz"
+def test_backup_under_load_delete_everything_restore(cluster: Cluster, run) -> None:
+    file = Path("shop.jsonl.gz")
     cluster.start()
-    with Client(machine.urls) as client:
+    with Client([*map(cluster.url, cluster.names)]) as client:
         for start in range(0, 20_000, 1000):  # Enough for a table in shards, and a stream of many chunks.
             client.batch({f"many/{index}": index for index in range(start, start + 1000)})
         client.batch(VALUES, ttl=3600)
         expires_ms = client.get("number").expires_ms
-        assert machine.last_backup_s() == 0
-        saved, acknowledged = backup_under_load(machine, client)
+        assert last_backup_s(cluster) == 0
+        saved, acknowledged = backup_under_load(run, client)
         old = client.put("late", 1)
-        assert machine.last_backup_s() == saved["taken_ms"] / 1000
+        assert last_backup_s(cluster) == saved["taken_ms"] / 1000
         assert file.stat().st_mode & 0o777 == 0o600
-        assert "never overwrites" in machine.run("restore", file.name, code=2)["detail"]
+        assert "never overwrites" in run("restore", file.name, code=2)["detail"]
         cluster.stop()
         shutil.rmtree(cluster.data_dir)
 
-        assert "truncated" in machine.run("restore", "-", stdin=file.read_bytes()[:-100], code=1)["detail"]
-        restored = machine.run("restore", file.name)
+        cut = file.read_bytes()[:-100]
+        piped = subprocess.run([*RETINUE, "restore", "-", "--json"], input=cut, capture_output=True, check=False)
+        assert (piped.returncode, "truncated" in json.loads(piped.stdout)["detail"]) == (1, True)
+        restored = run("restore", file.name)
         assert restored["keys"] == saved["keys"] == 20_025
         for key, value in VALUES.items():
             found = client.get(key)
@@ -129,8 +127,8 @@ def assert_old_versions_are_refused(cluster: Cluster, session: str, version: int
         assert {path: cluster.request(name, "GET", path).status for path in statuses} == statuses
 
 
-def test_without_a_quorum_only_a_stale_backup_works(machine: Machine) -> None:
-    cluster, file = machine.cluster, machine.directory / "b.jsonl"
+def test_without_a_quorum_only_a_stale_backup_works(cluster: Cluster, run) -> None:
+    file = Path("b.jsonl")
     cluster.start()
     receipt = cluster.request("leader", "PUT", "/kv/k", {"value": 1}).json_object
     assert cluster.request("follower1", "GET", "/backup").status == 403
@@ -138,28 +136,29 @@ def test_without_a_quorum_only_a_stale_backup_works(machine: Machine) -> None:
         b'"key":"k"' in cluster.request("follower1", "GET", f"/backup?read=local&min_version={receipt['session']}").body
     )
     assert cluster.request("leader", "HEAD", "/backup").status == 200
-    assert machine.last_backup_s() == 0
+    assert last_backup_s(cluster) == 0
     assert cluster.request("leader", "GET", "/kv/k?min_version=34.1163").status == 409, "a session of another cluster"
     cluster.kill("follower1")
     cluster.kill("follower2")
     file.write_text("the earlier backup")
-    with Client(machine.urls[0], retry=False) as client, pytest.raises((NotServing, NoQuorum)):
+    with Client(cluster.url("leader"), retry=False) as client, pytest.raises((NotServing, NoQuorum)):
         save(client, file)
     assert file.read_text() == "the earlier backup"
-    saved = machine.run("backup", "--stale", file.name)
+    saved = run("backup", "--stale", file.name)
     assert saved["keys"] == 1
-    assert sorted(each.name for each in machine.directory.iterdir()) == [file.name, "data"]
+    assert sorted(each.name for each in Path().iterdir()) == [file.name, "data"]
     cluster.stop()
     cluster.start()
-    assert machine.last_backup_s() == saved["taken_ms"] / 1000
+    assert last_backup_s(cluster) == saved["taken_ms"] / 1000
 
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_a_million_keys(machine: Machine) -> None:
-    """Prints the durations; run it with `-s`."""
+@pytest.mark.usefixtures("cluster")
+def test_a_million_keys(run, capsys) -> None:
+    """Prints the durations."""
     encoder = Encoder()
-    with gzip.open(machine.directory / "made.gz", "wb", 1) as made:
+    with gzip.open(Path("made.gz"), "wb", 1) as made:
         made.write(encoder.header("c", 1, 1, "leader"))
         for start in range(0, 1_000_000, 1000):
             rows = {f"user/{i}": Row(1, 0, os.urandom(50).hex().encode()) for i in range(start, start + 1000)}
@@ -167,5 +166,6 @@ def test_a_million_keys(machine: Machine) -> None:
         made.write(encoder.trailer())
     for arguments in (("restore", "made.gz"), ("backup", "saved.gz"), ("backup", "--check", "saved.gz")):
         began_s = time.monotonic()
-        assert machine.run(*arguments)["keys"] == 1_000_000
-        print(f"{' '.join(arguments)}: {time.monotonic() - began_s:.1f} s")
+        assert run(*arguments)["keys"] == 1_000_000
+        with capsys.disabled():
+            print(f"{' '.join(arguments)}: {time.monotonic() - began_s:.1f} s")

@@ -22,7 +22,6 @@ from retinue.cli import main
 from retinue.cluster.processes import RETINUE
 from retinue.settings import RESP_PORT_OFFSET, Settings
 from tests.backup.test_interrupted import options  # noqa: F401
-from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_starting import advice
 from tests.resp.psync import REDIS, VALKEY, everything, external_server, port_of
 from tests.serving import ports_in_a_row

@@ -14,12 +14,9 @@ from retinue import Client
 from retinue.cli import main
 from retinue.cluster.local import Cluster
 from retinue.cluster.processes import RETINUE
-from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_starting import advice
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
-
-# ruff: noqa: F811
 
 BACKUP = Path(__file__).with_name("format1.jsonl")
 KEYS = 7

@@ -59,4 +59,4 @@ def healed(live: Live) -> Iterator[Live]:
     cluster.start()
     for name in cluster.names:
         cluster.heal(name)
-    wait_until(lambda: cluster.leader() == "leader" and live.writes(), "the cluster is healthy")
+    wait_until(lambda: cluster.leader() == "leader" and live.writes(), "the cluster is healthy", poll_s=0.1)

@@ -31,6 +31,10 @@ def current_config(live: Live) -> dict[str, Any]:
     return {name: config[name] for name in ("write_quorum", "min_delay_ms", "max_delay_ms", "links")}
 
 
+def wait_for_config(live: Live, expected: dict[str, Any], what: str) -> None:
+    wait_until(lambda: expected.items() <= current_config(live).items(), what, poll_s=0.2)
+
+
 def change(live: Live, patch: dict[str, Any]) -> None:
     live("PATCH", "/config", patch).checked()
 
@@ -41,7 +45,7 @@ def outlast_the_grace(page: Watching) -> None:
 
 
 def test_the_original_config_is_restored_after_the_last_page_closes(live: Live) -> None:
-    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    wait_for_config(live, {"write_quorum": 2}, "earlier tests are over")
     original = current_config(live)
     with live.watching() as second:
         with live.watching():
@@ -52,34 +56,34 @@ def test_the_original_config_is_restored_after_the_last_page_closes(live: Live) 
         outlast_the_grace(loaded_again)
         assert current_config(live)["write_quorum"] == 3
         assert "follower1" in current_config(live)["links"]
-    wait_until(lambda: current_config(live) == original, "nobody watches any more")
+    wait_for_config(live, original, "nobody watches any more")
 
 
 def test_link_overrides_are_restored_exactly(live: Live) -> None:
-    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    wait_for_config(live, {"write_quorum": 2}, "earlier tests are over")
     live.cluster.request("leader", "PATCH", "/config", {"links": {"follower1": {"max_ms": 3}}}).checked()
     original = current_config(live)
     with live.watching():
         change(live, STORY)
         assert current_config(live) != original
-    wait_until(lambda: current_config(live) == original, "nobody watches any more")
+    wait_for_config(live, original, "nobody watches any more")
     live.cluster.request("leader", "PATCH", "/config", {"links": None}).checked()
 
 
 def test_a_hidden_page_gets_its_config_back_on_resume(live: Live) -> None:
-    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    wait_for_config(live, {"write_quorum": 2}, "earlier tests are over")
     original = current_config(live)
     with live.watching():
         change(live, STORY)
         played = current_config(live)
-    wait_until(lambda: current_config(live) == original, "nobody watches any more")
+    wait_for_config(live, original, "nobody watches any more")
     with live.watching():
         assert current_config(live) == original, "a new page changes nothing"
     with closing(Watching(live.record.port, resumes=True)):
         assert current_config(live) == original, "nor does one without the token"
     with closing(Watching(live.record.port, live.record.token, resumes=True)):
         assert current_config(live) == played
-    wait_until(lambda: current_config(live) == original, "it has gone for good")
+    wait_for_config(live, original, "it has gone for good")
 
 
 @in_loop
@@ -103,20 +107,20 @@ async def test_a_restore_that_falls_due_during_a_resume_does_not_undo_it(start_l
 
 def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> None:
     """A change of the write quorum needs the old quorum."""
-    wait_until(lambda: current_config(healed)["write_quorum"] == 2, "earlier tests are over")
+    wait_for_config(healed, {"write_quorum": 2}, "earlier tests are over")
     original = current_config(healed)
     with healed.watching():
         change(healed, OTHER_STORY)
         healed.action("follower2", "kill")
-    wait_until(lambda: current_config(healed) == original | {"write_quorum": 3}, "the network is restored")
+    wait_for_config(healed, original | {"write_quorum": 3}, "the network is restored")
     healed.action("follower2", "start")
-    wait_until(lambda: current_config(healed) == original, "the quorum is restored")
+    wait_for_config(healed, original, "the quorum is restored")
 
 
 @pytest.mark.long
 def test_the_restore_waits_for_a_leader(healed: Live) -> None:
     """A remaining follower reports the write quorum of its settings, not the cluster's current one."""
-    wait_until(lambda: current_config(healed)["write_quorum"] == 2, "earlier tests are over")
+    wait_for_config(healed, {"write_quorum": 2}, "earlier tests are over")
     with healed.watching():
         change(healed, {"write_quorum": 1})
         for name in ("leader", "follower1", "follower2"):
@@ -131,7 +135,7 @@ def test_the_restore_waits_for_a_leader(healed: Live) -> None:
 
 
 def test_a_dashboard_restores_the_config_before_it_stops(live: Live) -> None:
-    wait_until(lambda: current_config(live)["write_quorum"] == 2, "earlier tests are over")
+    wait_for_config(live, {"write_quorum": 2}, "earlier tests are over")
     original = current_config(live)
     urls = ",".join(live.cluster.url(name) for name in live.cluster.names)
     with dashboard("--url", urls, "--port", str(free_ports(1)[0])) as (port, token), closing(Client(port)) as client:

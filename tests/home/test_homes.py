@@ -24,6 +24,8 @@ from retinue.home.files import Home
 from tests.clusters import machines  # noqa: F401
 from tests.waiting import wait_until
 
+# ruff: noqa: F811
+
 
 def assert_that_output_has_the_operators_names(machines) -> None:
     """b takes over from a, and hands back."""

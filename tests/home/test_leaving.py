@@ -10,14 +10,12 @@ import pytest
 
 from retinue.cli import leaving
 from retinue.home import addresses, aside, joining, process
-from tests.home.test_homes import machines  # noqa: F401
-
-# ruff: noqa: F811
 
 
 def three(machines) -> None:
     ticket = machines.create("a", "init").split()[-1]
-    assert [done.stderr for done in machines.join_at_once(ticket, "b", "c") if done.returncode] == []
+    for name in "bc":
+        machines.create(name, "join", ticket)
     machines.run("a", "put", "color", "blue")
 
 

@@ -18,10 +18,7 @@ from retinue.cluster.processes import RETINUE
 from retinue.errors import DataDirError
 from retinue.home import files, process, systemd
 from retinue.home.files import Home, Identity
-from tests.home.test_homes import machines  # noqa: F401
 from tests.waiting import wait_until
-
-# ruff: noqa: F811
 
 
 def isolated(folder: Path, script: str) -> str:

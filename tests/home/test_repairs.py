@@ -25,12 +25,9 @@ from retinue.home import addresses, founding, process, recovering
 from retinue.home.files import Home
 from retinue.storage.directory import connect_sqlite
 from retinue.storage.store import Store
-from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_leaving import three
 from tests.releases.recorded import source_of
 from tests.waiting import wait_until
-
-# ruff: noqa: F811
 
 
 def status(machines, name: str) -> dict:
@@ -74,7 +71,7 @@ def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(mach
         # Out of reach of the new cluster, the old one forms again. The client does not go back to it.
         machines.kill("c"), machines.kill("d")
         machines.run("a", "start"), machines.run("b", "start")
-        wait_until(lambda: status(machines, "a")["writable"] or status(machines, "b")["writable"], "a leader", 60)
+        wait_until(lambda: status(machines, "a")["writable"] or status(machines, "b")["writable"], "a leader", 60, 0.2)
         client._router.timeout_s = 1
         for operation in (lambda: client.put("split", 1), lambda: client.get("color")):
             with pytest.raises(RetinueError) as refused:
@@ -83,7 +80,7 @@ def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(mach
         machines.run("a", "get", "split", code=3)
 
     machines.run("c", "start")
-    wait_until(lambda: {status(machines, name)["shut_out"] for name in "ab"} == {"superseded"}, "a and b stop", 60)
+    wait_until(lambda: {status(machines, name)["shut_out"] for name in "ab"} == {"superseded"}, "a and b stop", 60, 0.2)
     assert "leave --force" in findings(machines, "a")["machine"]["cures"][0]["steps"][0]["command"]
     assert "has been recovered already" in machines.run("a", "recover", "--yes", code=1)
     assert "has not joined: run `retinue leave" in machines.create("a", "join", ticket, code=1)

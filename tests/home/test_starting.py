@@ -12,10 +12,7 @@ import pytest
 from retinue.cli import main
 from retinue.cluster.processes import RETINUE
 from retinue.home import process
-from tests.home.test_homes import machines  # noqa: F401
 from tests.waiting import wait_until
-
-# ruff: noqa: F811
 
 
 def advice(message: str, beginning: str) -> list[str]:

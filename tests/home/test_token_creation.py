@@ -12,11 +12,8 @@ import pytest
 from retinue import Client, tokens
 from retinue.cli import main
 from retinue.cluster.processes import RETINUE
-from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_starting import advice
 from tests.waiting import wait_until
-
-# ruff: noqa: F811
 
 CREATE = ("token", "create", "--role", "write", "--name", "app")
 

@@ -12,7 +12,6 @@ from retinue.errors import Unreachable
 from retinue.home import addresses, founding, joining, process
 from retinue.node.ttl import now_ms
 from retinue.tls import secret_files
-from tests.home.test_homes import machines as machines
 from tests.waiting import wait_until
 
 

@@ -23,7 +23,6 @@ from retinue.errors import Unreachable
 from retinue.storage.store import Store
 from tests.backup.salvage.stores import DATABASE, WAL, files_in, overwritten, stored
 from tests.backup.salvage.test_damage import MANY
-from tests.home.test_homes import machines  # noqa: F401 - a fixture
 from tests.releases.recorded import unpack
 from tests.waiting import wait_until
 
@@ -90,7 +89,7 @@ def test_the_steps_bring_a_plain_node_back(capsys, monkeypatch) -> None:
         assert (client.get("before").value, client.get("hit"), client.get("after").value) == ("kept", None, "kept")
 
 
-def test_the_steps_bring_a_home_back(machines, capsys) -> None:  # noqa: F811
+def test_the_steps_bring_a_home_back(machines, capsys) -> None:
     machines.create("a", "init")
     for key, value in VALUES.items():
         machines.run("a", "put", key, value)
