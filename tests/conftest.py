@@ -18,6 +18,7 @@ from unittest import mock
 import hypothesis
 import pytest
 
+from tests.clusters import machines, nodes, retinue_cluster, retinue_node, start_cluster  # noqa: F401 - fixtures
 from tests.fast_forward import FastForwardHost
 from tests.forking.spawning import ForkServers
 from tests.inherited import UMASK, reset_environment, reset_signals
