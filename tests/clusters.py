@@ -15,6 +15,7 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +32,8 @@ from retinue.home import process
 from retinue.home.files import Home
 from tests.cluster.verification import POLL_S, status, wait_for_agreement
 from tests.cluster.workload import Load, NodesClient
+from tests.releases.recorded import source_of
+from tests.releases.workload import connect
 from tests.serving import Host, Nodes
 from tests.waiting import wait_until
 
@@ -68,8 +71,9 @@ class Processes(Cluster):
     So every write to a key that a recording client uses must be recorded, and client and key names are never reused.
     """
 
-    def __init__(self, *arguments: Any) -> None:
+    def __init__(self, *arguments: Any, release: str = "") -> None:
         super().__init__(*arguments)
+        self._old_source = release and source_of(release, self.data_dir.parent)
         self.history: list[Operation] = []
         self._numbers = itertools.count(1)
 
@@ -88,6 +92,18 @@ class Processes(Cluster):
     def configure(self, **settings: object) -> None:
         """Change settings on the leader."""
         self.request("leader", "PATCH", "/config", settings, timeout_s=15).checked()
+
+    def redis(self, name: str, *words: object) -> object:
+        """Send one Redis command to a node."""
+        with connect(self.ports[self.names.index(name)]) as client:
+            return client.execute_command(*words)
+
+    @contextmanager
+    def old_release(self) -> Iterator[None]:
+        """The processes that start in the block run the code of `release`."""
+        with pytest.MonkeyPatch.context() as patched:
+            patched.setenv("PYTHONPATH", str(self._old_source))
+            yield
 
     def converge(self) -> None:
         """Heal the cluster and wait until all nodes have converged. No client may write meanwhile."""

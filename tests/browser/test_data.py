@@ -14,8 +14,8 @@ from retinue.lab.theory import delay_dist, latency_dist
 from retinue.live.canvas import PAINTED
 from retinue.settings import Settings
 from tests.browser.test_page import AXE
+from tests.clusters import Processes
 from tests.dashboard.test_process import dashboard
-from tests.releases.test_collections import MixedCluster
 from tests.serving import Cluster
 from tests.waiting import wait_until
 
@@ -252,7 +252,8 @@ def read_token(nodes):
 
 @pytest.mark.long
 def test_nodes_of_an_older_release_are_named(tmp_path, browser):
-    nodes = MixedCluster(tmp_path, "323a153", failover_ms="0")
+    settings = {"write_quorum": "1", "failover_ms": "0"}
+    nodes = Processes(tmp_path / "cluster", free_ports(3), settings, release="323a153")
     try:
         with nodes.old_release():
             nodes.start()

@@ -8,7 +8,7 @@ import pytest
 
 from retinue.cluster.ports import free_ports
 from tests.cluster.verification import verify
-from tests.clusters import Processes, start_cluster  # noqa: F401
+from tests.clusters import Processes
 
 
 @pytest.fixture(scope="module")

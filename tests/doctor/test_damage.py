@@ -13,10 +13,8 @@ from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.errors import ClusterError
-from tests.cluster.conftest import start_cluster  # noqa: F401
 from tests.disks.damages import flip_bit_in
 from tests.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
-from tests.home.test_homes import machines  # noqa: F401
 from tests.home.test_leaving import three
 from tests.home.test_repairs import findings
 from tests.waiting import wait_until

@@ -20,7 +20,6 @@ from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import DataLimitReached, Unreachable
-from tests.cluster.conftest import start_cluster  # noqa: F401
 from tests.releases.test_rolling_upgrade import old_source  # noqa: F401
 from tests.waiting import wait_until
 
@@ -142,7 +141,7 @@ def test_the_diagnosis_of_a_changed_report(three, doctor, check, status, setting
     assert "follower2" in message
 
 
-def test_a_store_that_refuses_writes_at_its_data_limit_is_not_called_ok(start_cluster, doctor, capsys):  # noqa: F811
+def test_a_store_that_refuses_writes_at_its_data_limit_is_not_called_ok(start_cluster, doctor, capsys):
     url = start_cluster(0, max_data_bytes=1 << 20).url("leader")
     with Client(url) as client:
         client.put("large", "x" * 990_000)
@@ -159,7 +158,7 @@ def test_a_store_that_refuses_writes_at_its_data_limit_is_not_called_ok(start_cl
     assert (code, text[:3]) == (0, "ok ")
 
 
-def test_halfway_through_a_change_of_a_setting_the_cure_goes_on_and_ends_with_the_leader(start_cluster):  # noqa: F811
+def test_halfway_through_a_change_of_a_setting_the_cure_goes_on_and_ends_with_the_leader(start_cluster):
     cluster = start_cluster(2, write_quorum=1, failover_ms=0)
     cluster.settings["value_limit_bytes"] = "4096"
     for name, remaining in ("follower1", ["follower2", "leader"]), ("follower2", ["leader"]):
@@ -191,7 +190,7 @@ def test_no_node_at_all(doctor):
     assert (code, text[:5]) == (7, "WRONG")
 
 
-def test_the_doctor_and_the_metrics_follow_member_changes(start_cluster, serve, finds):  # noqa: F811
+def test_the_doctor_and_the_metrics_follow_member_changes(start_cluster, serve, finds):
     url = start_cluster(1, write_quorum=1).url("leader")
     new = serve(free_ports(1)[0], "--role=follower", "--value-limit-bytes=4096")
     assert main(["member", "add", new, "--name", "cellar", "--url", url]) == 0
@@ -204,7 +203,7 @@ def test_the_doctor_and_the_metrics_follow_member_changes(start_cluster, serve, 
 
 
 @pytest.mark.long
-def test_a_silent_leader_a_wrong_port_a_full_disk_and_another_cluster(start_cluster, serve, finds):  # noqa: F811
+def test_a_silent_leader_a_wrong_port_a_full_disk_and_another_cluster(start_cluster, serve, finds):
     cluster = start_cluster(2, write_quorum=1)
     url = cluster.url("leader")
     cluster.stop(["follower1", "follower2"])

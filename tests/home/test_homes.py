@@ -21,10 +21,7 @@ from retinue.cluster import processes
 from retinue.errors import Conflict
 from retinue.home import addresses, joining, systemd
 from retinue.home.files import Home
-from tests.clusters import machines  # noqa: F401
 from tests.waiting import wait_until
-
-# ruff: noqa: F811
 
 
 def assert_that_output_has_the_operators_names(machines) -> None:

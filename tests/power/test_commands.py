@@ -20,9 +20,6 @@ from retinue.cluster.processes import RETINUE
 from retinue.files import delete_file, make_directory, move, replace_file, sync_tree, write_output
 from retinue.home import process
 from tests.backup.test_interrupted import BACKUP, KEYS
-from tests.home.test_homes import machines  # noqa: F401
-
-# ruff: noqa: F811
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 

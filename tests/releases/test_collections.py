@@ -7,7 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -15,90 +15,74 @@ import redis
 
 from retinue import cli
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.home.files import Home
 from retinue.tokens import operator_token, read_secret
 from tests.cluster.verification import agree, follower, put, status
+from tests.clusters import Processes
 from tests.releases.recorded import source_of
-from tests.releases.workload import connect
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize("release", ["f916ec0", pytest.param("a018815", marks=pytest.mark.long)])
 
 
-class MixedCluster(Cluster):
-    """Three nodes, each of today's code or of a release."""
+def downgrade(cluster: Processes, name: str) -> None:
+    with cluster.old_release():
+        cluster.restart(name)
 
-    def __init__(self, folder: Path, release: str, **settings: str) -> None:
-        super().__init__(folder / "cluster", free_ports(3), {"write_quorum": "1", **settings})
-        self.old_source = source_of(release, folder)
 
-    @contextmanager
-    def old_release(self) -> Iterator[None]:
-        with pytest.MonkeyPatch.context() as patched:
-            patched.setenv("PYTHONPATH", str(self.old_source))
-            yield
-
-    def downgrade(self, name: str) -> None:
-        with self.old_release():
-            self.restart(name)
-
-    def settle(self, leader: str = "leader") -> None:
-        if status(self, leader)["node_type"] != "leader":
-            self.request(leader, "POST", "/promote", {}, timeout_s=30).checked()
-        wait_until(lambda: [each["state"] for each in status(self, leader)["followers"]] == ["live", "live"])
-        wait_until(lambda: status(self, leader)["serving"])
-        put(self, "turn", leader, leader)
-        wait_until(lambda: agree(self), "all logs are equal")
-
-    def redis(self, name: str, *words: str) -> object:
-        with connect(self.ports[self.names.index(name)]) as client:
-            return client.execute_command(*words)
+def settle(cluster: Processes, leader: str = "leader") -> None:
+    if status(cluster, leader)["node_type"] != "leader":
+        cluster.request(leader, "POST", "/promote", {}, timeout_s=30).checked()
+    wait_until(lambda: [each["state"] for each in status(cluster, leader)["followers"]] == ["live", "live"])
+    wait_until(lambda: status(cluster, leader)["serving"])
+    put(cluster, "turn", leader, leader)
+    wait_until(lambda: agree(cluster), "all logs are equal")
 
 
 @pytest.fixture
-def cluster(release: str, tmp_path: Path) -> Iterator[MixedCluster]:
-    made = MixedCluster(tmp_path, release, failover_ms="0")
+def cluster(release: str, tmp_path: Path) -> Iterator[Processes]:
+    settings = {"write_quorum": "1", "failover_ms": "0"}
+    made = Processes(tmp_path / "cluster", free_ports(3), settings, release=release)
     yield made
     made.stop()
 
 
-def test_nodes_go_up_and_down_until_the_first_collection(cluster: MixedCluster) -> None:
+def test_nodes_go_up_and_down_until_the_first_collection(cluster: Processes) -> None:
     with cluster.old_release():
         cluster.start()
     cluster.restart("follower1")
-    cluster.settle()
-    cluster.settle("follower1")
+    settle(cluster)
+    settle(cluster, "follower1")
     with pytest.raises(redis.ResponseError, match="Upgrade and start leader and follower2, last seen with an older"):
         cluster.redis("follower1", "HSET", "h", "f", "v")
-    cluster.settle("follower2")
-    cluster.downgrade("follower1")
-    cluster.settle("follower1")
+    settle(cluster, "follower2")
+    downgrade(cluster, "follower1")
+    settle(cluster, "follower1")
 
     for name in "leader", "follower2":
         cluster.restart(name)
-    cluster.settle("leader")
+    settle(cluster, "leader")
     with pytest.raises(redis.ResponseError, match="Upgrade and start follower1,"):
         cluster.redis("leader", "HSET", "h", "f", "v")
     cluster.restart("follower1")
-    cluster.settle()
+    settle(cluster)
     assert cluster.redis("leader", "HSET", "h", "f", "v") == 1
 
-    cluster.settle()
+    settle(cluster)
     with pytest.raises(ClusterError, match="has format 6 and this release reads formats 3 to 5"):
-        cluster.downgrade("follower2")
+        downgrade(cluster, "follower2")
     cluster.start(["follower2"])
     assert cluster.redis("follower2", "HGET", "h", "f") == b"v"
 
 
 @pytest.mark.long
 def test_a_member_that_was_downgraded_while_down_stays_out_until_it_is_upgraded(
-    cluster: MixedCluster, capsys: pytest.CaptureFixture[str]
+    cluster: Processes, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster.start()
-    cluster.settle()
+    settle(cluster)
     cluster.stop(["follower2"])
     assert cluster.redis("leader", "HSET", "h", "f", "v") == 1
     with cluster.old_release():
@@ -113,7 +97,7 @@ def test_a_member_that_was_downgraded_while_down_stays_out_until_it_is_upgraded(
     assert all("install the newest release" in json.dumps(each["cures"]) for each in links)
 
     cluster.restart("follower2")
-    cluster.settle()
+    settle(cluster)
     assert cluster.redis("follower2", "HGET", "h", "f") == b"v"
 
 
