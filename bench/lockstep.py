@@ -96,6 +96,8 @@ class StoppableLoop(uvloop.Loop):
         self._timers, self.longest_s = None, _LINGER_S
         stopped = itertools.repeat(time.monotonic()).__next__
         vars(time).update(monotonic=stopped, perf_counter=stopped, thread_time=stopped)
+        if clock := sys.modules.get("retinue.clock"):  # Old commits lack it.
+            vars(clock).update(node_s=stopped, cpu_s=stopped)
         # Each reading of the wall clock is a millisecond later, so that renewing a TTL always changes it.
         vars(time).update(time_ns=itertools.count((int(time.time()) + 1) * 10**9, 10**6).__next__)
 

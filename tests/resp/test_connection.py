@@ -8,9 +8,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -20,9 +18,9 @@ from retinue.errors import SettingsError
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.connections.pipelines import QUEUE_LIMIT
 from retinue.resp.server import BUFFER_LIMIT_BYTES
-from tests.fast_forward import is_silent
+from tests.fast_forward import FastForwardHost, is_silent
 from tests.resp.serving import Connect, Raw, encoded
-from tests.serving import Host, Served, StartLeader
+from tests.serving import Host, Served, StartLeader, lone_leader
 from tests.waiting import wait_until
 
 # One pipeline: what is sent, and the reply without its last end of line.
@@ -117,22 +115,8 @@ def test_a_client_that_dies_does_not_disturb_others(alone: Served, connect: Conn
     wait_until(lambda: len(alone.resp.connections) == 1)
 
 
-@pytest.fixture
-def pass_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
-    """Advances the clock of Redis connections, so that a timeout can be too long for any stall of the machine."""
-    skipped_s: list[float] = []
-    clock = SimpleNamespace(monotonic=lambda: time.monotonic() + sum(skipped_s))
-    parts = [f"connections.{part}" for part in ("connection", "dispatch", "fast_path", "pipelines", "scheduler")]
-    for module in "client_state", "server", *parts:
-        monkeypatch.setattr(f"retinue.resp.{module}.time", clock)
-    monkeypatch.setattr("retinue.resp.server.SWEEP_INTERVAL_S", 0.05)
-    return skipped_s.append
-
-
-def test_a_client_that_never_reads_costs_little_and_is_closed(
-    start_leader: StartLeader, connect: Connect, pass_time: Callable[[float], None]
-) -> None:
-    served = start_leader(idle_timeout_s=300, entry_limit_bytes="3MiB")
+def test_a_client_that_never_reads_costs_little_and_is_closed(fast_forward: FastForwardHost, connect: Connect) -> None:
+    served = lone_leader(fast_forward, idle_timeout_s=300, entry_limit_bytes="3MiB")
     conn, other = connect(served), connect(served)
     conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     assert other("SET", "large", "x" * 1_000_000) == b"+OK"
@@ -158,20 +142,20 @@ def test_a_client_that_never_reads_costs_little_and_is_closed(
     wait_until(lambda: not connection.transport.is_reading())
     assert sum(map(len, served.resp.spools[connection.id])) < 13 << 20
     # The timeout starts again whenever the kernel takes more of the replies.
-    wait_until(lambda: pass_time(301) or connection.id not in served.resp.connections)
+    wait_until(lambda: fast_forward.pass_time(301) or connection.id not in served.resp.connections)
     assert refused.wait(20)
 
 
 def test_a_client_that_reads_for_longer_than_the_limit_gets_everything(
-    start_leader: StartLeader, connect: Connect
+    fast_forward: FastForwardHost, connect: Connect
 ) -> None:
-    served = start_leader(idle_timeout_s=2.5)
+    served = lone_leader(fast_forward, idle_timeout_s=250)
     conn = connect(served)
     assert conn("SET", "large", "x" * 1_000_000) == b"+OK"
     conn.send(encoded("MGET", *["large"] * 60))
     count = 0
     while count < 60_000_000:
-        time.sleep(0.1)
+        fast_forward.pass_time(10)
         chunk = conn.socket.recv(1_500_000, socket.MSG_WAITALL)
         assert chunk, f"closed after {count} bytes"
         count += len(chunk)
@@ -567,21 +551,19 @@ def test_a_request_in_the_packet_of_a_login_has_the_limits_of_its_outcome(
         assert reply_after("wrong", request).startswith(b"-ERR Protocol error: unauthenticated")
 
 
-def test_an_unauthenticated_client_is_closed(
-    start_leader: StartLeader, connect: Connect, tmp_path: Path, pass_time: Callable[[float], None]
-) -> None:
+def test_an_unauthenticated_client_is_closed(fast_forward: FastForwardHost, connect: Connect, tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     token = tokens.create(file, "read")
-    served = start_leader(token_file=file, idle_timeout_s=300)
+    served = lone_leader(fast_forward, token_file=file, idle_timeout_s=300)
     quiet, busy, known = (connect(served) for _ in range(3))
     assert known("AUTH", token) == b"+OK"
-    pass_time(200)
+    fast_forward.pass_time(200)
     assert busy("PING").startswith(b"-NOAUTH")
-    pass_time(101)
+    fast_forward.pass_time(101)
     assert busy.rest() == quiet.rest() == b""
     assert known("GET", "k") == b"$-1"
     assert known("RESET") == b"+RESET"
-    pass_time(301)
+    fast_forward.pass_time(301)
     assert known.rest() == b""
 
 

@@ -5,11 +5,11 @@ Class names and docstrings are published in `/openapi.json`.
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct
 
+from retinue import clock
 from retinue.http.keys import PAGE_DEFAULT
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, NodeRole
@@ -93,7 +93,7 @@ async def replicas(request: NodeRequest) -> Response:
         node=node.name,
         role=node.role,
         epoch=node.cluster.epoch,
-        uptime_s=round(time.monotonic() - node.started_s, 3),
+        uptime_s=round(clock.node_s() - node.started_s, 3),
         http_commands=app.http_commands(),
         redis_commands=app.redis_commands(),
         item=item,

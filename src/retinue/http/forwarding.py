@@ -7,13 +7,13 @@ never retried, and never forwarded a second time. It is `not_written` only if no
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
 from starlette.responses import Response
 
+from retinue import clock
 from retinue.client import exchange
 from retinue.client.exchange import NotSent, ResponseLost, parse_address
 from retinue.client.pool import CONNECT_TIMEOUT_S, Pool
@@ -145,7 +145,7 @@ class Forwarder:
         """Send with a timeout that waits during the leader's long steps, unless the caller has chosen a short one."""
         if timeout_s <= CONNECT_TIMEOUT_S:  # Only the pool knows whether it has sent anything by then.
             return await send(timeout_s)
-        deadline_ms = (time.monotonic() + timeout_s) * 1000
+        deadline_ms = (clock.node_s() + timeout_s) * 1000
         sending = asyncio.create_task(self._once_connected(send))
         try:
             await asyncio.wait([sending], timeout=timeout_s)

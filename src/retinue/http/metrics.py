@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator
@@ -13,6 +12,7 @@ from prometheus_client import CollectorRegistry, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.registry import Collector
 
+from retinue import clock
 from retinue.node.refusals import CONNECTION_LIMIT, REASONS
 from retinue.node.status.reports import cluster_status
 from retinue.status import FollowerStatus, Status, descriptions
@@ -109,7 +109,7 @@ class NodeGauges(Collector):
             labels=["leader", "reason"],
         )
         if leaders.leader is not None:
-            age.add_metric([leaders.leader, cluster.led_by], time.monotonic() - leaders.since_s)
+            age.add_metric([leaders.leader, cluster.led_by], clock.node_s() - leaders.since_s)
         yield age
         missing = GaugeMetricFamily(
             "retinue_member_missing", "1 for a member that is unreachable while there is no leader", labels=["member"]

@@ -12,8 +12,9 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
+from retinue import clock
+
 _LIBRARY = ctypes.CDLL(None, use_errno=True)
-_TIMER_ABSOLUTE = 1  # TFD_TIMER_ABSTIME
 _TIMER_SPEC = struct.Struct("4l")  # struct itimerspec: interval and value, each in seconds and nanoseconds
 
 
@@ -21,7 +22,7 @@ class Alarm(Protocol):
     """Calls a function once for each deadline. The call may be early, so the function must check the time."""
 
     def set(self, at_s: float) -> None:
-        """Replace the deadline, in seconds of `time.monotonic`."""
+        """Replace the deadline, in seconds of `clock.node_s`."""
 
     def close(self) -> None:
         """Cancel the alarm and release its resources."""
@@ -44,9 +45,9 @@ class _TimerfdAlarm:
         loop.add_reader(self._fd, self._expired)
 
     def set(self, at_s: float) -> None:
-        # Rounded up to a nanosecond, so that the float's rounding cannot make it early.
-        seconds, nanoseconds = divmod(int(at_s * 1e9) + 1, 10**9)
-        _LIBRARY.timerfd_settime(self._fd, _TIMER_ABSOLUTE, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
+        # The delay is rounded up to a nanosecond, because a delay of 0 would disarm the timer.
+        seconds, nanoseconds = divmod(max(0, int((at_s - clock.node_s()) * 1e9)) + 1, 10**9)
+        _LIBRARY.timerfd_settime(self._fd, 0, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
 
     def close(self) -> None:
         self._loop.remove_reader(self._fd)
@@ -69,7 +70,7 @@ class _LoopAlarm:
     def set(self, at_s: float) -> None:
         self.close()
         # Rounded up: uvloop would round the last half millisecond down to nothing, and the loop would spin.
-        delay_ms = max(0, math.ceil((at_s - time.monotonic()) * 1000))
+        delay_ms = max(0, math.ceil((at_s - clock.node_s()) * 1000))
         self._handle = self._loop.call_later(delay_ms / 1000, self._wake)
 
     def close(self) -> None:

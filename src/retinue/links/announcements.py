@@ -10,10 +10,10 @@ from __future__ import annotations
 import hmac
 import socket
 import threading
-import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.core.events import FrameArriving, Received
 from retinue.core.messages import LongStep
 from retinue.links.frames import encode_frame
@@ -49,7 +49,7 @@ class Announcements:
 
     def send(self, step: LongStep) -> None:
         """Send an announcement or an end at once, unless the peer cannot use it or knows as much."""
-        link, last, now_s = self._link, self._last, time.monotonic()
+        link, last, now_s = self._link, self._last, clock.node_s()
         is_understood = (link.protocol or 0) >= LONG_STEPS_PROTOCOL
         if not is_understood or link.is_closed or self._peers.network.cut(link.peer) or step.number < last.number:
             return
@@ -84,7 +84,7 @@ class Announcements:
         """Note what the peer has announced. False if that or a later one has arrived already."""
         if step.number <= self._received_number:
             return False
-        self._received_number, self.busy_until_s = step.number, time.monotonic() + step.duration_ms / 1000
+        self._received_number, self.busy_until_s = step.number, clock.node_s() + step.duration_ms / 1000
         return True
 
     def accept_bypass(self, bypass: Bypass) -> None:

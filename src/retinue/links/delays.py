@@ -13,12 +13,12 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
+from retinue import clock
 from retinue.core.entries import Entry
 from retinue.core.messages import Append
 from retinue.links.alarms import new_alarm
@@ -34,7 +34,7 @@ Item = TypeVar("Item")
 
 
 class DeadlineTimer(Generic[Item]):
-    """A precise timer that fires each item at its deadline (seconds of `time.monotonic`), never earlier.
+    """A precise timer that fires each item at its deadline (seconds of `clock.node_s`), never earlier.
 
     `on_due` receives all items that are due at a wake-up in one call, ordered by deadline.
     """
@@ -75,7 +75,7 @@ class DeadlineTimer(Generic[Item]):
 
     def _wake(self) -> None:
         self._armed_s = math.inf
-        now_s = time.monotonic()
+        now_s = clock.node_s()
         due: list[Item] = []
         while self._heap and self._heap[0][0] <= now_s:
             due.append(heapq.heappop(self._heap)[2])
@@ -110,7 +110,7 @@ class DrawnDelays(NamedTuple):
     """The simulated delays of one entry."""
 
     since_s: float
-    """When the entry was created (`time.monotonic`)."""
+    """When the entry was created (`clock.node_s`)."""
     delays_ms: dict[str, float]
     """The delays drawn so far, by follower."""
 
@@ -146,7 +146,7 @@ class DelayedEntries:
     def send_range(self, link: Link, message: Append, drawn: Mapping[int, DrawnDelays]) -> None:
         """Send catch-up entries immediately, except those in `drawn` whose delay has not passed."""
         network, peer = self._network, link.peer
-        in_order, now_s = network.conditions(peer).in_order_delivery, time.monotonic()
+        in_order, now_s = network.conditions(peer).in_order_delivery, clock.node_s()
         head = msgspec.structs.replace(message, entries=[])
         immediate: list[Entry] = []
         deliveries: list[tuple[float, _Delivery]] = []

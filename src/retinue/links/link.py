@@ -22,6 +22,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, cast, get_args
 
+from retinue import clock
 from retinue.core.events import Received, SnapshotArriving
 from retinue.core.messages import Append, LongStep
 from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
@@ -86,7 +87,7 @@ class Link(asyncio.Protocol):
         self.secret = peers.credentials.secret
         self.opened: asyncio.Future[bool] = loop.create_future()  # the outcome of the handshake
         self.lost: asyncio.Future[None] = loop.create_future()  # resolved when the socket is closed
-        self.connected_s = self.last_received_s = time.monotonic()
+        self.connected_s = self.last_received_s = clock.node_s()
         self.round_trip_ms: float | None = None
         self.redis_port = 0
         self.acked_ping_ns = 0  # `sent_ns` of the last ping that got its pong
@@ -358,7 +359,7 @@ class Link(asyncio.Protocol):
         if self.is_closed:
             self._transport.abort()
             return
-        self.connected_s = self.last_received_s = time.monotonic()
+        self.connected_s = self.last_received_s = clock.node_s()
         self._transport.set_write_buffer_limits(high=TRANSPORT_BUFFER_BYTES)
         if address := transport.get_extra_info("peername"):
             self.remote, self.remote_port = str(address[0]), address[1]
@@ -377,7 +378,7 @@ class Link(asyncio.Protocol):
         network = self._peers.network
         cut = not network.quiet and network.cut(self.peer)
         if not cut:
-            self.last_received_s = time.monotonic()
+            self.last_received_s = clock.node_s()
             if self._reader.awaited_bytes >= LARGE_BYTES:
                 self.announcements.large_frame_arriving()
         is_held_back = network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.

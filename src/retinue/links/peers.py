@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import MappingProxyType
 
+from retinue import clock
 from retinue.core.entries import Entry, Slice
 from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
 from retinue.core.messages import (
@@ -120,7 +121,7 @@ class Peer:
         return self.refused if self.accepted is None and now_s - self.refused_s < REFUSAL_TTL_S else ""
 
     def status(self, now_s: float) -> LinkStatus:
-        """The current status; `now_s` is `time.monotonic`."""
+        """The current status; `now_s` is `clock.node_s`."""
         links = [link for link in (self.dialed, self.accepted) if link is not None]
         round_trips = [link.round_trip_ms for link in links if link.round_trip_ms is not None]
         return LinkStatus(
@@ -232,7 +233,7 @@ class Peers:
             self._delayed.close()
             raise
         self.port = self._server.sockets[0].getsockname()[1]
-        self._next_heartbeat_s = time.monotonic() + self._heartbeat_s
+        self._next_heartbeat_s = clock.node_s() + self._heartbeat_s
         self._heartbeat_handle = self._loop.call_later(self._heartbeat_s, self._heartbeat)
 
     async def stop(self) -> None:
@@ -367,7 +368,7 @@ class Peers:
         return link is not None and link.is_backed_up
 
     def replicate(self, to: list[str], message: Append, since_s: float | None = None) -> dict[str, list[float]] | None:
-        """Replicate new entries, each with its own delay per follower from `since_s` (`time.monotonic`) or from now.
+        """Replicate new entries, each with its own delay per follower from `since_s` (`clock.node_s`) or from now.
 
         Returns the drawn delays in ms, by follower and entry; `None` if no link has a simulated delay. A follower
         without a link is left out, and one without a delay has zeros. A lost entry has a delay too.
@@ -377,7 +378,7 @@ class Peers:
             peer = self._peers.get(name)
             if peer is not None and peer.dialed is not None:
                 links.append(peer.dialed)
-        return self._delayed.replicate(links, message, time.monotonic() if since_s is None else since_s)
+        return self._delayed.replicate(links, message, clock.node_s() if since_s is None else since_s)
 
     def send_range(self, to: str, message: Append, drawn: Mapping[int, DrawnDelays]) -> None:
         """Send catch-up entries to a follower. Those in `drawn` (by version) keep their delays."""
@@ -422,12 +423,12 @@ class Peers:
 
     def status(self) -> dict[str, LinkStatus]:
         """The status of every other node that is a member or has connected."""
-        own_name, now_s = self.identity().name, time.monotonic()
+        own_name, now_s = self.identity().name, clock.node_s()
         return {name: peer.status(now_s) for name, peer in self._peers.items() if name != own_name}
 
     def refusals(self) -> dict[str, str]:
         """The refusal reason for each node without a link, if there is one. Cheaper than `status`."""
-        now_s = time.monotonic()
+        now_s = clock.node_s()
         unlinked = [(name, peer) for name, peer in self._peers.items() if peer.dialed is None and peer.accepted is None]
         return {name: refusal for name, peer in unlinked if (refusal := peer.refusal(now_s))}
 
@@ -620,7 +621,7 @@ class Peers:
         self.refused.add(link.remote, reason)
         if caller in self._members:
             peer = self._peer(caller)
-            peer.refused, peer.refused_s = reason, time.monotonic()
+            peer.refused, peer.refused_s = reason, clock.node_s()
         link.refuse(reason)
 
     # --- liveness ---
@@ -631,7 +632,7 @@ class Peers:
         A heartbeat that is due within that time runs now, which saves a wake-up.
         """
         was_idle, self._is_idle = self._is_idle, idle_s > 0
-        is_due = time.monotonic() + idle_s >= self._next_heartbeat_s if self._is_idle else was_idle
+        is_due = clock.node_s() + idle_s >= self._next_heartbeat_s if self._is_idle else was_idle
         if is_due and self._server is not None:
             self._heartbeat_handle.cancel()
             self._heartbeat()
@@ -642,7 +643,7 @@ class Peers:
         if self._is_idle:
             interval_s = max(interval_s, min(IDLE_HEARTBEAT_S, self._peer_timeout_s / 3))
         self._heartbeat_handle = self._loop.call_later(interval_s, self._heartbeat)
-        now_s = time.monotonic()
+        now_s = clock.node_s()
         late_s = now_s - self._next_heartbeat_s
         self._next_heartbeat_s = now_s + interval_s
         for link in list(self._links):

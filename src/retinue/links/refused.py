@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-import time
 
+from retinue import clock
 from retinue.status import RefusedPeer
 
 REFUSAL_TTL_S = 5.0
@@ -28,7 +28,7 @@ class RefusedCallers:
 
     def add(self, host: str, reason: str) -> None:
         """Record a refusal."""
-        caller, now_s = RefusedPeer(host, reason), time.monotonic()
+        caller, now_s = RefusedPeer(host, reason), clock.node_s()
         self._expire()
         if caller in self._times:
             self._times[caller] = self._times[caller][0], now_s
@@ -49,5 +49,5 @@ class RefusedCallers:
         return [caller for caller, (first_s, last_s) in self._times.items() if last_s - first_s >= LASTING_S]
 
     def _expire(self) -> None:
-        oldest_s = time.monotonic() - REFUSAL_TTL_S
+        oldest_s = clock.node_s() - REFUSAL_TTL_S
         self._times = {caller: times for caller, times in self._times.items() if times[1] > oldest_s}

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from retinue import clock
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Reply, Result, Write
 from retinue.core.leader import Leadership
@@ -153,7 +154,7 @@ class Traces:
         """Record the acknowledgements among messages from followers."""
         if not self._awaited:
             return
-        now_ms = time.monotonic() * 1000
+        now_ms = clock.node_s() * 1000
         for each in received:
             ack, awaited = each.message, self._awaited.get(each.sender)
             if not awaited or type(ack) is not Ack or ack.epoch != self.leadership.epoch:
@@ -170,7 +171,7 @@ class Traces:
         self._chosen.pop(call_id, None)
         if started_ms is None or type(result) is not Result:
             return
-        outcome, now_ms = result.outcome, time.monotonic() * 1000
+        outcome, now_ms = result.outcome, clock.node_s() * 1000
         if outcome is Outcome.NOT_WRITTEN:
             self.tally.refused += clients if result.reason in _REFUSALS else 0
             return
@@ -196,7 +197,7 @@ class Traces:
         """Refill the trace budgets, and return the latencies since the last tick."""
         self._budget = min(self._budget + PER_TICK, BURST)
         self._mine_budget = MINE_PER_TICK
-        before_ms = time.monotonic() * 1000 - TRACE_TIMEOUT_MS
+        before_ms = clock.node_s() * 1000 - TRACE_TIMEOUT_MS
         for traces in (self._traced, *self._awaited.values()):
             for version in [version for version, trace in traces.items() if trace.sent_ms < before_ms]:
                 del traces[version]
@@ -209,7 +210,7 @@ class Traces:
 
 def wall_ms(at_ms: float) -> float:
     """Convert a time on the driver's clock to ms since 1970."""
-    return round(time.time() * 1000 - time.monotonic() * 1000 + at_ms, 2)
+    return round(time.time() * 1000 - clock.node_s() * 1000 + at_ms, 2)
 
 
 def _rounded(ms: float) -> float:

@@ -7,8 +7,8 @@ so that whatever can be pushed can be popped, recorded and put back.
 from __future__ import annotations
 
 import math
-import time
 
+from retinue import clock
 from retinue.settings import ENTRY_BYTES_MAX, ENTRY_BYTES_PER_VALUE_BYTE, KEY_LIMIT_BYTES, MIB, Settings
 
 ITEM_BYTES = 200
@@ -70,7 +70,7 @@ class StepLimits:
         size_bytes = with_envelope(size_bytes)
         is_among_largest = 2 * size_bytes > self.returnable_bytes
         if is_among_largest or size_bytes + WORKER_BYTES > min(self.value_bytes, self.batch_bytes):
-            self._returnable_until_s = time.monotonic() + JOB_S
+            self._returnable_until_s = clock.node_s() + JOB_S
         if size_bytes > self.returnable_bytes:
             self.returnable_bytes = size_bytes
             self._derive()
@@ -82,7 +82,7 @@ class StepLimits:
 
     def tick(self) -> None:
         """Return to the settings once the jobs that needed more are done."""
-        if self.returnable_bytes and time.monotonic() > self._returnable_until_s:
+        if self.returnable_bytes and clock.node_s() > self._returnable_until_s:
             self.returnable_bytes = self._inherited_bytes = 0
             self._derive()
 

@@ -6,7 +6,6 @@ import logging
 import os
 import re
 import resource
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
@@ -14,6 +13,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
+from retinue import clock
 from retinue.core.replica import Limits
 from retinue.links.handshake import LONG_STEPS_PROTOCOL, Member
 from retinue.node.allocator import Trimmer
@@ -124,7 +124,7 @@ class MemoryMonitor:
     @property
     def since_refusal_s(self) -> float | None:
         """The time since the limit last refused a write; `None` if it never has."""
-        return None if self._limit.refused_at_s is None else round(time.monotonic() - self._limit.refused_at_s, 3)
+        return None if self._limit.refused_at_s is None else round(clock.node_s() - self._limit.refused_at_s, 3)
 
     def _set_limit(self) -> None:
         driver = self._driver
@@ -147,7 +147,7 @@ class MemoryMonitor:
         if self._driver.is_loading:
             return
         data_bytes, max_bytes = self.data_bytes, self.max_data_bytes
-        self._trimmer.tick(data_bytes, time.monotonic())
+        self._trimmer.tick(data_bytes, clock.node_s())
         if data_bytes < max_bytes * REARM_FRACTION:
             self._has_warned = False
         elif data_bytes >= max_bytes * WARN_FRACTION > 0 and not self._has_warned:

@@ -9,7 +9,6 @@ A method with `db` takes and returns text keys of that database. All others work
 from __future__ import annotations
 
 import asyncio
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -20,6 +19,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from retinue import clock
 from retinue.core.entries import Change, Kind, Row, content_of
 from retinue.core.events import (
     Condition,
@@ -173,7 +173,7 @@ class Node:
         self.leaders = self.driver.leaders
         self.tasks = self.jobs = self.driver.tasks  # The second name is the earlier one.
         self._indexing: asyncio.Future[None] | None = None
-        self.started_s = time.monotonic()
+        self.started_s = clock.node_s()
         self._bind_write_path()
 
     def _bind_write_path(self) -> None:

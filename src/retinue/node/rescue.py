@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable
 from functools import partial
 
 import msgspec
 
+from retinue import clock
 from retinue.core.entries import Configuration
 from retinue.core.events import SendSnapshot
 from retinue.core.messages import Snapshot
@@ -46,7 +46,7 @@ class Rescue:
         self._addresses = {member.name: member.peer_address for member in driver.members}
         self._has_tried_alone = False
         self._differing: set[str] = set()  # the ids of the nodes whose history is not this node's
-        self._began_s = time.monotonic()
+        self._began_s = clock.node_s()
         self._standing = Standing(driver.name, store.hard.node_id, store.cluster_id, intact=0)
         self._has_offered = False
         self._inquiries = driver.peers.inquiries = Inquiries(driver.peers, lambda: self._standing, self._on_inquiry)
@@ -84,7 +84,7 @@ class Rescue:
     def _missing_source(self) -> str | None:
         if max(self._store.member_count, len(self._addresses)) == 1:
             return "last_copy"
-        return "no_source" if time.monotonic() > self._began_s + CALLERS_WAIT_S else None
+        return "no_source" if clock.node_s() > self._began_s + CALLERS_WAIT_S else None
 
     async def _attempt(self) -> bool:
         """Replace the store if that is safe now. Raises `StorageError`."""
@@ -115,7 +115,7 @@ class Rescue:
     async def _offer_prefix(self) -> None:
         self._driver.healing.obstacle = None
         prefix, head = await asyncio.to_thread(self._store.intact_prefix), self._store.head
-        self._began_s = time.monotonic()
+        self._began_s = clock.node_s()
         if prefix is None or head is None:
             return
         history = (head.hard.trusted, head.hard.chain) if prefix.covered else None

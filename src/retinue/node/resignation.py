@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 
+from retinue import clock
 from retinue.core.collection import DRAIN_MS
 from retinue.core.events import Stopping
 from retinue.links.handshake import OFFER_PROTOCOL
@@ -30,9 +30,9 @@ async def resign(node: Node) -> None:
     await _drain_pop_receipts(node)
     if not replica.succession.successors(_candidates(node)):
         return
-    end_s, offer_s = time.monotonic() + TIMEOUT_S, 0.0
+    end_s, offer_s = clock.node_s() + TIMEOUT_S, 0.0
     while replica.leader in (None, node.name):
-        now_s, candidates = time.monotonic(), _candidates(node)
+        now_s, candidates = clock.node_s(), _candidates(node)
         if replica.leadership is not None and not replica.succession.successors(candidates):
             log.info("stopping as the leader: too few followers are left to take over")
             return
@@ -50,8 +50,8 @@ async def resign(node: Node) -> None:
 async def _drain_pop_receipts(node: Node) -> None:
     """Wait until no pop receipt could repeat a job. A follower waits too: its leader may be stopping."""
     node.executor.pop_receipts.is_stopping = True
-    replica, end_s = node.replica, time.monotonic() + DRAIN_MS / 1000
-    while time.monotonic() < end_s:
+    replica, end_s = node.replica, clock.node_s() + DRAIN_MS / 1000
+    while clock.node_s() < end_s:
         if node.is_loading or replica.leader is None or not replica.log.has_pop_receipts:
             return
         await asyncio.sleep(POLL_S)

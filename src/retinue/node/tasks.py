@@ -8,11 +8,12 @@ yields a future, and gets its next step when that is done.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any, TypeVar
+
+from retinue import clock
 
 SLICE_S = 0.002
 
@@ -76,8 +77,8 @@ class SlicedTasks:
 
     def _run_slice(self) -> None:
         self._handle = None
-        queue, ends_s = self._queue, time.monotonic() + SLICE_S
-        while queue and time.monotonic() < ends_s:
+        queue, ends_s = self._queue, clock.node_s() + SLICE_S
+        while queue and clock.node_s() < ends_s:
             task, future = queue.popleft()
             if future.cancelled():
                 continue

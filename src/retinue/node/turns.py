@@ -7,8 +7,9 @@ sliced task (`tasks.py`).
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import OrderedDict
+
+from retinue import clock
 
 
 class Turns:
@@ -31,8 +32,8 @@ class Turns:
 
     def _has_time(self) -> bool:
         if self._ends_s is not None:
-            return time.monotonic() < self._ends_s
-        self._ends_s = time.monotonic() + self._slice_s
+            return clock.node_s() < self._ends_s
+        self._ends_s = clock.node_s() + self._slice_s
         asyncio.get_running_loop().call_soon(self._end_slice)
         return True
 

@@ -12,13 +12,13 @@ are gone, and it ends with `Compacted`. So it does at a flush that does not list
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncGenerator, Container, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from retinue import clock
 from retinue.core.collection import HASH
 from retinue.core.entries import ROW_BYTES, Entry, Row
 from retinue.core.names import is_internal
@@ -143,7 +143,7 @@ class Watches:
         """
         yield WatchUpdate(since, [])
         key_of = str if db is None else self._driver.replica.log.names.databases[db].text_of
-        reached, quiet_until_s = since, time.monotonic() + self._bookmark_s
+        reached, quiet_until_s = since, clock.node_s() + self._bookmark_s
         while True:
             await self._turns.wait()
             if self._stopped:
@@ -159,14 +159,14 @@ class Watches:
                 for name, row in part.rows
                 if (key := key_of(name)) and key.startswith(prefix)
             ]
-            if changes or time.monotonic() >= quiet_until_s:
+            if changes or clock.node_s() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
-                quiet_until_s = time.monotonic() + self._bookmark_s
+                quiet_until_s = clock.node_s() + self._bookmark_s
             if reached < self._durable:
                 await asyncio.sleep(0)  # Yield to other tasks, however large the backlog.
             elif not self._stopped:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(quiet_until_s - time.monotonic()):
+                    async with asyncio.timeout(quiet_until_s - clock.node_s()):
                         await self._advanced.wait()
 
     async def may_have_written(self, names: Container[str], after: int) -> bool:

@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from retinue import clock
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import NotSent, parse_address
 from retinue.client.trust import Trust, dialed_host
@@ -97,11 +97,11 @@ class Discovery:
     @property
     def is_leader_responding(self) -> bool:
         """Whether `leader` has just said that it serves."""
-        return time.monotonic() < self._heard_s + SILENT_S
+        return clock.node_s() < self._heard_s + SILENT_S
 
     def search(self) -> None:
         """Poll all nodes often for a while."""
-        was_searching, self._search_ends_s = time.monotonic() < self._search_ends_s, time.monotonic() + SEARCH_S
+        was_searching, self._search_ends_s = clock.node_s() < self._search_ends_s, clock.node_s() + SEARCH_S
         for node in () if was_searching else self._nodes.values():
             node.wakeup.set()
 
@@ -144,7 +144,7 @@ class Discovery:
             await self._pause(url, node)
 
     async def _pause(self, url: str, node: _Node) -> None:
-        if time.monotonic() < self._search_ends_s:
+        if clock.node_s() < self._search_ends_s:
             await asyncio.sleep(SEARCH_POLL_S)
             return
         is_leader = self.leader is not None and self.leader.url == url
@@ -165,8 +165,8 @@ class Discovery:
         if node.problem != type(error).__name__ and not self._may_be_alias(url, node):
             log.warning("%s cannot be used: %s", url, error)
             node.problem = type(error).__name__
-        if is_refused and time.monotonic() > self._access_found_s + IDLE_POLL_S:
-            self._access_found_s = time.monotonic()
+        if is_refused and clock.node_s() > self._access_found_s + IDLE_POLL_S:
+            self._access_found_s = clock.node_s()
             with suppress(RetinueError):
                 self._access = self._find_access()
 
@@ -186,12 +186,12 @@ class Discovery:
         if status["serving"] and self._is_new(url, status):
             found = await self._locate(url, status, client)
             if self._is_new(url, status):
-                self.leader, self.cursor, self._heard_s = found, status["trusted"], time.monotonic()
+                self.leader, self.cursor, self._heard_s = found, status["trusted"], clock.node_s()
                 log.info("%s leads in epoch %d", url, found.epoch)
                 self._on_leader()
         elif leader is not None and url == leader.url:
             is_serving = status["serving"] and (node.cluster_id, status["epoch"]) == (leader.cluster_id, leader.epoch)
-            self._heard_s = time.monotonic() if is_serving else 0.0
+            self._heard_s = clock.node_s() if is_serving else 0.0
             self.cursor = max(self.cursor, status["trusted"] if is_serving else 0)
 
     def _note_members(self, status: dict[str, Any]) -> None:

@@ -10,10 +10,10 @@ import asyncio
 import logging
 import secrets
 import sys
-import time
 from collections import deque
 from typing import TYPE_CHECKING, cast
 
+from retinue import clock
 from retinue.proxy.circuit import Circuit
 from retinue.proxy.discovery import Leader
 from retinue.resp.protocol import frames
@@ -57,7 +57,7 @@ class Link(asyncio.Protocol):
 
     def __init__(self, relay: Relay, leader: Leader) -> None:
         self.leader = leader
-        self.heard_s = time.monotonic()
+        self.heard_s = clock.node_s()
         self.is_open = self.is_full = False
         self._relay = relay
         self._reply = b""
@@ -81,7 +81,7 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Pass on the reply to that request, and then all input."""
-        self.heard_s = time.monotonic()
+        self.heard_s = clock.node_s()
         if self._relay.link is not self:
             return
         if self.is_open:
@@ -140,7 +140,7 @@ class Relay(asyncio.Protocol):
         self._is_plain = self._is_closed = self._has_eof = self._is_output_full = self._is_paused = False
         self._retry: asyncio.TimerHandle | None = None
         self._retry_s = RETRY_S
-        self._served_s = self._read_s = time.monotonic()
+        self._served_s = self._read_s = clock.node_s()
 
     @property
     def buffered_bytes(self) -> int:
@@ -165,7 +165,7 @@ class Relay(asyncio.Protocol):
     @property
     def now_ms(self) -> float:
         """A monotonic clock."""
-        return time.monotonic() * 1000
+        return clock.node_s() * 1000
 
     def send_to_client(self, *chunks: bytes) -> None:
         """Pass on replies and messages. If that fails, the client has left without them."""
@@ -179,7 +179,7 @@ class Relay(asyncio.Protocol):
     def send_to_leader(self, data: bytes) -> None:
         """Send on the current link."""
         if self.link is not None:
-            self.link.heard_s = time.monotonic()
+            self.link.heard_s = clock.node_s()
             self.link.write(data)
 
     def close(self, reason: str, *, flushes: bool = True) -> None:
@@ -243,7 +243,7 @@ class Relay(asyncio.Protocol):
         """The client reads again."""
         self._is_output_full = False
         if self.link is not None:
-            self.link.heard_s = time.monotonic()
+            self.link.heard_s = clock.node_s()
         self.regulate()
 
     def _advance(self) -> None:

@@ -6,12 +6,12 @@ import asyncio
 import logging
 import math
 import signal
-import time
 from collections.abc import Callable
 from contextlib import suppress
 
 import uvloop
 
+from retinue import clock
 from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
 from retinue.node.memory import usable_bytes
@@ -126,7 +126,7 @@ class ProxyServer:
         self.discovery.has_clients = bool(self.relays)
         self._ticker = self._loop.call_later(TICK_S, self._tick) if self.relays else None
         self.discovery.tick()
-        now_s = time.monotonic()
+        now_s = clock.node_s()
         self._responding_s = min(self._responding_s, now_s) if self.discovery.is_leader_responding else math.inf
         for relay in list(self.relays):
             relay.tick(now_s, self._responding_s)

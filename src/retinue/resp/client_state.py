@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.node.limits import StepLimits
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.pubsub import Subscriptions
@@ -73,7 +73,7 @@ class ClientState(ABC):
     local_address: str
     """The host and port that the client connected to."""
     connected_at_s: float
-    """When the connection was accepted, by `time.monotonic`."""
+    """When the connection was accepted, by `clock.node_s`."""
     reset_at_s: float
     """When it was accepted or last `RESET`. The timeout for authentication counts from then."""
     name: str
@@ -116,7 +116,7 @@ class ClientState(ABC):
         self.slowlog = server.slowlog
         self.id = client_id
         self.address = self.local_address = ""
-        self.connected_at_s = time.monotonic()
+        self.connected_at_s = clock.node_s()
         self.last_command = "NULL"
         self.library = {"LIB-NAME": "", "LIB-VER": ""}
         self.written_version = 0
@@ -133,7 +133,7 @@ class ClientState(ABC):
         self.view = self.server.view
         self.token = b""
         self.name = ""
-        self.reset_at_s = time.monotonic()
+        self.reset_at_s = clock.node_s()
         self.discard()
         self.drop_subscriptions()
         self.set_role(self.server.default_role)
@@ -163,7 +163,7 @@ class ClientState(ABC):
         flags = self.type_flag if queued < 0 else self.type_flag.replace("N", "") + "x"
         return (
             f"id={self.id} addr={self.address} laddr={self.local_address} name={self.name} "
-            f"age={int(time.monotonic() - self.connected_at_s)} flags={flags} sub={len(self.subscriptions) - patterns} "
+            f"age={int(clock.node_s() - self.connected_at_s)} flags={flags} sub={len(self.subscriptions) - patterns} "
             f"psub={patterns} multi={queued} db={self.view.database.number} {_UNTRACKED} "
             f"cmd={self.last_command} user={user} "
             f"resp={self.protocol} lib-name={self.library['LIB-NAME']} lib-ver={self.library['LIB-VER']}{token_name}\n"

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from retinue import __version__
+from retinue import __version__, clock
 from retinue.core.names import DATABASES
 from retinue.platforms import IS_MACOS
 from retinue.resp.protocol.replies import array, integer, leader_address, strings, text
@@ -60,7 +60,7 @@ def role(node: Node) -> bytes:
 
 
 def _server(server: RespServer) -> Section:
-    uptime_s = int(time.monotonic() - server.node.started_s)
+    uptime_s = int(clock.node_s() - server.node.started_s)
     system = os.uname()
     return {
         "redis_version": REDIS_VERSION,

@@ -7,10 +7,10 @@ import contextlib
 import itertools
 import logging
 import socket
-import time
 from collections import deque
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.errors import NotServing, SettingsError
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
@@ -202,7 +202,7 @@ class RespServer:
     def _sweep(self) -> None:
         """Close reset, stalled and unauthenticated connections, recheck tokens, and update the command rate."""
         self._sweeper = self.loop.call_later(SWEEP_INTERVAL_S, self._sweep)
-        before_s = time.monotonic() - self.settings.idle_timeout_s
+        before_s = clock.node_s() - self.settings.idle_timeout_s
         for connection in list(self.connections.values()):
             connection.note_progress()
             paused_at_s = None if connection.is_waiting else connection.read_paused_at_s

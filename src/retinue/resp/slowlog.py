@@ -12,6 +12,7 @@ from collections import Counter, deque
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
+from retinue import clock
 from retinue.resp.protocol.replies import array, bulk, integer, text
 from retinue.tokens import Role
 
@@ -63,7 +64,7 @@ class SlowLog:
     def add(self, client: ClientState, origin: Origin, work_s: float) -> None:
         """Log a command that has ended, if it was slow."""
         command, arguments, transaction, begun_s = origin
-        duration_s = time.monotonic() - begun_s if work_s == UNTIL_REPLY else work_s
+        duration_s = clock.node_s() - begun_s if work_s == UNTIL_REPLY else work_s
         if duration_s < self.threshold_s:
             return
         count = len(arguments)

@@ -15,6 +15,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from retinue import clock
 from retinue.errors import NOT_WRITTEN, Conflict, NotFound, NotServing, QuorumTimeout
 from retinue.node.admin.members import MemberRequests
 from retinue.node.driver.driver import Driver
@@ -141,9 +142,9 @@ class ClusterTokens:
             await self._reads.confirm_leadership()  # A new or deposed leader would judge the name by old metadata.
         await self._requests.update_metadata(change)
         version = max((replica.log.configuration_version, *replica.log.configurations_above))
-        deadline_s = time.monotonic() + SPREAD_TIMEOUT_S
+        deadline_s = clock.node_s() + SPREAD_TIMEOUT_S
         while any(self._behind(version).values()):
-            if time.monotonic() >= deadline_s:
+            if clock.node_s() >= deadline_s:
                 break
             await asyncio.sleep(POLL_S)
         if replica.log.trusted < version:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 
+from retinue import clock
 from retinue.core.entries import Entry
 from retinue.core.events import Event, Received
 from retinue.core.messages import Ack, Append, Fetched, Heartbeat, LongStep, Promise, Seal, Snapshot
@@ -40,7 +40,7 @@ class Announcer:
             return
         if self._ticker.is_idle:
             self._ticker.wake()
-        self.send(self._replica.long_steps.announce(time.monotonic() * 1000))
+        self.send(self._replica.long_steps.announce(clock.node_s() * 1000))
         self.on_long_step()
 
     def send(self, step: LongStep) -> None:

@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager
 
+from retinue import clock
 from retinue.core.events import Install, Save
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
 from retinue.storage.memory import AnyStore
@@ -69,7 +70,7 @@ class GroupCommit:
 
     def is_stuck(self, limit_ms: float) -> bool:
         """Whether the transaction in flight waits for space or a fresh store, or has taken longer than this."""
-        is_late = self._in_thread is not None and (time.monotonic() - self._begun_s) * 1000 > limit_ms
+        is_late = self._in_thread is not None and (clock.node_s() - self._begun_s) * 1000 > limit_ms
         return self.disk_full or self.is_stalled or is_late
 
     def start(self) -> None:
@@ -141,7 +142,7 @@ class GroupCommit:
 
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         self._in_flight, self.busy = self._loop.create_future(), True
-        self._begun_s = time.monotonic()
+        self._begun_s = clock.node_s()
         work = self._executor.submit(self._save, saves)
         ended = self._in_thread = asyncio.wrap_future(work, loop=self._loop)
         ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))

@@ -22,7 +22,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import takewhile
@@ -30,6 +29,7 @@ from typing import cast, get_args
 
 import msgspec
 
+from retinue import clock
 from retinue.core.entries import Entry
 from retinue.core.events import (
     Announce,
@@ -288,7 +288,7 @@ class Driver:
     @property
     def now_ms(self) -> float:
         """The clock of all deadlines, in milliseconds."""
-        return time.monotonic() * 1000.0
+        return clock.node_s() * 1000.0
 
     @property
     def due_ms(self) -> float:
@@ -348,7 +348,7 @@ class Driver:
             if self.announcer.large_version:
                 self.announcer.before_event(event)
             # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
-            now_ms = time.monotonic() * 1000.0
+            now_ms = clock.node_s() * 1000.0
             effects = self.replica.step(event, now_ms)
             for effect in effects:
                 if type(effect) is Replicate:
@@ -503,7 +503,7 @@ class Driver:
         if leadership is None:
             self.drawn.clear()
             return
-        before_s = time.monotonic() - self.network.retransmit_ms / 1000
+        before_s = clock.node_s() - self.network.retransmit_ms / 1000
         passed = takewhile(lambda item: item[0] <= self._decided and item[1].since_s < before_s, self.drawn.items())
         for version in [version for version, _ in passed]:
             del self.drawn[version]
@@ -545,7 +545,7 @@ class Driver:
         self.exclusion.poll()
         self.healing.poll()
         self.announcer.tick()
-        now_s = time.monotonic()
+        now_s = clock.node_s()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
             self._check_disk()

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 import uuid
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from retinue import clock
 from retinue.core.events import Renounced, SendSnapshot, ShutOut
 from retinue.core.standing import Standing, Verdict, judge, judge_address, standing_of, was_rolled_back
 from retinue.errors import DiskFull, NotServing, StorageError
@@ -98,8 +98,8 @@ class Exclusion:
             if stored.verdict is Verdict.CLONE and replica.voter:  # It was stopped before its new id was durable.
                 self._renounce()
         self._inquire()
-        deadline_s = time.monotonic() + START_WAIT_S
-        while self._tasks and not self.verdict and (left_s := deadline_s - time.monotonic()) > 0:
+        deadline_s = clock.node_s() + START_WAIT_S
+        while self._tasks and not self.verdict and (left_s := deadline_s - clock.node_s()) > 0:
             await asyncio.wait(self._tasks.values(), timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
 
     async def stop(self) -> None:
@@ -121,7 +121,7 @@ class Exclusion:
         if replica.healed and (healed := self.healed) != self._logged:
             self._logged = healed
             log.warning("%s", healed)
-        if time.monotonic() >= self._asked_s + ASK_EVERY_S:
+        if clock.node_s() >= self._asked_s + ASK_EVERY_S:
             self._save()
             self._inquire()
 
@@ -197,7 +197,7 @@ class Exclusion:
             missing = replica.leadership.reach.missing
             members = tuple(each for each in members if missing and each.name in (*missing, replica.name))
         for member in members:
-            self._asked_s = time.monotonic()
+            self._asked_s = clock.node_s()
             if member.name != replica.name:
                 self._spawn(member.name, member.peer_address, self._ask(member.name, member.peer_address))
             elif (own := self._standing()) is not None:
@@ -294,6 +294,6 @@ class Exclusion:
             self._driver.store.set_meta(_META, "" if record is None else msgspec.json.encode(record).decode())
             self._stored = record
         except DiskFull:
-            self._asked_s = time.monotonic()
+            self._asked_s = clock.node_s()
         except StorageError as error:
             self._driver.fail(error)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-import time
 
+from retinue import clock
 from retinue.core.quorum import WIDE_EPOCHS
 from retinue.core.replica import Replica
 from retinue.core.takeover import Mode
@@ -34,8 +34,8 @@ class Leaders:
     def __init__(self, replica: Replica, naming: Naming = UNLABELLED) -> None:
         self.leader: str | None = None
         """The leader from which this node gets heartbeats, if any."""
-        self.since_s = time.monotonic()
-        """When `leader` last changed, by `time.monotonic`."""
+        self.since_s = clock.node_s()
+        """When `leader` last changed, by `clock.node_s`."""
         self.changes = 0
         """How many successive leaders this node has observed."""
         self._replica = replica
@@ -68,7 +68,7 @@ class Leaders:
             self._log_leader()
             self._log_why_nobody_leads()
             return
-        self.leader, self.since_s = leader, time.monotonic()
+        self.leader, self.since_s = leader, clock.node_s()
         if leader is None and replica.leader is None and replica.promised > self._epoch:
             log.info("a take-over for epoch %d has begun", replica.promised)
         elif leader is None:
@@ -95,7 +95,7 @@ class Leaders:
     def why_nobody_leads(self) -> str | None:
         """Why there is no leader, once this node has been without one for longer than an election; else `None`."""
         replica, election = self._replica, self._replica.election
-        if self.leader is not None or time.monotonic() < self.since_s + NO_LEADER_GRACE_S:
+        if self.leader is not None or clock.node_s() < self.since_s + NO_LEADER_GRACE_S:
             return None
         if election.pre_vote_ms is not None:
             return self._why_no_election()

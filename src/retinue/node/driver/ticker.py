@@ -7,9 +7,9 @@ timer fires only if one is missing. The checks of the links run in the same wake
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 
+from retinue import clock
 from retinue.core.idle import idle_ms
 from retinue.core.replica import Replica
 from retinue.links.peers import Peers
@@ -50,7 +50,7 @@ class Ticker:
 
     def tick(self) -> None:
         """Tick now, and set the timer for the next one."""
-        now_s = self._ticked_s = time.monotonic()
+        now_s = self._ticked_s = clock.node_s()
         idle_s = 0.0 if self._is_busy() else idle_ms(self._replica, now_s * 1000) / 1000
         self.quiet_ticks = self.quiet_ticks + 1 if idle_s > TICK_S else 0
         self.is_idle = self.quiet_ticks > QUIET_TICKS
@@ -62,7 +62,7 @@ class Ticker:
     def wake(self) -> None:
         """End the idle state. The next tick comes when it would have come without that state."""
         self.is_idle, self.quiet_ticks = False, 0
-        self._set_timer(TICK_S - (time.monotonic() - self._ticked_s) % TICK_S)
+        self._set_timer(TICK_S - (clock.node_s() - self._ticked_s) % TICK_S)
 
     def _set_timer(self, delay_s: float) -> None:
         if self._handle is not None:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-import time
 from collections.abc import Generator, Iterable
 
+from retinue import clock
 from retinue.core.collection import LIST
 from retinue.core.entries import CollectionRow
 from retinue.core.names import INTERNAL_NAMES, is_internal
@@ -43,7 +43,7 @@ class LongestLists:
 
     async def find(self, count: int) -> list[tuple[str, int]]:
         """The names and lengths of up to `count` lists, the longest first."""
-        is_due = time.monotonic() >= self._next_search_s and (self._search is None or self._search.done())
+        is_due = clock.node_s() >= self._next_search_s and (self._search is None or self._search.done())
         if is_due and len(self._known()) < self._node.replica.log.rows.list_count:
             self._search = self._node.tasks.run(self._searching())
             await self._search
@@ -58,13 +58,13 @@ class LongestLists:
 
     def _searching(self) -> Generator[None, None, None]:
         longest: list[tuple[int, str]] = []
-        worked_s, resumed_s = 0.0, time.monotonic()
+        worked_s, resumed_s = 0.0, clock.node_s()
         for lengths in self._node.replica.log.rows.list_lengths():
             for each in lengths:
                 (heapq.heappush if len(longest) < REMEMBERED else heapq.heappushpop)(longest, each)
-            worked_s += time.monotonic() - resumed_s
+            worked_s += clock.node_s() - resumed_s
             yield
-            resumed_s = time.monotonic()
+            resumed_s = clock.node_s()
         # A queue that has drained is gone from the table, and is likely to return.
         self._names = [*dict.fromkeys([*(name for _, name in longest), *self._names])][:REMEMBERED]
-        self._next_search_s = time.monotonic() + PAUSE_FACTOR * worked_s
+        self._next_search_s = clock.node_s() + PAUSE_FACTOR * worked_s

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from retinue import __version__
+from retinue import __version__, clock
 from retinue.core.quorum import promises_needed
 from retinue.core.standing import Verdict
 from retinue.core.takeover import Takeover
@@ -60,7 +60,7 @@ def health(node: Node) -> dict[str, object]:
         "leader": node.leader_url(),
         "no_leader": node.leaders.why_nobody_leads(),
         "write_quorum": node.cluster.write_quorum,
-        "uptime_s": round(time.monotonic() - node.started_s, 3),
+        "uptime_s": round(clock.node_s() - node.started_s, 3),
         **({"advice": advice} if advice else {}),
     }
 
@@ -150,7 +150,7 @@ def lag(node: Node) -> Lag:
     if replica.leadership is not None:
         return Lag()
     heard_ms = replica.follower.heard_ms
-    silent_ms = node.driver.now_ms - heard_ms if heard_ms else (time.monotonic() - node.started_s) * 1000
+    silent_ms = node.driver.now_ms - heard_ms if heard_ms else (clock.node_s() - node.started_s) * 1000
     return Lag(max(replica.follower.commit - replica.log.trusted, 0), round(silent_ms, 3))
 
 
@@ -166,7 +166,7 @@ def cluster_status(node: Node) -> Status:
         node_type=node.role,
         leader=replica.heard_leader,
         leader_url=node.leader_url(),
-        leader_since_s=round(time.monotonic() - leaders.since_s, 3),
+        leader_since_s=round(clock.node_s() - leaders.since_s, 3),
         leader_reason=leaders.reason,
         leader_changes=leaders.changes,
         no_leader=leaders.why_nobody_leads(),
@@ -240,7 +240,7 @@ def _machine(node: Node) -> dict[str, Any]:
         "oldest_peer_protocol": node.driver.peers.protocols.oldest,
         "store_format": node.driver.store.format,
         "time_ms": round(now_s * 1000),
-        "uptime_s": round(time.monotonic() - node.started_s, 3),
+        "uptime_s": round(clock.node_s() - node.started_s, 3),
         "disk_free_bytes": free,
         "certificate_expiry_s": round(credentials.expiry_s - now_s) if credentials.tls else None,
     }

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import time
-
 import msgspec
 
+from retinue import clock
 from retinue.core.collection import encode_patch
 from retinue.core.entries import ROW_BYTES, RichValue
 from retinue.core.events import Reason, Result
@@ -103,7 +102,7 @@ class Admission:
         return Reason.TOO_LARGE if is_too_large else self._refuse_at_data_limit()
 
     def _refuse_at_data_limit(self) -> Reason:
-        self._data_limit.refused_at_s = time.monotonic()
+        self._data_limit.refused_at_s = clock.node_s()
         return Reason.DATA_LIMIT
 
     def check_solo(self, write: SoloWrite, leadership: Leadership) -> Result | None:

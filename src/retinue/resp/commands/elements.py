@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial, wraps
 from typing import Any, NamedTuple, TypeVar
 
+from retinue import clock
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
@@ -96,10 +96,10 @@ def answer(client: ClientState, task: ReplyTask, again: Callable[[], bytes | Rep
     """
     if isinstance(view := client.view, Draft):
         return finish(view, task)
-    ends_s = time.monotonic() + SLICE_S
+    ends_s = clock.node_s() + SLICE_S
     try:
         next(task)
-        while time.monotonic() < ends_s:
+        while clock.node_s() < ends_s:
             next(task)
     except StopIteration as done:
         return done.value  # type: ignore[no-any-return]

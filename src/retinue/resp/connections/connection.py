@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from types import MethodType
 from typing import TYPE_CHECKING, cast
 
+from retinue import clock
 from retinue.node.writes.commands import Lane
 from retinue.resp.client_state import ClientState
 from retinue.resp.connections import fast_path
@@ -216,7 +216,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         """Restart the idle timeout of a client that is reading a large reply slowly."""
         unread_before, self.unread_bytes = self.unread_bytes, self.transport.get_write_buffer_size()
         if self.read_paused_at_s is not None and self.unread_bytes < unread_before:
-            self.read_paused_at_s = time.monotonic()
+            self.read_paused_at_s = clock.node_s()
         if self.write_paused:
             self._pause_reading()  # The spools may have room again.
 
@@ -247,7 +247,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         if self.transport.is_closing():
             return
         if self.read_paused_at_s is None:
-            self.read_paused_at_s = time.monotonic()
+            self.read_paused_at_s = clock.node_s()
         if self.write_paused and self.role >= Role.READ and self.server.spools.has_room and not self.input_closed:
             self.transport.resume_reading()
         else:

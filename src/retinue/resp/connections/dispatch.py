@@ -8,11 +8,11 @@ command starts once all earlier ones have their replies.
 from __future__ import annotations
 
 import logging
-import time
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
 from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec, Work, find
@@ -58,7 +58,7 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     avoids_rewind = (transaction.buffered_bytes or connection.requests.is_rewound) and not transaction.begun
     if connection.slots and (connection.has_barrier or (avoids_rewind and command.role is not WRITE)):
         return False
-    slots, earlier, begun_s = connection.slots, len(connection.slots), time.monotonic()
+    slots, earlier, begun_s = connection.slots, len(connection.slots), clock.node_s()
     try:
         if command.role is WRITE or (transaction.writes and command.name == "exec"):
             if not _admit_write(connection, command, arguments):
@@ -79,7 +79,7 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         log.exception("the command %s failed", command.name)
         connection.send_reply(error(INTERNAL_ERROR))
     connection.server.calls[command.name] += 1
-    work_s = time.monotonic() - begun_s
+    work_s = clock.node_s() - begun_s
     if len(slots) > earlier and (slot := slots[-1]).reply is None:
         slot.origin = command, arguments, transaction, begun_s
         slot.work_s += work_s
@@ -118,7 +118,7 @@ def _may_read(connection: RespConnection) -> bool:
     if connection.node.is_syncing():
         connection.scheduler.wait_for_disk(connection)
         return False
-    if time.monotonic() > connection.scheduler.turn_ends_s:
+    if clock.node_s() > connection.scheduler.turn_ends_s:
         connection.scheduler.wait_for_time(connection)
         return False
     return True

@@ -19,10 +19,10 @@ dispatch are not timed, so a very low threshold of the slow log closes them.
 
 from __future__ import annotations
 
-import time
 from functools import partial
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.core.collection import HASH
 from retinue.core.entries import Change, RichValue, content_of
 from retinue.core.events import Outcome, Result
@@ -117,7 +117,7 @@ def _receive_short(connection: RespConnection, data: bytes) -> None:
             return
     connection.state, has_started = QUEUED, False
     if len(requests) == 1 and len(arguments) <= LONE_ARGUMENTS and scheduler.left_s > 0:
-        begun_s = time.monotonic()
+        begun_s = clock.node_s()
         has_started = dispatch.start(connection, arguments)
         scheduler.charge(begun_s)  # A short request may be a lot of work.
     if not has_started:

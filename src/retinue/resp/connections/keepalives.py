@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import re
 import select
-import time
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.resp.execution.transactions import ExecCommand
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class Keepalives:
 
     def send(self) -> None:
         """Send a round of keepalives, if one is due. This may be called in the middle of a step."""
-        if (now_s := time.monotonic()) < self._due_s:
+        if (now_s := clock.node_s()) < self._due_s:
             return
         self._due_s = now_s + INTERVAL_S
         waiting = [each for each in self._connections.values() if _skips_pushes(each) and _expects_reply(each, now_s)]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.resp.commands.table import WRITE
 from retinue.resp.connections import dispatch
 from retinue.resp.connections.fast_path import SET_START_BYTES, SET_STARTS, try_sets
@@ -42,7 +42,7 @@ def take_turn(connection: RespConnection, ends_s: float) -> None:
         connection.closing = True
         connection.abort()
     if connection.read_paused_at_s is not None and not connection.write_paused:
-        connection.read_paused_at_s = time.monotonic()
+        connection.read_paused_at_s = clock.node_s()
         connection.resume_reading()
     if not (connection.slots or backlog or requests.unparsed):
         connection.schedule_flush()
@@ -55,7 +55,7 @@ def _take_chunk(connection: RespConnection, ends_s: float) -> bool:
         requests.in_flight_bytes = requests.parser.buffered_bytes
     elif len(slots) > QUEUE_LIMIT or requests.in_flight_bytes > INPUT_LIMIT_BYTES:
         return False
-    if time.monotonic() > scheduler.turn_ends_s:
+    if clock.node_s() > scheduler.turn_ends_s:
         scheduler.wait_for_time(connection)
         return False
     if _is_at_set(connection) and not scheduler.is_stalled:

@@ -15,10 +15,10 @@ from __future__ import annotations
 import logging
 import math
 import re
-import time
 from collections import deque
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.node.work import WINDOW_ITEMS
 from retinue.resp.connections.pipelines import take_turn
 from retinue.resp.connections.slots import DeferredSlot
@@ -129,12 +129,12 @@ class Scheduler:
 
     def charge(self, begun_s: float) -> None:
         """Take the time since `begun_s` from the budget."""
-        self.left_s -= time.monotonic() - begun_s
+        self.left_s -= clock.node_s() - begun_s
         if self.left_s < REFILL_BELOW_S and not self._is_scheduled:
             self._schedule()
 
     def _run_turn(self, connection: RespConnection, *, may_write: bool) -> None:
-        begun_s = time.monotonic()
+        begun_s = clock.node_s()
         given = self.allowance = self._max_pending - self.in_flight if may_write and self._has_room else 0
         self.in_turn = True
         try:
@@ -174,11 +174,11 @@ class Scheduler:
     @property
     def is_stalled(self) -> bool:
         """Whether a write has timed out within the last request timeout, and none has succeeded since."""
-        return time.monotonic() < self._stalled_until_s
+        return clock.node_s() < self._stalled_until_s
 
     def note_timeout(self) -> None:
         """A write has timed out: stop waiting for the window."""
-        self._stalled_until_s = time.monotonic() + self._server.settings.write_timeout_ms / 1000
+        self._stalled_until_s = clock.node_s() + self._server.settings.write_timeout_ms / 1000
         self._schedule()
 
     def _add_to_window(self, connection: RespConnection, items: int) -> None:

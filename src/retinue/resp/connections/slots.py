@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-import time
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.core.events import Outcome, Reason, Result
 from retinue.resp.connections.states import LONE_WRITE
 from retinue.resp.protocol.replies import ERROR_BYTE, INTERNAL_ERROR, OK, CommandError, error, refusal
@@ -85,11 +85,11 @@ class Slot:
         """Step a task while its client is connected, and set its reply."""
         try:
             while not self.connection.closed:
-                begun_s = time.monotonic()
+                begun_s = clock.node_s()
                 try:
                     pause = next(task)
                 finally:
-                    self.work_s += time.monotonic() - begun_s
+                    self.work_s += clock.node_s() - begun_s
                 yield pause
             self._record(b"")  # The client may have left because the command was slow.
         except StopIteration as done:

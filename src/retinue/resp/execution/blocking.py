@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.core.events import Result
 from retinue.node.writes.batch import State
 from retinue.node.writes.pop_receipts import Popped
@@ -58,7 +58,7 @@ class BlockedCommand(DeferredSlot):
         self._popped: Popped | None = None
         self._waiter: Waiter | None = None
         timeout_s = blocking.timeout_s
-        self.ends_s = time.monotonic() + (timeout_s or math.inf)
+        self.ends_s = clock.node_s() + (timeout_s or math.inf)
         self._timer = connection.server.loop.call_later(timeout_s, self.give_up) if timeout_s else None
 
     def begin(self, blocking: Blocking) -> None:
@@ -128,7 +128,7 @@ class BlockedRead:
         self._raw_keys = [*map(connection.view.key_of, blocking.keys)]
         loop = connection.server.loop
         self._woken: asyncio.Future[None] = loop.create_future()
-        self.ends_s = time.monotonic() + (blocking.timeout_s or math.inf)
+        self.ends_s = clock.node_s() + (blocking.timeout_s or math.inf)
         self._timer = loop.call_later(blocking.timeout_s, self.give_up) if blocking.timeout_s else None
         connection.node.key_changes.add(self._keys, self._wake)
         connection.start_task(self._reply(read))

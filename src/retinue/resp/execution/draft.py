@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue import clock
 from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
@@ -68,7 +69,7 @@ class Draft(View):
         self.used: dict[str, None] = {}
         """The keys that were read or changed."""
         self.has_listed_keys = False
-        self.begun_s = self.checked_s = time.monotonic()
+        self.begun_s = self.checked_s = clock.node_s()
         self.messages: list[Message] = []
         """What is published if the work commits."""
         self.message_bytes = 0
@@ -113,7 +114,7 @@ class Draft(View):
             for stored in self._changed.values():
                 if stored is not None and stored.patch is not None:
                     stored.patch.base.open()  # Undo a large patch now, while the step is announced.
-            self.checked_s = time.monotonic()
+            self.checked_s = clock.node_s()
             return error(str(failed)), ()
         finally:
             client.view = view
@@ -121,7 +122,7 @@ class Draft(View):
 
     def check(self) -> None:
         """Announce the work if it is long. Raises `CommandError` beyond a limit."""
-        self.checked_s = time.monotonic()
+        self.checked_s = clock.node_s()
         if self.checked_s > self.begun_s + LONG_S:
             if self.clock.is_over():
                 raise StepTooLarge(self.clock.error)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
+from retinue import clock
 from retinue.node.limits import StepLimits
 
 LONG_S = 0.05
@@ -33,18 +33,18 @@ class StepClock:
         self.announce = announce
         self.has_script = self.is_for_reader = False
         self._limits = limits
-        self._announce_at_s = self._check_at_s = (begun_s or time.monotonic()) + LONG_S
+        self._announce_at_s = self._check_at_s = (begun_s or clock.node_s()) + LONG_S
         self._cpu_begun_s = 0.0
 
     def is_over(self) -> bool:
         """Whether the step has used up its CPU time. Announces the step if it is long."""
-        if (now_s := time.monotonic()) <= self._check_at_s:
+        if (now_s := clock.node_s()) <= self._check_at_s:
             return False
         if now_s > self._announce_at_s:
             self._announce_at_s = now_s + ANNOUNCE_EVERY_S
-            self._cpu_begun_s = self._cpu_begun_s or time.thread_time()
+            self._cpu_begun_s = self._cpu_begun_s or clock.cpu_s()
             self.announce()
-        if time.thread_time() - self._cpu_begun_s > self._limit_s:
+        if clock.cpu_s() - self._cpu_begun_s > self._limit_s:
             return True
         self._check_at_s = now_s + CHECK_EVERY_S
         return False

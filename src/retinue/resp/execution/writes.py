@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from retinue import clock
 from retinue.core.collection import HASH, Patch
 from retinue.core.entries import Change, CollectionRow, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Result
@@ -137,7 +137,7 @@ class StepsCommand(Slot):
 
     def run(self, state: State) -> Writes:
         """Run the step on each key."""
-        begun_s = time.monotonic()
+        begun_s = clock.node_s()
         if len(self.keys) == 1:
             key = self.keys[0]
             row = state.get(key)
@@ -153,7 +153,7 @@ class StepsCommand(Slot):
                 self.commit_reply = charge_reply(self.connection, self.commit_reply)
                 rewind_if_over_budget(self)
             is_large = after is not before and after is not None and len(after.value) > LARGE_WRITE_BYTES
-            self.work_s += UNTIL_REPLY if is_large else time.monotonic() - begun_s
+            self.work_s += UNTIL_REPLY if is_large else clock.node_s() - begun_s
             return () if after is before else ((key, content_for(after)),)
         replies, writes = [], []
         for key in self.keys:
@@ -163,7 +163,7 @@ class StepsCommand(Slot):
             if after is not before:
                 writes.append((key, content_for(after)))
         self.commit_reply = sum_of(replies)
-        self.work_s += UNTIL_REPLY if ITEM_BYTES * len(writes) > LARGE_WRITE_BYTES else time.monotonic() - begun_s
+        self.work_s += UNTIL_REPLY if ITEM_BYTES * len(writes) > LARGE_WRITE_BYTES else clock.node_s() - begun_s
         return writes
 
     def finish(self, result: Result) -> None:

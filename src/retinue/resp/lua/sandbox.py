@@ -11,7 +11,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import secrets
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from importlib import resources
@@ -19,6 +18,7 @@ from typing import NoReturn
 
 from lupa import lua51
 
+from retinue import clock
 from retinue.node.allocator import trim_step
 from retinue.node.limits import LONG_BYTES, StepLimits
 from retinue.resp.execution.step_clock import StepClock
@@ -102,7 +102,7 @@ class Sandbox:
         shared = self._lua.table_from(
             {
                 b"host_arm": self._arm,
-                b"host_now_s": time.monotonic,
+                b"host_now_s": clock.node_s,
                 b"host_is_over": self._is_over,
                 b"host_stage": self._guarded(self._stage),
                 b"host_join": self._guarded(lambda: b"".join(self._take_staged())),

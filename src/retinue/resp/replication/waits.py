@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-import time
 from typing import TYPE_CHECKING
 
+from retinue import clock
 from retinue.resp.protocol.replies import UNBLOCKED, error
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ class FollowerWait:
     """
 
     def __init__(self, client: RespConnection, needed: int, timeout_ms: int, reply: Callable[[int], bytes]) -> None:
-        self._ends_s = time.monotonic() + (timeout_ms / 1000 or math.inf)
+        self._ends_s = clock.node_s() + (timeout_ms / 1000 or math.inf)
         self._slot = client.defer_reply()
         self._version = client.written_version
         self._needed = needed
