@@ -19,7 +19,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from retinue.http import server
 from retinue.http.connection import HttpConnection
 from retinue.http.fast_path import parse_cached
 from tests.fast_forward import FastForwardHost, is_silent
@@ -497,14 +496,14 @@ def test_a_long_pipeline_is_read_no_faster_than_it_is_served(start_leader: Start
 
 
 def test_stop_abandons_an_incomplete_body_without_an_error_log(
-    host: Host, start_leader: StartLeader, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    fast_forward: FastForwardHost, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(server, "STOP_GRACE_S", 0.2)
-    served = start_leader()
+    served = lone_leader(fast_forward)
     with connected(served) as raw:
         raw.sendall(HEAD + b"Content-Length: 10\r\n\r\nhalf")
         wait_until(lambda: served.http.app.held_bytes == 4)
-        host.run(served.http.stop())
+        fast_forward.speed_up(20)
+        fast_forward.run(served.http.stop())
         assert read_all(raw) == b""
     assert caplog.records == []
 

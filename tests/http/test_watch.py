@@ -21,7 +21,7 @@ from retinue.core.entries import Row
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
 from retinue.http.watch import _encoded
-from retinue.node.watches import RECENT_BYTES, WatchUpdate
+from retinue.node.watches import BOOKMARK_S, RECENT_BYTES, WatchUpdate
 from retinue.settings import Settings
 from tests.fast_forward import FastForwardHost
 from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Served, StartLeader, event_stream, lone_leader
@@ -260,8 +260,7 @@ def test_watchers_are_counted_and_limited(start_leader: StartLeader, monkeypatch
         assert watcher.events(1)[0][:3] == ("put", "k", 2)
 
 
-def test_timeouts_do_not_end_a_watch(fast_forward: FastForwardHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 0.05)
+def test_timeouts_do_not_end_a_watch(fast_forward: FastForwardHost) -> None:
     leader = lone_leader(fast_forward, idle_timeout_s=300, header_timeout_s=300)
     with watching(leader, "?prefix=quiet") as watcher:
         last = put(leader, "other", 1)
@@ -270,6 +269,7 @@ def test_timeouts_do_not_end_a_watch(fast_forward: FastForwardHost, monkeypatch:
             fast_forward.pass_time(301)
             while (bookmark := watcher.block()) != {"id": str(last)}:
                 assert bookmark.keys() == {"id"}
+                fast_forward.pass_time(BOOKMARK_S)
         put(leader, "quiet", 1)
         assert watcher.events(1)[0][:3] == ("put", "quiet", 1)
 
@@ -297,18 +297,16 @@ def test_quarantine_ends_a_watch_with_an_error(start_leader: StartLeader) -> Non
         assert watcher.block() == {}
 
 
-def test_a_revoked_token_ends_its_watches(
-    start_leader: StartLeader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 0.1)
+def test_a_revoked_token_ends_its_watches(fast_forward: FastForwardHost, tmp_path: Path) -> None:
     token_file, peer_secret = tmp_path / "tokens", tmp_path / "peers"
     peer_secret.write_text(PEER_SECRET)
     peer_secret.chmod(0o600)
     token = tokens.create(token_file, "read")
-    leader = start_leader(token_file=token_file, peer_secret_file=peer_secret)
+    leader = lone_leader(fast_forward, token_file=token_file, peer_secret_file=peer_secret)
     assert leader("GET", "/watch").status == 401
     with watching(leader, Authorization=f"Bearer {token}") as watcher:
         token_file.write_text("")
+        fast_forward.speed_up(50)
         while (block := watcher.block()).keys() == {"id"}:
             pass
         assert json.loads(block["data"])["status"] == 401

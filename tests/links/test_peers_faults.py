@@ -9,11 +9,13 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from retinue import clock
 from retinue.core.events import Event, LinkDown, LinkUp, Received
 from retinue.core.messages import Ack, Heartbeat
 from retinue.links.frames import encode_frame
 from retinue.links.handshake import HANDSHAKE_LIMIT_BYTES, Challenge, Member, Refusal
 from retinue.links.peers import UNAUTHENTICATED_LIMIT
+from tests.fast_forward import FastForwardHost
 from tests.links.linking import LinkedNode, impostor, linked, listening
 from tests.waiting import in_loop, until
 
@@ -137,15 +139,18 @@ async def test_idle_unauthenticated_connections_cannot_lock_out_peers() -> None:
             writer.close()
 
 
-@in_loop
-async def test_a_handshake_times_out() -> None:
-    async with linked("follower1") as (node,):
-        reader, writer = await asyncio.open_connection("127.0.0.1", node.peers.port)
-        begin_s = time.monotonic()
-        with contextlib.suppress(ConnectionError):
-            await asyncio.wait_for(reader.read(), 20)
-        assert time.monotonic() - begin_s > 4
-        writer.close()
+def test_a_handshake_times_out(fast_forward: FastForwardHost) -> None:
+    async def seconds_until_closed() -> float:
+        async with linked("follower1") as (node,):
+            begin_s = clock.node_s()
+            reader, writer = await asyncio.open_connection("127.0.0.1", node.peers.port)
+            with contextlib.suppress(ConnectionError):
+                await asyncio.wait_for(reader.read(), 20)
+            writer.close()
+            return clock.node_s() - begin_s
+
+    fast_forward.speed_up(20)
+    assert fast_forward.run(seconds_until_closed()) > 4
 
 
 @in_loop

@@ -83,8 +83,8 @@ def test_a_waiting_client_is_not_read_from_and_gets_all_replies_after_its_eof(ho
     assert conn.rest() == b"+OK\r\n" * 3000 + b"$1\r\nv\r\n"
 
 
-def test_without_commits_waiting_writes_fail_and_reads_are_served(host, connect):
-    cluster = Cluster(host, write_timeout_ms=300, max_pending_writes=10)
+def test_without_commits_waiting_writes_fail_and_reads_are_served(fast_forward, connect):
+    cluster = Cluster(fast_forward, write_timeout_ms=300, max_pending_writes=10)
     try:
         served = cluster.leader
         (*conns, other), ends = clients(served, connect, 6)
@@ -97,7 +97,7 @@ def test_without_commits_waiting_writes_fail_and_reads_are_served(host, connect)
             assert any(end.is_waiting for end in ends)
             ends[-1].data_received(encoded("PING") * 300 + encoded("INFO", "server"))
 
-        host.run(read_while_writes_wait())
+        fast_forward.run(read_while_writes_wait())
         assert [other.reply()[:1] for _ in range(301)] == [b"+"] * 300 + [b"$"]
         # At ten writes in each timeout, this would take 75 s.
         replies = [[conn.reply().split()[0] for _ in range(503)] for conn in conns]

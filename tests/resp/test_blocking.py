@@ -46,9 +46,9 @@ def lone(start_leader):
 
 
 @pytest.fixture
-def three(host, connect):
+def three(fast_forward, connect):
     """Three nodes, of which two commit. Nothing happens to them by the clock."""
-    cluster = Cluster(host, write_quorum=1, failover_ms=0, pop_receipt_ms=LONG_MS, write_timeout_ms=60_000)
+    cluster = Cluster(fast_forward, write_quorum=1, failover_ms=0, pop_receipt_ms=LONG_MS, write_timeout_ms=60_000)
     assert connect(cluster.leader)("HSET", "flag", "is", "set") == b":1"
     yield cluster
     cluster.stop()

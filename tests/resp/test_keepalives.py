@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor, wait
-from urllib.parse import urlsplit
 
 import pytest
 import redis
 import redis.asyncio
 
 from retinue import LocalCluster
+from tests.serving import lone_leader
 
 ENDLESS = "redis.call('PING') while true do end"
 BRIEF = "for i = 1, 3000000 do end"
@@ -19,7 +19,7 @@ BRIEF = "for i = 1, 3000000 do end"
 
 @pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.long)], ids=["tls", "plain"])
 def url(request, tmp_path):
-    """A node whose steps may outlast the client's five seconds."""
+    """A node whose steps may outlast the client's five seconds. The client's timeout passes only in real time."""
     with LocalCluster(1, directory=tmp_path, tls=request.param, resp=True, step_limit_ms=6000) as cluster:
         yield cluster.redis_url
 
@@ -89,21 +89,21 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
         assert not unused.can_read()
 
 
-def test_only_a_client_that_skips_pushes_gets_them(tmp_path):
+def test_only_a_client_that_skips_pushes_gets_them(fast_forward):
     """Just after another long step, the first keepalive may take until the two seconds that the manual states."""
-    with LocalCluster(1, directory=tmp_path, resp=True, step_limit_ms=2000) as cluster:
-        address = urlsplit(cluster.redis_url)
+    served = lone_leader(fast_forward, step_limit_ms=2000)
 
-        def gets_push(protocol, name, version, script=ENDLESS):
-            with socket.create_connection((address.hostname, address.port)) as raw, raw.makefile("rb") as replies:
-                raw.sendall(
-                    f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
-                    f'EVAL "{script}" 0\r\nQUIT\r\n'.encode()
-                )
-                return b"invalidate" in replies.read()
+    def gets_push(protocol, name, version, script=ENDLESS):
+        with socket.create_connection(("127.0.0.1", served.resp.port)) as raw, raw.makefile("rb") as replies:
+            raw.sendall(
+                f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
+                f'EVAL "{script}" 0\r\nQUIT\r\n'.encode()
+            )
+            return b"invalidate" in replies.read()
 
-        assert not gets_push(3, "redis-py", "8.1.0", BRIEF)
-        assert gets_push(3, "redis-py(django-redis_v7)", "10.0.0")
-        assert not gets_push(3, "redis-py", "5.2.1")
-        assert not gets_push(2, "redis-py", "8.1.0")
-        assert not gets_push(3, "go-redis", "9.7.0")
+    assert not gets_push(3, "redis-py", "8.1.0", BRIEF)
+    fast_forward.speed_up(20)
+    assert gets_push(3, "redis-py(django-redis_v7)", "10.0.0")
+    assert not gets_push(3, "redis-py", "5.2.1")
+    assert not gets_push(2, "redis-py", "8.1.0")
+    assert not gets_push(3, "go-redis", "9.7.0")

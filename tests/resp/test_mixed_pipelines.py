@@ -39,12 +39,13 @@ def test_fifty_rounds_take_one_or_two_entries(start_leader, connect, commands):
     assert served.last_version - since <= 2
 
 
-def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(host, connect):
-    cluster = Cluster(host, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=1500)
+def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(fast_forward, connect):
+    cluster = Cluster(fast_forward, failover_ms=0, peer_timeout_ms=600_000, write_timeout_ms=1500)
     try:
         conn = connect(cluster.leader)
         assert conn("HSET", "h", "f", "old") == b":1"
         with cluster.holding_back():
+            fast_forward.speed_up(10)
             for code in (b"-UNKNOWN", b"-"):  # The second pipeline waits behind the first, and gets no version.
                 before, read, after = replies(conn, ["HSET h f before", "HGET h f", "HSET h f after"])
                 assert (before[: len(code)], read, after[: len(code)]) == (code, b"$3\r\nold", code)
@@ -115,8 +116,8 @@ def test_a_read_neither_waits_for_the_write_of_another_client_nor_pins_a_ttl(hos
         cluster.stop()
 
 
-def test_a_read_does_not_tie_a_message_to_the_open_batch(host, connect):
-    cluster = Cluster(host, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=1500)
+def test_a_read_does_not_tie_a_message_to_the_open_batch(fast_forward, connect):
+    cluster = Cluster(fast_forward, failover_ms=0, peer_timeout_ms=60_000, write_timeout_ms=1500)
     try:
         writer, publisher = connect(cluster.leader), connect(cluster.leader)
         ends = [cluster.leader.resp.connections[int(conn("CLIENT", "ID")[1:])] for conn in (writer, publisher)]
@@ -126,7 +127,7 @@ def test_a_read_does_not_tie_a_message_to_the_open_batch(host, connect):
             ends[1].data_received(encoded("PUBLISH", "c", "m") + encoded("GET", "k") + encoded("PUBLISH", "c", "m"))
 
         with cluster.holding_back():
-            host.run(receive_together())
+            fast_forward.run(receive_together())
             assert [publisher.reply() for _ in range(3)] == [b":0\r\n", b"$-1\r\n", b":0\r\n"]
     finally:
         cluster.stop()

@@ -13,6 +13,7 @@ import pytest
 from retinue import tokens
 from retinue.resp import pubsub
 from retinue.resp.protocol.replies import error
+from tests.fast_forward import FastForwardHost
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import Cluster, Host, StartLeader
@@ -254,9 +255,9 @@ def test_no_client_can_publish_an_event(conn: Raw, channel: str) -> None:
 
 @pytest.mark.parametrize("is_planned", [True, False], ids=["transfer", "failover"])
 def test_a_node_that_stops_leading_closes_those_who_wait_for_messages(
-    host: Host, connect: Connect, is_planned: bool
+    fast_forward: FastForwardHost, connect: Connect, is_planned: bool
 ) -> None:
-    with closing_cluster(host, write_quorum=1) as cluster:
+    with closing_cluster(fast_forward, write_quorum=1) as cluster:
         old = cluster.leader
         wait_until(lambda: all(len(each.node.redis_addresses()) == 3 for each in (old, *cluster.followers)))
         closed = [subscribed(connect(old), "+sdown", "c"), subscribed(connect(old), "c*", word="PSUBSCRIBE")]
@@ -266,6 +267,7 @@ def test_a_node_that_stops_leading_closes_those_who_wait_for_messages(
             assert cluster.followers[0]("POST", "/promote", {}).status == 200
         else:
             assert old("PATCH", "/config", {"cut": ["follower1", "follower2"]}).status == 200
+            fast_forward.speed_up(5)
         for conn in closed:
             conn.rest()
         assert connect(old)("SUBSCRIBE", "c").startswith((b"-READONLY", b"-LOADING"))

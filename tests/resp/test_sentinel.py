@@ -13,6 +13,7 @@ import redis
 from retinue.cluster.ports import free_ports
 from retinue.core.events import Paced
 from retinue.settings import Settings
+from tests.fast_forward import FastForwardHost
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import WAIT_S, Cluster, Host, Served
 from tests.waiting import wait_until
@@ -21,9 +22,9 @@ NAME = "mymaster"
 
 
 @pytest.fixture
-def cluster(host: Host) -> Iterator[Cluster]:
+def cluster(fast_forward: FastForwardHost) -> Iterator[Cluster]:
     """Three nodes; each write takes 300 ms to reach a follower."""
-    running = Cluster(host, min_delay_ms=300, max_delay_ms=300)
+    running = Cluster(fast_forward, min_delay_ms=300, max_delay_ms=300)
     nodes = (running.leader, *running.followers)
     wait_until(lambda: all(len(served.node.redis_addresses()) == 3 for served in nodes))
     yield running
@@ -89,11 +90,7 @@ def test_a_query_waits_for_a_leader(host: Host, connect: Connect) -> None:
     host.stop(follower)
 
 
-def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(
-    cluster: Cluster, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # A stall must not end a query's wait for the leader.
-    monkeypatch.setattr("retinue.resp.replication.sentinel.HOLD_S", WAIT_S)
+def test_while_the_leader_changes_nodes_name_the_old_or_the_new_one(cluster: Cluster, connect: Connect) -> None:
     observer, transferee = connect(cluster.followers[1]), cluster.followers[0]
     replies = [address(cluster.leader)]
     with ThreadPoolExecutor(1) as pool:
@@ -127,6 +124,7 @@ def test_a_leader_that_is_cut_off_sends_its_clients_to_others(cluster: Cluster, 
     leader, client = cluster.leader, connect(cluster.leader)
     assert client("PING") == b"+PONG"
     assert leader("PATCH", "/config", {"cut": ["follower1", "follower2"]}).status == 200
+    cluster.host.speed_up(5)
     assert client.rest() == b""
     assert leader.node.role == "leader", "it does not know of another one"
     assert leader("GET", "/leader").status == 503
