@@ -15,13 +15,13 @@ import os
 import re
 import secrets
 import stat
-import time
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from retinue import clock
 from retinue.errors import SettingsError
 from retinue.files import replace_file, sync_directory, sync_stream
 from retinue.parsing import unquoted
@@ -274,7 +274,7 @@ class TokenFile:
     def __init__(self, path: Path, recheck_interval_s: float = RECHECK_INTERVAL_S) -> None:
         self._path = path
         self._recheck_interval_s = recheck_interval_s
-        self._checked_at_s = time.monotonic()
+        self._checked_at_s = clock.node_s()
         self._stamp = _stamp(path)
         self._tokens = self._accepted = load(path)
 
@@ -296,7 +296,7 @@ class TokenFile:
         return any(known.sha256 in digests for known in self._tokens)
 
     def _reload_if_changed(self) -> None:
-        now_s = time.monotonic()
+        now_s = clock.node_s()
         if now_s - self._checked_at_s < self._recheck_interval_s:
             return
         self._checked_at_s = now_s
