@@ -18,6 +18,7 @@ import socket
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Literal, get_args
 from urllib.parse import urlsplit
@@ -138,7 +139,7 @@ class Setting:
             return ""
         return f"{source}={value:.10g} is above the limit of this release: {self.ceiling:.10g} is used instead."
 
-    @property
+    @cached_property
     def environment(self) -> tuple[str, ...]:
         """Every environment name of this setting, the canonical one first."""
         names = [PREFIX + self.name.upper(), *(PREFIX + alias for alias in self.aliases), *self.aliases]
