@@ -671,13 +671,16 @@ def collect(
     """Return the explicit values, each validated on its own, and the flag or variable that each came from."""
     values: dict[str, Any] = {}
     sources: dict[str, str] = {}
-    in_file = _read_file(toml_path) if toml_path is not None else []
+    in_file: dict[str, list[tuple[str, Any]]] = {}
+    for name, value in _read_file(toml_path) if toml_path is not None else []:
+        if setting := named(name):
+            in_file.setdefault(setting.name, []).append((name, value))
     for definition in DEFINITIONS:
         found = _common_value(definition, _from_environment(definition, environ))
         if flags.get(definition.name) is not None:
             found = _common_value(definition, [(definition.flag, flags[definition.name])])
         elif found is None:
-            found = _common_value(definition, [(name, value) for name, value in in_file if named(name) is definition])
+            found = _common_value(definition, in_file.get(definition.name, []))
         if found is not None:
             sources[definition.name], values[definition.name] = found
     return values, sources

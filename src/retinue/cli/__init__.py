@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import errno
+import functools
 import importlib
 import sys
 import traceback
@@ -97,6 +98,10 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     return parser
 
 
+cached_parser = functools.cache(build_parser)
+"""A program that calls `main` often would spend much of each call on building the parser."""
+
+
 def _list_under_headings(parser: Parser, subcommands: Subparsers[Parser]) -> None:
     """Replace the one list of subcommands in the help by a list for each heading. Parsing does not change."""
     lines = {line.dest: line for line in subcommands._choices_actions}
@@ -146,7 +151,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(argv: list[str]) -> int:
     parsed = argparse.Namespace()
     try:
-        parser = build_parser(laboratory=argv)
+        parser = cached_parser(frozenset(LABORATORY).intersection(argv))
         if IS_WINDOWS:  # The laboratory has no options there, so refuse it before they are checked.
             parsed, _ = parser.parse_known_args(argv, argparse.Namespace(json="--json" in argv))
             if getattr(parsed, "needs_posix", False):
