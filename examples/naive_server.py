@@ -34,7 +34,10 @@ def node(port: int, followers: list[int]) -> ThreadingHTTPServer:
             self.reply(dict(data) if self.path == "/all" else {"value": data.get(self.path.removeprefix("/get/"))})
 
         def do_POST(self) -> None:  # /set from a client, or /replicate from the leader
-            self.apply(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            try:
+                self.apply(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            except (KeyError, TypeError, ValueError):
+                self.send_error(400)
 
         def do_DELETE(self) -> None:  # /delete/<key>
             self.apply({"key": self.path.removeprefix("/delete/")})
