@@ -193,7 +193,7 @@ run_tests() {
     ensure_installed requirements/runtime.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
-    if [[ -n $quick ]]; then
+    if [[ -n $quick ]]; then # Further paths add to the quick tests.
         ruff check .
         ruff format --check .
         exec pytest -q -n 3 --dist worksteal "${quick_tests[@]}" ${selected[@]+"${selected[@]}"}

@@ -65,7 +65,7 @@ def retinue_node(retinue_node: LocalCluster) -> Iterator[LocalCluster]:
     yield from paused_afterwards(retinue_node)
 
 
-class Processes(Cluster):
+class RecordedCluster(Cluster):
     """Node processes and the history of their clients, which `verify` checks.
 
     So every write to a key that a recording client uses must be recorded, and client and key names are never reused.
@@ -73,7 +73,7 @@ class Processes(Cluster):
 
     def __init__(self, *arguments: Any, release: str = "") -> None:
         super().__init__(*arguments)
-        self._old_source = release and source_of(release, self.data_dir.parent)
+        self._old_source = release and source_of(release)
         self.history: list[Operation] = []
         self._numbers = itertools.count(1)
 
@@ -145,17 +145,17 @@ class Processes(Cluster):
         return False
 
 
-StartCluster = Callable[..., Processes]
+StartCluster = Callable[..., RecordedCluster]
 
 
 @pytest.fixture
 def start_cluster(tmp_path: Path) -> Iterator[StartCluster]:
     """A function that starts a cluster with these settings: `start_cluster(followers=5, write_quorum=3, ...)`."""
-    made: list[Processes] = []
+    made: list[RecordedCluster] = []
 
-    def start(followers: int = 5, **settings: object) -> Processes:
+    def start(followers: int = 5, **settings: object) -> RecordedCluster:
         texts = {name: str(value) for name, value in settings.items()}
-        made.append(Processes(tmp_path / f"cluster{len(made)}", free_ports(followers + 1), texts))
+        made.append(RecordedCluster(tmp_path / f"cluster{len(made)}", free_ports(followers + 1), texts))
         made[-1].start()
         return made[-1]
 

@@ -7,7 +7,6 @@ import os
 import shutil
 import ssl
 import subprocess
-import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
@@ -18,14 +17,16 @@ from unittest import mock
 import hypothesis
 import pytest
 
+from retinue.node.allocator import tune_allocator
 from tests.clusters import machines, nodes, retinue_cluster, retinue_node, start_cluster  # noqa: F401 - fixtures
 from tests.fast_forward import FastForwardHost
-from tests.forking.spawning import ForkServers
+from tests.forking.spawning import ForkServers, can_fork
 from tests.inherited import UMASK, reset_environment, reset_signals
 from tests.serving import Host, Served, StartLeader, lone_leader
 
 reset_environment()
 reset_signals()
+tune_allocator()  # as in the process of a node
 gc.set_threshold(50_000, 50, 50)  # halves the time of collecting the tests, which each worker repeats
 
 # Property tests have no time limits, and draw the same examples in every run; long runs draw new ones.
@@ -34,7 +35,7 @@ hypothesis.settings.register_profile(
 )
 hypothesis.settings.load_profile("retinue")
 
-SKIPS_IN_CI = ("takes minutes", "only root may mount", "in the history of this checkout")
+SKIPS_IN_CI = ("takes minutes", "only root may mount", "this kernel", "in the history of this checkout")
 
 collect_ignore = [] if os.environ.get("RETINUE_CONTAINERS") else ["containers"]
 
@@ -87,7 +88,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def _fork_servers() -> Iterator[None]:
-    if sys.platform != "linux" or os.environ.get("RETINUE_LONG"):
+    if not can_fork() or os.environ.get("RETINUE_LONG"):
         yield
         return
     with closing(ForkServers()) as servers, mock.patch("os.posix_spawn", servers.posix_spawn):

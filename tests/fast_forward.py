@@ -1,6 +1,7 @@
 """Nodes on a clock that a test can advance, and that leaves out the stalls of the machine.
 
-All timers and deadlines of these nodes follow that clock. TTLs and the nodes of other hosts keep the real time.
+All timeouts of these nodes follow that clock. TTLs and the nodes of other hosts keep the real time. A jump does not
+end a simulated delay early, because a timer of the kernel delivers delayed entries.
 """
 
 from __future__ import annotations

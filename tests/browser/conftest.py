@@ -16,7 +16,8 @@ from retinue.dashboard.access import HEADERS
 from retinue.live.assets import PAGE
 from tests.browser.reading import WAIT_MS, Reader
 
-BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
+"""The first has the same engine without a user interface, and needs a third less CPU time."""
 
 OpenPage = Callable[..., Reader]
 

@@ -14,7 +14,7 @@ from retinue.lab.theory import delay_dist, latency_dist
 from retinue.live.canvas import PAINTED
 from retinue.settings import Settings
 from tests.browser.test_page import AXE
-from tests.clusters import Processes
+from tests.clusters import RecordedCluster
 from tests.dashboard.test_process import dashboard
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -253,7 +253,7 @@ def read_token(nodes):
 @pytest.mark.long
 def test_nodes_of_an_older_release_are_named(tmp_path, browser):
     settings = {"write_quorum": "1", "failover_ms": "0"}
-    nodes = Processes(tmp_path / "cluster", free_ports(3), settings, release="323a153")
+    nodes = RecordedCluster(tmp_path / "cluster", free_ports(3), settings, release="323a153")
     try:
         with nodes.old_release():
             nodes.start()

@@ -12,12 +12,12 @@ import pytest
 from retinue.lab.schedules import REPAIRS, Schedule, SchedulePlayer, draw_schedule
 from retinue.lab.targets.retinue import opened
 from tests.cluster.verification import verify
-from tests.clusters import Processes, StartCluster
+from tests.clusters import RecordedCluster, StartCluster
 
 SCHEDULE_MS = 4000
 
 
-async def play(schedule: Schedule, cluster: Processes) -> None:
+async def play(schedule: Schedule, cluster: RecordedCluster) -> None:
     """Run the schedule's actions."""
     with ThreadPoolExecutor(1) as worker:
         async with opened(cluster, worker) as target:
@@ -27,7 +27,7 @@ async def play(schedule: Schedule, cluster: Processes) -> None:
     assert any(record.action in REPAIRS and not record.detail for record in player.records)
 
 
-def campaign(cluster: Processes, seed: int, schedules: int, write_quorum: int = 3) -> None:
+def campaign(cluster: RecordedCluster, seed: int, schedules: int, write_quorum: int = 3) -> None:
     names = cluster.names
     with cluster.workload(clients=6) as load:
         for number in range(schedules):
@@ -40,7 +40,7 @@ def campaign(cluster: Processes, seed: int, schedules: int, write_quorum: int = 
 
 
 @pytest.mark.long
-def test_a_short_campaign(cluster: Processes) -> None:
+def test_a_short_campaign(cluster: RecordedCluster) -> None:
     campaign(cluster, 2, 3)
 
 

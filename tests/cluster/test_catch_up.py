@@ -13,7 +13,7 @@ from retinue import AsyncClient, LocalCluster
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from tests.cluster.verification import follower, status, wait_for_agreement
-from tests.clusters import Processes, StartCluster
+from tests.clusters import RecordedCluster, StartCluster
 from tests.waiting import wait_until
 
 MIB = 1 << 20
@@ -78,7 +78,7 @@ def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) ->
 
 
 @pytest.mark.long
-def test_a_follower_catches_up_on_large_values_while_more_are_written(cluster: Processes) -> None:
+def test_a_follower_catches_up_on_large_values_while_more_are_written(cluster: RecordedCluster) -> None:
     """Ranges are limited in bytes: the next must not wait for a timer, or the writers outrun the follower."""
     cluster.kill("follower5")
     write_large(cluster, 4, lambda written: written >= 60)

@@ -11,7 +11,7 @@ from retinue.checking.history import Operation, OperationKind, OperationOutcome
 from retinue.client.asynchronous import AsyncClient
 from tests.cluster.verification import dump, follower, status
 from tests.cluster.workload import NodesClient
-from tests.clusters import Processes
+from tests.clusters import RecordedCluster
 from tests.waiting import in_loop, until, wait_until
 
 FOLLOWERS = 5
@@ -21,7 +21,7 @@ NEVER_EARLY_MS = -0.5
 
 
 @in_loop
-async def test_a_write_takes_the_kth_smallest_delay(cluster: Processes) -> None:
+async def test_a_write_takes_the_kth_smallest_delay(cluster: RecordedCluster) -> None:
     """The real network's share depends on the machine; the laboratory measures it."""
     client = AsyncClient(cluster.url("leader"), retry=False)
     for quorum in (1, 3, 5):
@@ -46,7 +46,7 @@ async def test_a_write_takes_the_kth_smallest_delay(cluster: Processes) -> None:
     )
 
 
-def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(cluster: Processes) -> None:
+def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(cluster: RecordedCluster) -> None:
     """This happens with the first writes after a start, when the links are new."""
     delay_ms = 4000
     cluster.configure(write_quorum=1, min_delay_ms=delay_ms, max_delay_ms=delay_ms)
@@ -61,7 +61,7 @@ def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(cluste
 
 
 @in_loop
-async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(cluster: Processes) -> None:
+async def test_all_nodes_are_equal_after_a_burst_at_every_quorum(cluster: RecordedCluster) -> None:
     """Entries are reordered, and an older write never resurrects a deleted key."""
     clients = [cluster.client() for _ in range(24)]
     newest: dict[str, Operation] = {}

@@ -11,7 +11,7 @@ import pytest
 from retinue.cluster.local import Cluster
 from retinue.errors import ClusterError, Unreachable
 from tests.cluster.verification import agree, dump, follower, put, status, wait_for_agreement
-from tests.clusters import Processes, StartCluster
+from tests.clusters import RecordedCluster, StartCluster
 from tests.waiting import wait_until
 
 
@@ -43,7 +43,7 @@ def damage(cluster: Cluster, name: str) -> None:
 
 
 @pytest.mark.long
-def test_wiped_followers_come_back_as_learners_and_are_admitted(cluster: Processes) -> None:
+def test_wiped_followers_come_back_as_learners_and_are_admitted(cluster: RecordedCluster) -> None:
     for number in range(50):
         put(cluster, f"key{number}", number)
     for name in ("follower2", "follower3"):
@@ -60,7 +60,7 @@ def test_wiped_followers_come_back_as_learners_and_are_admitted(cluster: Process
     assert get(cluster, "color", "follower2") == "blue"
 
 
-def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(cluster: Processes) -> None:
+def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(cluster: RecordedCluster) -> None:
     followers = cluster.names[1:]
     put(cluster, "color", "blue")
     wait_for_agreement(cluster)
@@ -98,7 +98,7 @@ def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_clust
 
 
 @pytest.mark.long
-def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(cluster: Processes) -> None:
+def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(cluster: RecordedCluster) -> None:
     lost = ["leader", "follower4", "follower5"]
     put(cluster, "kept", "blue")
     for process in [cluster.process(name) for name in lost]:

@@ -10,12 +10,12 @@ import pytest
 from retinue.checking.history import OperationOutcome
 from tests.cluster.verification import led, put, status, verify, wait_for_agreement
 from tests.cluster.workload import Load
-from tests.clusters import Processes, StartCluster
+from tests.clusters import RecordedCluster, StartCluster
 from tests.waiting import wait_until
 
 
 def gaps_ms(
-    cluster: Processes, times: int, fault: Callable[[str], object], heal: Callable[[str], object]
+    cluster: RecordedCluster, times: int, fault: Callable[[str], object], heal: Callable[[str], object]
 ) -> list[float]:
     """Fail the leader repeatedly under load, and return the times until the next acknowledged write."""
     gaps = []

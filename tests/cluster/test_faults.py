@@ -18,7 +18,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import taken_port
 from tests.cluster.verification import dump, follower, position, status, stop_cleanly, wait_for_agreement
 from tests.cluster.workload import NodesClient
-from tests.clusters import Processes
+from tests.clusters import RecordedCluster
 from tests.waiting import in_loop, until, wait_until
 
 THREE = ("follower1", "follower2", "follower3")
@@ -28,7 +28,7 @@ THREE = ("follower1", "follower2", "follower3")
 
 
 @in_loop
-async def test_two_followers_may_die_and_the_third_stops_writes(cluster: Processes) -> None:
+async def test_two_followers_may_die_and_the_third_stops_writes(cluster: RecordedCluster) -> None:
     client = cluster.client()
     assert (await client.put("color")).ok
     cluster.kill("follower1")
@@ -57,7 +57,7 @@ async def test_two_followers_may_die_and_the_third_stops_writes(cluster: Process
 
 
 @in_loop
-async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(cluster: Processes) -> None:
+async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(cluster: RecordedCluster) -> None:
     client = cluster.client()
     first = await client.put("paused")
     for name in THREE:
@@ -87,7 +87,7 @@ async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(cl
 
 
 @in_loop
-async def test_session_reads_are_monotonic_on_any_node_under_delay(cluster: Processes) -> None:
+async def test_session_reads_are_monotonic_on_any_node_under_delay(cluster: RecordedCluster) -> None:
     cluster.configure(write_quorum=2, max_delay_ms=40)
 
     async def run_session(number: int) -> None:
@@ -106,7 +106,7 @@ async def test_session_reads_are_monotonic_on_any_node_under_delay(cluster: Proc
 
 
 @in_loop
-async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: Processes) -> None:
+async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: RecordedCluster) -> None:
     client, other = cluster.client(), cluster.client()
     cluster.cut_off("leader", ["follower5"])
     written = await client.put("behind")
@@ -126,7 +126,7 @@ async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: Proce
 
 
 @pytest.mark.long
-def test_nodes_are_killed_and_restarted_under_load(cluster: Processes) -> None:
+def test_nodes_are_killed_and_restarted_under_load(cluster: RecordedCluster) -> None:
     with cluster.workload() as load:
         for names in (["leader"], ["leader"], cluster.names):
             load.wait_for_writes(40)
@@ -141,7 +141,7 @@ def test_nodes_are_killed_and_restarted_under_load(cluster: Processes) -> None:
         load.wait_for_writes(40)
 
 
-def test_leadership_transfers_under_load(cluster: Processes) -> None:
+def test_leadership_transfers_under_load(cluster: RecordedCluster) -> None:
     with cluster.workload() as load:
         load.wait_for_writes(40)
         cluster.kill("leader")
@@ -167,7 +167,7 @@ def test_leadership_transfers_under_load(cluster: Processes) -> None:
 
 
 @pytest.mark.long
-def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: Processes) -> None:
+def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: RecordedCluster) -> None:
     left = ("follower1", "follower2")
     for name in ("leader", "follower3", "follower4", "follower5"):
         cluster.kill(name)
@@ -186,7 +186,7 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: 
 
 
 @in_loop
-async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: Processes) -> None:
+async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: RecordedCluster) -> None:
     async def read_strongly(client: NodesClient) -> Response | None:
         try:
             return await client.request("leader", "GET", "/kv/slept?read=strong&timeout_ms=3000")
@@ -217,7 +217,7 @@ async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: Proce
 
 
 @in_loop
-async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(cluster: Processes) -> None:
+async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(cluster: RecordedCluster) -> None:
     cluster.cut_off("leader")
     waiting = [cluster.client() for _ in range(4)]
     pending = [asyncio.create_task(client.put(f"pending{client.name}")) for client in waiting]
@@ -232,7 +232,7 @@ async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(cluster: Pr
 # --- the write quorum changes ---
 
 
-def test_the_quorum_is_changed_under_load_and_survives_the_leader(cluster: Processes) -> None:
+def test_the_quorum_is_changed_under_load_and_survives_the_leader(cluster: RecordedCluster) -> None:
     with cluster.workload() as load:
         for quorum in (5, 0, 2):
             load.wait_for_writes(30)
@@ -264,7 +264,7 @@ def processes_of(cluster: Cluster) -> list[int]:
 
 
 @pytest.mark.long
-def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(cluster: Processes) -> None:
+def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(cluster: RecordedCluster) -> None:
     assert len(processes_of(cluster)) == 6
     with cluster.workload() as load, closing(socket.create_connection(("127.0.0.1", cluster.ports[0]))) as idle:
         idle.sendall(b"GET /health HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")

@@ -100,7 +100,7 @@ def test_an_older_leader_gets_writes_only_if_it_knows_ttls(release, outcome, tmp
     cluster = Cluster(tmp_path / "cluster", free_ports(2), {"forward_writes": "true", "failover_ms": "0"})
     try:
         with monkeypatch.context() as patched:
-            patched.setenv("PYTHONPATH", str(source_of(release, tmp_path)))
+            patched.setenv("PYTHONPATH", str(source_of(release)))
             cluster.launch(["leader"])
         cluster.start()
         wait_until(lambda: all(cluster.request(name, "GET", "/readyz").status == 200 for name in cluster.names))

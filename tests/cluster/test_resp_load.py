@@ -23,7 +23,7 @@ from retinue.lab.verify import verify
 from retinue.settings import RESP_PORT_OFFSET
 from tests.cluster.verification import follower, wait_for_agreement
 from tests.cluster.workload import Load
-from tests.clusters import Processes, StartCluster
+from tests.clusters import RecordedCluster, StartCluster
 from tests.waiting import wait_until
 
 CONNECTIONS = 32
@@ -113,7 +113,7 @@ def check(cluster: Cluster, load: RespLoad) -> None:
 
 
 @pytest.mark.long
-def test_a_follower_is_frozen_under_full_load_and_catches_up(cluster: Processes) -> None:
+def test_a_follower_is_frozen_under_full_load_and_catches_up(cluster: RecordedCluster) -> None:
     """The leader drops the link, and buffers nothing for it."""
     with RespLoad(cluster, "frozen") as load:
         load.wait_for_writes(1000)
@@ -148,7 +148,7 @@ def kill_all_under_load(cluster: Cluster, times: int, pipeline: int) -> None:
     check(cluster, load)
 
 
-def test_all_nodes_are_killed_under_full_load(cluster: Processes) -> None:
+def test_all_nodes_are_killed_under_full_load(cluster: RecordedCluster) -> None:
     kill_all_under_load(cluster, 1, 16)
 
 

@@ -60,9 +60,8 @@ def main() -> int:
     parser.add_argument("--keep", action="store_true", help="also keep the files of runs that pass")
     parsed = parser.parse_args()
     if parsed.release:
-        with tempfile.TemporaryDirectory() as folder:
-            variables = os.environ | {"PYTHONPATH": str(source_of(parsed.release, Path(folder)))}
-            return subprocess.call([sys.executable, "-m", __spec__.name, *sys.argv[1:], "--release="], env=variables)
+        variables = os.environ | {"PYTHONPATH": str(source_of(parsed.release))}
+        return subprocess.call([sys.executable, "-m", __spec__.name, *sys.argv[1:], "--release="], env=variables)
     reset_environment()
     began_s = time.monotonic()
     with ProcessPoolExecutor(parsed.jobs, multiprocessing.get_context("fork")) as pool:

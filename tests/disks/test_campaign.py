@@ -29,5 +29,5 @@ def test_damaged_files_lose_nothing_in_silence(tmp_path, first, count):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 44])
 def test_the_campaign_finds_the_losses_of_an_earlier_release(tmp_path, seed):
-    source_of("323a153", tmp_path)  # Skips the test in a shallow checkout.
+    source_of("323a153")  # Skips the test in a shallow checkout.
     assert "FAILED, lost" in campaign(tmp_path, seed, "--release", "323a153", "--strings-only").stdout

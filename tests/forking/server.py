@@ -3,6 +3,7 @@
 The new process takes on all that `posix_spawn` would have given it, and then runs its module as `python -m` does.
 """
 
+import atexit
 import ctypes
 import gc
 import importlib
@@ -14,10 +15,19 @@ import runpy
 import select
 import signal
 import sys
+import threading
 import time
 from pathlib import Path
 
-PRELOADED = ("retinue.cli", "retinue.server", "retinue.home.serving", "retinue.tls.certificates")
+PRELOADED = (
+    "retinue.cli",
+    "retinue.server",
+    "retinue.home.serving",
+    "retinue.tls.certificates",
+    "retinue.cli.role",
+    "retinue.proxy.server",
+    "retinue.dashboard.server",
+)
 PR_SET_MM, PR_SET_MM_MAP = 35, 14
 
 libc = ctypes.CDLL(None)
@@ -58,8 +68,7 @@ def take_on(request):
     os.environ.clear()
     os.environ.update(request["environment"])
     sys.orig_argv, sys.argv = request["arguments"], request["arguments"][2:]
-    if not show_in_proc(request["arguments"], request["environment"]):
-        raise OSError("This kernel cannot change a command line.")
+    assert show_in_proc(request["arguments"], request["environment"])
     for descriptor, path, flags, mode in request["files"]:
         opened = os.open(path, flags, mode)
         os.dup2(opened, descriptor)
@@ -69,7 +78,7 @@ def take_on(request):
 def fork_orphan():
     """Fork twice, so that the tests adopt the new process. Returns true in that process, once they have."""
     if child := os.fork():
-        os.waitpid(child, 0)
+        assert os.waitpid(child, 0)[1] == 0
         return False
     parent = os.getpid()
     if os.fork():
@@ -87,7 +96,7 @@ def serve():
             if fork_orphan():
                 try:
                     take_on(request)
-                except (OSError, ValueError):
+                except Exception:  # The real `posix_spawn` will start the program, or report the error.
                     pickle.dump((os.getpid(), False), responses)
                     break
                 pickle.dump((os.getpid(), True), responses)
@@ -100,6 +109,7 @@ def preload():
     gc.disable()
     for module in PRELOADED:
         importlib.import_module(module)
+    sys.modules["retinue.cli"].cached_parser(frozenset())
     for generator in gc.get_objects():
         if type(generator) is random.Random:
             os.register_at_fork(after_in_child=generator.seed)
@@ -107,8 +117,21 @@ def preload():
     gc.enable()
 
 
+def run_program():
+    """Run the module, and exit without freeing the server's objects, which would copy all of its memory."""
+    try:
+        runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+    except SystemExit as ended:
+        if not isinstance(ended.code, int):
+            raise
+        threading._shutdown()
+        atexit._run_exitfuncs()
+        sys.stderr.flush()
+        os._exit(ended.code)
+
+
 if __name__ == "__main__":
     select.select([0], [], [])  # Many runs of a few tests start no process.
     preload()
     serve()
-    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+    run_program()

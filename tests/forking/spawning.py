@@ -2,6 +2,7 @@
 
 A program of retinue is forked from a server that has done the imports. It is still a process of its own, and a child
 of the tests. Whatever a subprocess starts, and every program in a run with --long, begins in a new interpreter.
+Only those starts can show a fault in the order of imports, or in the teardown of the interpreter.
 """
 
 import ctypes
@@ -9,6 +10,7 @@ import os
 import pickle
 import re
 import resource
+import signal
 import subprocess
 import sys
 import threading
@@ -23,16 +25,24 @@ SERVERS = 3
 
 READ_AT_START = ("PYTHON", "LD_", "MALLOC_", "GLIBC_", "OPENSSL_", "LANG", "LC_", "TZ")
 LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE, resource.RLIMIT_AS)
-PR_SET_CHILD_SUBREAPER = 36
+NETWORK_NAMESPACE = Path("/proc/thread-self/ns/net")
+PR_SET_MM, PR_SET_MM_MAP_SIZE, PR_SET_CHILD_SUBREAPER = 35, 15, 36
 
 libc = ctypes.CDLL(None)
 real_posix_spawn = os.posix_spawn
 
 
+def can_fork():
+    """Whether the kernel lets a forked process show another command line and environment."""
+    if sys.platform != "linux" or not NETWORK_NAMESPACE.exists():
+        return False
+    return libc.prctl(PR_SET_MM, PR_SET_MM_MAP_SIZE, ctypes.byref(ctypes.c_uint()), 0, 0) == 0
+
+
 def start_conditions(environment):
     """What a new process can inherit from a server, but cannot take on later."""
     variables = {name: value for name, value in environment.items() if name.startswith(READ_AT_START)}
-    return variables, os.getpid(), os.geteuid(), Path("/proc/thread-self/ns/net").readlink()
+    return variables, os.getpid(), os.geteuid(), NETWORK_NAMESPACE.readlink()
 
 
 class ForkServers:
@@ -43,6 +53,7 @@ class ForkServers:
         self._conditions = start_conditions(self._environment)
         self._servers = deque(self._start_server() for _ in range(SERVERS))
         self._lock = threading.Lock()
+        self.forks = 0
 
     def posix_spawn(self, path, arguments, environment, **options):
         """Like `os.posix_spawn`, which it calls unless a fork gives the same process."""
@@ -68,14 +79,16 @@ class ForkServers:
             pickle.dump(request, server.stdin)
             server.stdin.flush()
             pid, has_started = pickle.load(server.stdout)
-        except BaseException:  # The response would be taken for that of the next request.
-            server.communicate()
+        except BaseException:  # After Ctrl-C, nothing else would know the new process.
             self._servers.append(self._start_server())
+            if response := server.communicate(timeout=20)[0]:
+                os.kill(pickle.loads(response)[0], signal.SIGKILL)
             raise
         finally:
             libc.prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
         self._servers.append(server)
         if has_started:
+            self.forks += 1
             return pid
         os.waitpid(pid, 0)
         return None

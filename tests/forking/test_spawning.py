@@ -2,7 +2,6 @@
 
 import os
 import re
-import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -10,10 +9,10 @@ import pytest
 
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
-from tests.forking.spawning import ForkServers, real_posix_spawn
+from tests.forking.spawning import ForkServers, can_fork, real_posix_spawn
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="fork servers need Linux")
+pytestmark = pytest.mark.skipif(not can_fork(), reason="this kernel cannot change the command line of a process")
 
 
 def observe_node(port, log):
@@ -44,4 +43,4 @@ def test_a_forked_node_is_like_a_spawned_one(tmp_path, monkeypatch):
             observe_node(port, tmp_path / "missing" / "log")
     monkeypatch.setattr(os, "posix_spawn", real_posix_spawn)
     assert forked == observe_node(port, tmp_path / "log")
-    assert forked["exit code"] == 0
+    assert (servers.forks, forked["exit code"]) == (1, 0)

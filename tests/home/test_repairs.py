@@ -97,7 +97,7 @@ def test_old_members_stay_out_after_rotations_and_can_join_anew(machines, monkey
         machines.run("c", "rotate"), machines.run("c", "rotate", "--finish")
         machines.run("c", "restart")
     if release:
-        monkeypatch.setenv("PYTHONPATH", str(source_of(release, tmp_path)))
+        monkeypatch.setenv("PYTHONPATH", str(source_of(release)))
     for name in "ab":
         machines.run(name, "start")
         wait_until(lambda name=name: status(machines, name)["shut_out"] == "superseded", f"{name} is shut out")

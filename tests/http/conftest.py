@@ -11,10 +11,12 @@ from retinue import tokens
 from tests.serving import PEER_SECRET, Cluster, Host, Secured, lone_leader
 
 
-@pytest.fixture(scope="session")
-def cluster(host: Host) -> Cluster:
+@pytest.fixture(scope="package")
+def cluster(host: Host) -> Iterator[Cluster]:
     """A cluster that no test may break."""
-    return Cluster(host)
+    started = Cluster(host)
+    yield started
+    started.stop()
 
 
 @pytest.fixture
@@ -25,12 +27,13 @@ def own_cluster(host: Host) -> Iterator[Cluster]:
     started.stop()
 
 
-@pytest.fixture(scope="session")
-def secured(host: Host, tmp_path_factory: pytest.TempPathFactory) -> Secured:
+@pytest.fixture(scope="package")
+def secured(host: Host, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
     directory: Path = tmp_path_factory.mktemp("secrets")
     token_file, secret_file = directory / "tokens", directory / "peers"
     known = {role: tokens.create(token_file, role) for role in tokens.ROLES}
     secret_file.write_text(PEER_SECRET)
     secret_file.chmod(0o600)
     served = lone_leader(host, token_file=token_file, peer_secret_file=secret_file)
-    return Secured(served, known | {"peer": PEER_SECRET, "wrong": "x" * 43})
+    yield Secured(served, known | {"peer": PEER_SECRET, "wrong": "x" * 43})
+    host.stop(served)

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+import sys
 import tarfile
+import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -26,10 +29,16 @@ def extract(release: str, folder: Path, *paths: str) -> None:
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
 
 
-def source_of(release: str, folder: Path) -> Path:
-    """Put the code of a release into a folder, and return the path for PYTHONPATH."""
-    extract(release, folder, "src")
-    return folder / "src"
+def source_of(release: str) -> Path:
+    """The code of a release, for PYTHONPATH. It stays in the Python environment, so that it is compiled only once."""
+    source = Path(sys.prefix, "releases", release)
+    if not source.exists():
+        source.parent.mkdir(exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=source.parent) as folder:
+            extract(release, Path(folder), "src")
+            with suppress(OSError):  # Another worker was faster.
+                Path(folder, "src").rename(source)
+    return source
 
 
 def unpack(release: str, name: str, folder: Path) -> Path:

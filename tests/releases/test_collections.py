@@ -20,19 +20,19 @@ from retinue.errors import ClusterError
 from retinue.home.files import Home
 from retinue.tokens import operator_token, read_secret
 from tests.cluster.verification import agree, follower, put, status
-from tests.clusters import Processes
+from tests.clusters import RecordedCluster
 from tests.releases.recorded import source_of
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize("release", ["f916ec0", pytest.param("a018815", marks=pytest.mark.long)])
 
 
-def downgrade(cluster: Processes, name: str) -> None:
+def downgrade(cluster: RecordedCluster, name: str) -> None:
     with cluster.old_release():
         cluster.restart(name)
 
 
-def settle(cluster: Processes, leader: str = "leader") -> None:
+def settle(cluster: RecordedCluster, leader: str = "leader") -> None:
     if status(cluster, leader)["node_type"] != "leader":
         cluster.request(leader, "POST", "/promote", {}, timeout_s=30).checked()
     wait_until(lambda: [each["state"] for each in status(cluster, leader)["followers"]] == ["live", "live"])
@@ -42,14 +42,14 @@ def settle(cluster: Processes, leader: str = "leader") -> None:
 
 
 @pytest.fixture
-def cluster(release: str, tmp_path: Path) -> Iterator[Processes]:
+def cluster(release: str, tmp_path: Path) -> Iterator[RecordedCluster]:
     settings = {"write_quorum": "1", "failover_ms": "0"}
-    made = Processes(tmp_path / "cluster", free_ports(3), settings, release=release)
+    made = RecordedCluster(tmp_path / "cluster", free_ports(3), settings, release=release)
     yield made
     made.stop()
 
 
-def test_nodes_go_up_and_down_until_the_first_collection(cluster: Processes) -> None:
+def test_nodes_go_up_and_down_until_the_first_collection(cluster: RecordedCluster) -> None:
     with cluster.old_release():
         cluster.start()
     cluster.restart("follower1")
@@ -79,7 +79,7 @@ def test_nodes_go_up_and_down_until_the_first_collection(cluster: Processes) -> 
 
 @pytest.mark.long
 def test_a_member_that_was_downgraded_while_down_stays_out_until_it_is_upgraded(
-    cluster: Processes, capsys: pytest.CaptureFixture[str]
+    cluster: RecordedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster.start()
     settle(cluster)
@@ -122,7 +122,7 @@ def test_an_older_machine_cannot_join_until_it_is_upgraded(release: str, tmp_pat
         listed = run("a", "token", "list").stdout
         assert ("shop" in listed, "collections" in listed) == (True, False)
 
-        refused = run("b", "join", ticket, *where["b"], PYTHONPATH=str(source_of(release, tmp_path)))
+        refused = run("b", "join", ticket, *where["b"], PYTHONPATH=str(source_of(release)))
         assert "upgrade the node with the older release" in " ".join(refused.stderr.split())
         run("b", "stop")
         assert "b has joined" in run("b", "join", ticket, *where["b"]).stdout

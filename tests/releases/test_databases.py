@@ -11,7 +11,7 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NotServing
 from tests.cluster.verification import agree, led, status, verify
 from tests.cluster.workload import Load
-from tests.clusters import Processes
+from tests.clusters import RecordedCluster
 from tests.releases.workload import connect
 from tests.waiting import wait_until
 
@@ -54,7 +54,7 @@ def test_databases_wait_for_the_last_member_and_old_keys_keep_their_meaning(orde
         }
 
     settings = {"write_quorum": "1", "forward_writes": "true"}
-    cluster, history = Processes(tmp_path / "cluster", free_ports(3), settings, release="323a153"), []
+    cluster, history = RecordedCluster(tmp_path / "cluster", free_ports(3), settings, release="323a153"), []
     try:
         with cluster.old_release():
             cluster.start()

@@ -42,7 +42,7 @@ def test_new_homes_forward_and_an_older_machine_joins_or_is_downgraded(release: 
         if release is None:
             return
 
-        old = {"PYTHONPATH": str(source_of(release, tmp_path))}
+        old = {"PYTHONPATH": str(source_of(release))}
         create("c", "join", ticket, **old)
         assert [put(name) for name in homes] == [200, 200, 403]
 

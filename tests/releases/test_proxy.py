@@ -34,7 +34,7 @@ def test_it_forwards_during_a_rolling_upgrade_and_hides_a_failover_after_it(tmp_
 
     try:
         with monkeypatch.context() as patched:
-            patched.setenv("PYTHONPATH", str(source_of("323a153", tmp_path)))
+            patched.setenv("PYTHONPATH", str(source_of("323a153")))
             cluster.start()
         assert __version__ not in {status(cluster, name)["release"] for name in cluster.names}
         with ProxyProcess(map(cluster.url, cluster.names)) as proxy:

@@ -28,8 +28,8 @@ def release() -> str:
 
 
 @pytest.fixture
-def old_source(release: str, tmp_path: Path) -> Path:
-    return source_of(release, tmp_path)
+def old_source(release: str) -> Path:
+    return source_of(release)
 
 
 def write_through(cluster: Cluster, leader: str, turn: str) -> None:

@@ -12,7 +12,7 @@ from tests.resp.serving import Connect, Raw
 from tests.serving import Cluster, Host, Served
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster(host: Host) -> Iterator[Cluster]:
     """Three nodes whose replication takes a few milliseconds and reorders entries."""
     running = Cluster(host, min_delay_ms=0, max_delay_ms=4, seed=7)
@@ -28,7 +28,7 @@ def new_cluster(host: Host) -> Iterator[Cluster]:
     running.stop()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def slow(cluster: Cluster) -> Served:
     """The leader of that cluster."""
     return cluster.leader

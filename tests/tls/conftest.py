@@ -3,10 +3,12 @@ import pytest
 from tests.tls.encrypted import settings_in, wait_for_leader
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def encrypted(host, tmp_path_factory):
     """A shared leader with TLS and without followers."""
-    return wait_for_leader(host.start(settings_in(tmp_path_factory.mktemp("tls"))))
+    served = wait_for_leader(host.start(settings_in(tmp_path_factory.mktemp("tls"))))
+    yield served
+    host.stop(served)
 
 
 @pytest.fixture
