@@ -20,6 +20,7 @@ import time
 from pathlib import Path
 
 PRELOADED = (
+    "encodings.idna",
     "retinue.cli",
     "retinue.server",
     "retinue.home.serving",
@@ -109,7 +110,7 @@ def preload():
     gc.disable()
     for module in PRELOADED:
         importlib.import_module(module)
-    sys.modules["retinue.cli"].cached_parser(frozenset())
+    sys.modules["retinue.cli"].shared_parser()
     for generator in gc.get_objects():
         if type(generator) is random.Random:
             os.register_at_fork(after_in_child=generator.seed)

@@ -98,8 +98,10 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
     return parser
 
 
-cached_parser = functools.cache(build_parser)
-"""A program that calls `main` often would spend much of each call on building the parser."""
+@functools.cache
+def shared_parser() -> argparse.ArgumentParser:
+    """The parser without the laboratory, for all calls of `main`. Those of the laboratory change while they parse."""
+    return build_parser()
 
 
 def _list_under_headings(parser: Parser, subcommands: Subparsers[Parser]) -> None:
@@ -151,7 +153,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(argv: list[str]) -> int:
     parsed = argparse.Namespace()
     try:
-        parser = cached_parser(frozenset(LABORATORY).intersection(argv))
+        parser = build_parser(laboratory=argv) if LABORATORY.keys() & argv else shared_parser()
         if IS_WINDOWS:  # The laboratory has no options there, so refuse it before they are checked.
             parsed, _ = parser.parse_known_args(argv, argparse.Namespace(json="--json" in argv))
             if getattr(parsed, "needs_posix", False):
