@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import os
 import shutil
@@ -28,6 +29,7 @@ reset_environment()
 reset_signals()
 tune_allocator()  # as in the process of a node
 gc.set_threshold(50_000, 50, 50)  # halves the time of collecting the tests, which each worker repeats
+atexit.register(gc.freeze)  # spares each worker a last collection of all its objects
 
 # Property tests have no time limits, and draw the same examples in every run; long runs draw new ones.
 hypothesis.settings.register_profile(
