@@ -180,12 +180,12 @@ class Settings:
         "initial role of this node",
         "leader",
         aliases=("ROLE", "NODE_ROLE"),
-        default_text="`leader`, but `follower` if the node has a `follower_id`, no `followers`, and no data of a "
-        "leader",
+        default_text="`leader`, but `follower` if the node has a `follower_id`, has no `followers`, and its data "
+        "directory is not a leader's",
     )
     host: str = _setting(
         host_name,
-        "address to listen on; any other than loopback needs tokens and a peer secret, or `insecure`",
+        "address to listen on; beyond loopback, the node needs either tokens and a `peer_secret_file`, or `insecure`",
         "127.0.0.1",
     )
     port: int = _setting(
@@ -197,7 +197,7 @@ class Settings:
     )
     peer_port: int = _setting(
         integer(0, PORT_MAX),
-        "port of the links between nodes; the other nodes expect it to be the HTTP port + 1000",
+        "port of the connections between nodes (links); the other nodes expect this port to be the HTTP port + 1000",
         default_text="`port` + 1000",
         derive=lambda s: s.port + PEER_PORT_OFFSET if s.port else 0,
     )
@@ -297,7 +297,7 @@ class Settings:
     )
     loss: float = _setting(
         number(0, 1, PERCENT, ", or a percentage such as 5%"),
-        "fraction of the frames on a link that the simulated network drops",
+        "fraction of the frames between nodes that the simulated network drops",
         0.0,
     )
     in_order_delivery: bool = _setting(
@@ -326,7 +326,7 @@ class Settings:
     )
     leader_returns: bool = _setting(
         switch,
-        "after it starts, the node with `role=leader` takes the leadership back from an elected leader",
+        "when the node with `role=leader` restarts, it takes the leadership back from a node elected in its place",
         default=True,
     )
     forward_writes: bool = _setting(
@@ -369,15 +369,15 @@ class Settings:
     slowlog_max_len: int = _setting(integer(0, 4096), "number of commands that `SLOWLOG` keeps; 0 keeps none", 128)
     batch_limit: int = _setting(
         integer(1, 1_000_000),
-        "maximum number of writes in an HTTP batch, up to 1024; if you set it, it also limits an `MSET`, a "
+        "maximum number of writes in an HTTP batch, up to 1024; if set explicitly, it also limits an `MSET`, a "
         "transaction and a script",
         1000,
         ceiling=1024,
     )
     batch_limit_bytes: int = _setting(
         size(1, 64 * MIB),
-        "maximum size of an HTTP batch, up to 12 MiB; if you set it, it also limits an `MSET`, a transaction and a "
-        "script",
+        "maximum size of an HTTP batch, up to 12 MiB; if set explicitly, it also limits an `MSET`, a transaction "
+        "and a script",
         4 * MIB,
         unit="bytes",
         ceiling=12 * MIB,
@@ -403,7 +403,7 @@ class Settings:
     )
     log_retention: int = _setting(
         integer(0, COUNT_MAX),
-        "number of past log entries to keep, for followers that catch up and to recognise retried writes",
+        "number of past log entries to keep, so that followers can catch up and retried writes are recognised",
         100_000,
         unit="versions",
     )
@@ -432,8 +432,8 @@ class Settings:
     )
     peer_secret_file: Path | None = _setting(
         optional(path),
-        "file with the secret that all nodes share on their links: at least 32 random characters; required with "
-        "`token_file`",
+        "file with the secret with which the nodes authenticate each other: at least 32 random characters; "
+        "required with `token_file`",
         default_text="none; a local cluster with tokens or `tls` generates one",
     )
     tls: bool = _setting(

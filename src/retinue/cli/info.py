@@ -48,12 +48,14 @@ number, such as the duration `1,500`, is refused.
 _CLUSTER = """\
 ## A local cluster
 
-`./run.sh start`, `retinue start` and `retinue up` run several nodes on one machine. They accept every setting that the
-nodes share, and choose the settings that differ between nodes themselves. Three variables describe the cluster:
+`./run.sh start`, `retinue start` and `retinue up` run several nodes on one machine. You can give these commands any
+setting that is the same on all nodes. The commands choose the settings that differ from node to node. Three variables
+describe the cluster:
 
 - `PORT` is the leader's port. The followers use the next ports.
 - `DATA_DIR` gets a subdirectory for each node. The default is `.retinue`.
-- `FOLLOWER_COUNT` is the number of followers. The default is 5, or the number with which the existing data was created.
+- `FOLLOWER_COUNT` is the number of followers. The default is 5 for a new cluster. For an existing cluster, it is the
+  number with which that cluster was created.
 
 ## The data directory
 
@@ -84,15 +86,15 @@ The file has three views, which need SQLite 3.32 or newer with its JSON function
 ### Disk space
 
 When the disk is full or a quota is exhausted, the node keeps running, but takes no writes until space is freed.
-`min_free_bytes` applies to the free space of the disk, and not to a user's quota. Any error during a sync stops the
-node.
+`min_free_bytes` applies to the free space of the disk, and not to a user's quota. Any error during a sync to disk stops
+the node.
 
 The file shrinks after at least half of the data is deleted, unless the disk has less than `min_free_bytes` free.
 
-A file from 0.1.0 with peer protocol 4 or 6 needs one `VACUUM` before it can shrink. A node runs the `VACUUM` when it
-starts, if the file is more than half empty or holds at most 16 MiB. The `VACUUM` needs room for a copy of the data,
-both beside the file and in `TMPDIR`. Without that room, the node warns and starts anyway. Earlier releases can still
-open the file afterwards.
+A very old file cannot shrink until SQLite's `VACUUM` has rebuilt it once. This applies to files created by the first
+two of the [three releases numbered 0.1.0](upgrading.md). A node runs the `VACUUM` by itself at startup, if the file is
+more than half empty or holds at most 16 MiB. The `VACUUM` needs room for a copy of the data, both beside the file and
+in `TMPDIR`. Without that room, the node warns and starts anyway. Earlier releases can still open the file afterwards.
 """
 
 
