@@ -114,6 +114,7 @@ def test_every_command_has_a_test() -> None:
         assert (ROOT / tests).is_file()
 
 
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_tutorial(terminal: Terminal) -> None:
     """A comment `prints TEXT` or `exits with CODE` is checked."""
     steps = walkthrough_of(TUTORIAL)

@@ -53,6 +53,7 @@ def test_replies_are_those_of_a_real_server(program: str, protocol: int, tmp_pat
             ours = evaluate(sandbox, script, b"a", b"", keys=[b"k"], call=call, protocol=protocol)
             if program == VALKEY:  # it leaves out the script's hash
                 ours = re.sub(rb"script: \w{40}, on", b"script: on", ours)
+            theirs = theirs.replace(b"Invalid log level", b"Invalid debug level")  # Redis 8 has reworded this error.
             if ours != theirs:
                 different.append((script, ours, theirs))
     assert not different, "\n".join(f"{script}\n  {ours}\n  {theirs}" for script, ours, theirs in different)
