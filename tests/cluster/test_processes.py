@@ -78,3 +78,15 @@ def test_a_process_is_found_again_after_the_clock_was_set(monkeypatch, is_macos)
     monkeypatch.setattr("psutil._psplatform.boot_time", lambda: booted + 60)
     assert processes.find(own.pid, started) == own
     assert processes.started_s(own) == started
+
+
+def test_a_child_that_ends_during_the_check_is_reaped(tmp_path: Path) -> None:
+    class EndsMeanwhile(psutil.Process):
+        def status(self):
+            self.kill()
+            wait_until(lambda: psutil.Process(self.pid).status() == psutil.STATUS_ZOMBIE)
+            return super().status()
+
+    pid = processes.spawn(["/bin/sleep", "60"], os.environ, tmp_path / "log").pid
+    assert not processes.alive(EndsMeanwhile(pid))
+    assert not psutil.pid_exists(pid)

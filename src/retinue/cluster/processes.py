@@ -151,10 +151,11 @@ def alive(process: psutil.Process) -> bool:
     try:
         process.wait(0)
     except psutil.TimeoutExpired:
-        with suppress(psutil.NoSuchProcess):
+        with suppress(psutil.NoSuchProcess, psutil.TimeoutExpired):
             # A killed process holds its ports and locks until its last thread has exited.
-            zombie = process.status() == psutil.STATUS_ZOMBIE and process.num_threads() <= 1
-            return process.is_running() and not zombie
+            if process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1:
+                return process.is_running()
+            process.wait(0)  # Reap a child that has ended since the first wait.
     return False
 
 
