@@ -60,7 +60,6 @@ class Supervisor:
         self.requires_redis_ports = False
         """Whether a node refuses to start if another program has its Redis port."""
         self.last_spawned: dict[str, psutil.Process] = {}
-        """The processes that this object has started, by their pid and start time."""
         """The process that this object has last started for each node, even if it has exited."""
         self.children: dict[tuple[int, float], psutil.Process] = {}
         """The processes that this object has started, by their pid and start time."""
@@ -231,7 +230,6 @@ class Supervisor:
         # An interrupt between spawning a process and recording it would orphan the process.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, processes.TERMINATION_SIGNALS)
         started: dict[str, psutil.Process] = {}
-        """The processes that this object has started, by their pid and start time."""
         try:
             for name in missing:
                 started[name] = self._spawn(name)
