@@ -34,9 +34,8 @@ class Members:
                 supervisor.joining = str(listed["next_name"])
             name, is_admitted = supervisor.joining, False
             if name not in supervisor.port_by_name:  # Else an interrupted call has started it.
-                supervisor.port_by_name = supervisor.port_by_name | {
-                    name: next_free_port(supervisor.host, max(supervisor.ports))
-                }
+                port = next_free_port(supervisor.host, max(supervisor.ports))
+                supervisor.port_by_name = supervisor.port_by_name | {name: port}
             try:
                 supervisor.spawn_missing([name])
                 self._health.wait_until(self._health.why_not_listening, [name], START_TIMEOUT_S)

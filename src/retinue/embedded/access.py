@@ -53,9 +53,8 @@ class EmbeddedCluster(ABC):
 
     def client(self, names: Sequence[str], options: Mapping[str, Any]) -> Client:
         """A new client of these nodes."""
-        client = _ClusterClient(
-            [self.nodes.url(name) for name in names], **{**self.nodes.health.credentials, **options}
-        )
+        urls = [self.nodes.url(name) for name in names]
+        client = _ClusterClient(urls, **{**self.nodes.health.credentials, **options})
         self._clients.add(client)
         return client
 
@@ -97,9 +96,8 @@ class EmbeddedCluster(ABC):
 
     def exit_failure(self, names: Sequence[str]) -> ClusterError:
         """An error that says why these nodes have exited."""
-        return self.failure(
-            f"{names[0]} has exited: {self.nodes.last_words(names[0]).removeprefix('retinue: ')}", names
-        )
+        reason = self.nodes.last_words(names[0]).removeprefix("retinue: ")
+        return self.failure(f"{names[0]} has exited: {reason}", names)
 
 
 def _last_lines(log: Path, count: int) -> str:
