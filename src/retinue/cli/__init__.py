@@ -100,7 +100,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
 
 @functools.cache
 def shared_parser() -> argparse.ArgumentParser:
-    """The parser without the laboratory, for all calls of `main`. Those of the laboratory change while they parse."""
+    """A parser that `main` reuses. It lacks the laboratory's options, whose parsers can be used only once."""
     return build_parser()
 
 
