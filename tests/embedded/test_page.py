@@ -1,9 +1,7 @@
 """The programs of the manual and the README that use `LocalCluster`. test_plugin.py runs the session fixture."""
 
 import re
-from contextlib import nullcontext
 
-import retinue
 from tests.manual import code_blocks, marked_part, read_page
 
 
@@ -33,12 +31,7 @@ def test_the_python_guide_keeps_its_data_in_a_directory(tmp_path, monkeypatch, c
     assert (tmp_path / "data/leader/retinue.db").is_file()
 
 
-def test_the_three_outcomes_of_a_write(retinue_cluster, monkeypatch, capsys):
-    def running_cluster(nodes):
-        assert nodes == len(retinue_cluster.nodes)
-        return nullcontext(retinue_cluster)
-
-    monkeypatch.setattr(retinue, "LocalCluster", running_cluster)
+def test_the_three_outcomes_of_a_write(capsys):
     code = program("docs/guarantees.md", "first-example")
     exec(code, {})
     assert capsys.readouterr().out == promised_output(code) != ""
