@@ -14,8 +14,7 @@ from retinue.home import addresses, aside, joining, process
 
 def three(machines) -> None:
     ticket = machines.create("a", "init").split()[-1]
-    for name in "bc":
-        machines.create(name, "join", ticket)
+    assert [done.stderr for done in machines.join_at_once(ticket, "b", "c") if done.returncode] == []
     machines.run("a", "put", "color", "blue")
 
 
