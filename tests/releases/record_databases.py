@@ -67,16 +67,20 @@ def observe_databases(port: int) -> list[dict]:
     return found
 
 
-def write_databases(release: Release, port: int, folder: Path) -> list[dict]:
+def write_databases(port: int, folder: Path) -> None:
     with connect(port) as client:
         write_checkpointed(client, port)
         force_checkpoint(port, folder)
         before_tail = request(port, "GET", "/status").json_object["last_version"]
         write_tail(client, stored_state(folder / "leader")["configuration"]["metadata"][DATABASES_FLAG])
-    release.retinue(f"backup {folder / 'backup.jsonl.gz'} --url http://127.0.0.1:{port}")
     assert stored_state(folder / "leader")["floor"] <= before_tail, "the tail was compacted: record again"
+
+
+def write_and_back_up(release: Release, port: int, folder: Path) -> list[dict]:
+    write_databases(port, folder)
+    release.retinue(f"backup {folder / 'backup.jsonl.gz'} --url http://127.0.0.1:{port}")
     return observe_databases(port)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], "databases", write_databases)
+    main(sys.argv[1], "databases", write_and_back_up)

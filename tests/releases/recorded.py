@@ -7,10 +7,15 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
+import msgspec
 import pytest
+
+from retinue.cluster.local import Cluster
+from retinue.links.handshake import Member
+from retinue.storage.store import Store
 
 HERE = Path(__file__).parent
 RELEASES = sorted(file.parent.name for file in HERE.glob("*/interface.txt"))
@@ -42,7 +47,7 @@ def source_of(release: str) -> Path:
 
 
 def unpack(release: str, name: str, folder: Path) -> Path:
-    """Put the files of the archive `cluster`, `home` or `results` into a folder."""
+    """Put the files of an archive, such as `cluster`, into a folder."""
     with tarfile.open(HERE / release / f"{name}.tar.xz") as archive:
         for member in archive:
             file = folder / member.name
@@ -50,3 +55,14 @@ def unpack(release: str, name: str, folder: Path) -> Path:
             file.write_bytes(archive.extractfile(member).read())
             file.chmod(member.mode)
     return folder
+
+
+def store_addresses(cluster: Cluster) -> None:
+    """Replace the recorded addresses of the members in the followers' stores. The leader's are in its settings."""
+    members = [
+        Member(name, f"127.0.0.1:{port + 1000}", cluster.url(name))
+        for name, port in zip(cluster.names, cluster.ports, strict=True)
+    ]
+    for name in cluster.names[1:]:
+        with closing(Store(cluster.node_dir(name))) as store:
+            store.set_meta("members", msgspec.json.encode(members).decode())

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import json
-from contextlib import closing
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from retinue import cli
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from retinue.links.handshake import Member
-from retinue.storage.store import Store
 from tests.cluster.verification import led, put, status, wait_for_agreement
 from tests.releases.interface import request
-from tests.releases.recorded import FORMAT_3, RELEASES, unpack
+from tests.releases.recorded import FORMAT_3, RELEASES, store_addresses, unpack
 from tests.releases.workload import last_writes, observe, replay
 from tests.storage.samples import tamper
 
@@ -70,13 +66,7 @@ def test_bad_rows_on_two_nodes_of_the_last_release_heal_at_the_first_start(tmp_p
 def test_a_migrated_node_that_trusts_more_than_the_new_leader_is_not_quarantined(tmp_path: Path) -> None:
     """The new leader chains the last batches after the migration, and the old leader has done so before it."""
     cluster = recorded_cluster(FORMAT_3, tmp_path)
-    members = [
-        Member(name, f"127.0.0.1:{port + 1000}", cluster.url(name))
-        for name, port in zip(cluster.names, cluster.ports, strict=True)
-    ]
-    for name in ("follower1", "follower2"):
-        with closing(Store(cluster.node_dir(name))) as store:
-            store.set_meta("members", msgspec.json.encode(members).decode())
+    store_addresses(cluster)
     try:
         cluster.start(["follower1", "follower2"])
         cluster.request("follower2", "POST", "/promote", {}, timeout_s=30).checked()
