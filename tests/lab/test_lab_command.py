@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import html
 import json
 import resource
 import signal
@@ -50,7 +52,13 @@ def test_a_run_ends_with_its_table_and_the_path_of_its_report(
     assert record["state"] == "complete"
     assert record["host"]["cores"] >= 1
     assert {"python", "retinue", "numpy"} <= set(record["versions"])
-    assert record["command"] in (folder / "report.html").read_text()
+    unfolded, _, folded = (folder / "report.html").read_text().partition("<details>")
+    assert record["command"] in folded
+    assert (unfolded.count("<img"), folded.count("<img")) == (2, 1)
+    for name, analysis in zip(("latency", "replicas"), record["summary"]["analyses"], strict=True):
+        assert base64.b64encode((folder / f"{name}.png").read_bytes()).decode() in unfolded
+        assert analysis["text"] in html.unescape(unfolded)
+        assert name in printed.out.splitlines()[-2]
 
 
 def test_json_is_one_document_on_standard_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -12,7 +12,7 @@ from retinue.checking.diagnosis import MORE_THAN_WAITING
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.quorum import AT_ONCE, READ, REPLICA, SETTLED, WRITE, Quorum, QuorumSample, QuorumSettings
-from retinue.lab.options import PRESETS, ExperimentSettings
+from retinue.lab.options import PRESETS, UNKNOWN_DELAYS, ExperimentSettings
 from retinue.lab.targets.opening import Where, open_target
 from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import drawn, rows_of, run_simulated
@@ -139,8 +139,51 @@ def test_latency_that_delays_cannot_explain_is_reported_with_its_likely_cause() 
     assert name not in " ".join(Quorum().report(settings, with_delays).summary.reading)
 
 
-def test_plots_show_the_means_and_the_cumulative_distribution(classic: list[QuorumSample]) -> None:
-    latency, cumulative = Quorum().report(CLASSIC, classic).plots
-    means = [row["mean (ms)"] for row in rows_of(Quorum().report(CLASSIC, classic).summary)]
-    assert drawn(latency, "mean") == means
+def test_plots_show_the_means_the_cumulative_distribution_and_the_replicas(classic: list[QuorumSample]) -> None:
+    latency, cumulative, replicas = Quorum().report(CLASSIC, classic).plots
+    rows = rows_of(Quorum().report(CLASSIC, classic).summary)
+    assert drawn(latency, "mean") == [row["mean (ms)"] for row in rows]
+    assert drawn(replicas, "right after the last write") == [row["cells behind"] for row in rows]
+    assert drawn(replicas, "after settling") == [0] * 5
     assert len(cumulative.figure.axes[0].lines) == 2 * 5, "points and theory for each quorum"
+
+
+def test_both_analyses_give_the_figures_of_the_run(classic):
+    summary = Quorum().report(CLASSIC, classic).summary
+    latency, replicas = (analysis.text for analysis in summary.analyses)
+    rows = rows_of(summary)
+    low_ms, high_ms = rows[0]["mean (ms)"], rows[-1]["mean (ms)"]
+    assert all(f"{ms:.1f} ms" in latency for ms in (low_ms, high_ms, (high_ms - low_ms) / 4, 1000 / 6, 5000 / 6))
+    assert all(f"{row['cells behind']} at quorum {row['quorum']}" in replicas for row in rows)
+    assert "50 cells" in replicas
+    assert "only replication lag" in replicas
+
+
+TWO = [write(1, 10.0), write(5, 50.0)]
+LAGGING = [write(1, 10.0), replica(1, AT_ONCE, differing=3)]
+EXPLAINED = {
+    "no delay": ({"max_delay_ms": 0.0}, TWO, "own work", "Theory"),
+    "a range": ({"min_delay_ms": 50.0, "max_delay_ms": 800.0}, TWO, "add 125.0 ms", "1000"),
+    "fixed delay": ({"distribution": "fixed"}, TWO, "the same at every quorum", "step"),
+    "long tail": ({"distribution": "exponential"}, TWO, "200.0 ms at quorum 1", "step"),
+    "distances": ({"max_delay_ms": 0.0, "distances_ms": (9, 1, 2, 3, 4)}, TWO, "9.0 ms at quorum 5", "random"),
+    "unknown delay": (UNKNOWN_DELAYS, TWO, "delay is unknown", "own work"),
+    "one quorum": ({}, TWO[:1], "10.0 ms at quorum 1.", "step"),
+    "a failed write": ({}, [*TWO, write(5, 4000.0, outcome="unknown")], "leave out 1 write", "4,000"),
+    "only failed writes": ({}, [write(5, 4000.0, outcome="unknown")], "No write", "Theory"),
+    "no followers to read": ({}, TWO, "not compared", "matched"),
+    "no lag": ({}, [TWO[0], replica(1, AT_ONCE), replica(1, SETTLED)], "none differed", "lag"),
+    "never settled": ({}, LAGGING, "At quorum 1, it is unknown", "matched"),
+    "interrupted": ({}, [*LAGGING, replica(1, SETTLED), TWO[1]], "At quorum 5, it is unknown", "lag"),
+    "diverged": ({}, [*LAGGING, replica(1, SETTLED, differing=2)], "2 at quorum 1", "matched"),
+    "behind at the full quorum": ({}, [TWO[1], replica(5, AT_ONCE, differing=1)], "no cell should", "none is left"),
+    "another server": ({"other_server": True}, [*LAGGING, replica(1, SETTLED)], "matched", "version"),
+}
+
+
+@pytest.mark.parametrize("case", EXPLAINED)
+def test_the_analyses_claim_only_what_the_run_shows(case):
+    settings, samples, true, false = EXPLAINED[case]
+    text = " ".join(analysis.text for analysis in Quorum().report(QuorumSettings(**settings), samples).summary.analyses)
+    assert true in text
+    assert false not in text

@@ -17,7 +17,7 @@ from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
 from retinue.lab.reports import folder, page, text
 from retinue.lab.reports.figures import Panel, Series, new_figure, plot
-from retinue.lab.results import NO, UNDECIDED, YES, Plot, ResultTable, Summary, Verdict
+from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, Summary, Verdict
 
 EVIL = "</pre><script>alert(1)</script>\x1b[31m"
 SAMPLES = [
@@ -140,6 +140,17 @@ def test_text_from_a_server_is_escaped(tmp_path: Path) -> None:
     html = report(tmp_path, Summary(tables=[table], reading=[EVIL], violations=[EVIL]), **evil)
     assert Page(html).all("script") == []
     assert "\x1b" not in text.format_cells(table)[0][0]
+
+
+def test_an_analysis_is_escaped_and_needs_no_plot(tmp_path: Path) -> None:
+    found = Page(report(tmp_path, Summary(tables=[], reading=[], analyses=[Analysis(EVIL, "absent", EVIL)])))
+    assert (len(found.all("h2")), found.all("script")) == (1, [])
+
+
+def test_an_empty_list_is_shown_as_what_it_means(tmp_path: Path) -> None:
+    html = report(tmp_path, Summary(tables=[], reading=[]))
+    assert "<td>distances_ms</td><td>none</td>" in html
+    assert "<td>quorums</td><td>default</td>" in html
 
 
 def test_alerts_come_before_the_plot(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 import msgspec
 
@@ -22,7 +21,7 @@ class _Analysis:
 
     def __init__(self, subject: Subject, max_delay_ms: float | None) -> None:
         from retinue.lab.experiments.contract import Run
-        from retinue.lab.experiments.quorum import QuorumSample, QuorumSettings
+        from retinue.lab.experiments.quorum_samples import QuorumSample, QuorumSettings
         from retinue.lab.options import PRESETS, UNKNOWN_DELAYS
 
         delays = UNKNOWN_DELAYS if max_delay_ms is None else {"max_delay_ms": max_delay_ms}
@@ -46,28 +45,16 @@ class _Analysis:
             self.notes.append(f"Quorum {quorum}: the writes did not end within {QUORUM_TIMEOUT_S:g} s.")
 
     def add_to(self, checked: Checked) -> None:
-        from retinue.lab.experiments.quorum import DIVERGED, Quorum
-        from retinue.lab.reports.figures import Panel, Series, plot, png, points
+        from retinue.lab.experiments.quorum import Quorum
+        from retinue.lab.reports.figures import png
 
         checked.plot_note = " ".join(self.notes)
         if not self._run.samples:
             return
         summary, plots = Quorum().report(self._settings, self._run.samples)
-        table = summary.tables[0]
-        checked.tables, shown = [table], [*plots][:1]
-        rows = [dict(zip(table.columns, row, strict=True)) for row in table.rows]
-        series = [
-            Series("right after the last write", points(rows, "quorum", "cells behind"), joined=True),
-            Series("for good", points(rows, "quorum", DIVERGED), joined=True),
-        ]
-        if any(each.points for each in series):
-            cells = self._settings.keys * self._settings.followers
-            ticks: Sequence[float] = [float(str(row["quorum"])) for row in rows]
-            panel = Panel(
-                "Copies that differ from the leader", "write quorum", f"copies (of {cells})", series, ticks, top=cells
-            )
-            shown.append(plot("replicas", "Whether the replicas match the leader after the writes.", panel))
-        checked.plots = [DrawnPlot(each.name, each.caption, png(each.figure)) for each in shown]
+        shown = {analysis.plot for analysis in summary.analyses}
+        checked.tables = summary.tables[:1]
+        checked.plots = [DrawnPlot(each.name, each.caption, png(each.figure)) for each in plots if each.name in shown]
 
 
 def _writes_work(checked: Checked, subject: Subject) -> bool:

@@ -165,6 +165,9 @@ def _experiment(arguments: argparse.Namespace) -> int:
         if measured.record.not_applied:
             last.append(f"Not applied: {', '.join(measured.record.not_applied)}. The report says why.")
         last.append(f"To repeat this run, pass --seed {measured.record.seed}.")
+        if summary.analyses:
+            subjects = " and ".join(f"the {analysis.plot}" for analysis in summary.analyses)
+            last.append(f"Open the report for the analyses of {subjects}.")
         last.append(f"Report: {measured.folder / 'report.html'}")
         if arguments.details:
             for table in summary.tables:

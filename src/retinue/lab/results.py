@@ -120,6 +120,15 @@ def all_of(answers: Iterable[str]) -> str:
     return NO if NO in found else YES if found == {YES} else UNDECIDED
 
 
+class Analysis(msgspec.Struct, frozen=True):
+    """A question, with the plot and the paragraph that answer it for one run."""
+
+    question: str
+    plot: str
+    """The name of the plot. A run that measured too little has only the paragraph."""
+    text: str
+
+
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The findings of a run."""
 
@@ -129,7 +138,9 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     Its title states what was measured, and how.
     """
     reading: list[str]
-    """Two sentences that explain the first plot; with `conclusion` they open the report."""
+    """Sentences that explain the first plot; with `conclusion` they open the report."""
+    analyses: list[Analysis] = []
+    """If there are any, they open the report in place of the first plot and `reading`."""
     conclusion: str = ""
     """One sentence, printed below the first table, on what the table does not show."""
     verdicts: dict[str, Verdict] = {}

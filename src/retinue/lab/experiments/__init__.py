@@ -1,6 +1,6 @@
 """Experiment registry. Each experiment is a module, imported on demand because it needs numpy, scipy and matplotlib.
 
-To add a column to `retinue lab quorum`, add an entry to the dictionary that `_row` in `quorum.py` returns:
+To add a column to `retinue lab quorum`, add an entry to the dictionary that `_row` in `quorum_report.py` returns:
 
     "fastest (ms)": min((write.latency_ms for write in done), default=None),
 

@@ -30,7 +30,7 @@ def no_theory(settings: ExperimentSettings) -> str:
 
 
 class Report(NamedTuple):
-    """Summary and plots of a run. Plots are drawn lazily; the first one heads the report."""
+    """Summary and plots of a run. Plots are drawn lazily; those of the analyses, or else the first, head the page."""
 
     summary: Summary
     plots: Iterator[Plot]

@@ -10,7 +10,7 @@ from statistics import fmean, median
 from typing import Any
 
 from retinue.core.events import Outcome
-from retinue.lab.experiments import consistency, ordering, quorum, throughput
+from retinue.lab.experiments import consistency, ordering, quorum_samples, throughput
 from retinue.lab.experiments.faults_report import TrialResult, summarize
 from retinue.lab.experiments.staleness import ReadSample
 from retinue.lab.options import ExperimentSettings
@@ -25,9 +25,9 @@ def key_figures(experiment: str, settings: ExperimentSettings, samples: Sequence
     return {name: float(value) for name, value in figures(settings, samples)} if figures else {}
 
 
-def _quorum(settings: ExperimentSettings, samples: Sequence[quorum.QuorumSample]) -> Figures:
+def _quorum(settings: ExperimentSettings, samples: Sequence[quorum_samples.QuorumSample]) -> Figures:
     for size, here in grouped(samples, "quorum").items():
-        place, writes = f"at quorum {size}", [sample for sample in here if sample.kind == quorum.WRITE]
+        place, writes = f"at quorum {size}", [sample for sample in here if sample.kind == quorum_samples.WRITE]
         done = [write for write in writes if write.outcome == Outcome.COMMITTED.value]
         if not done:
             continue
@@ -41,9 +41,9 @@ def _quorum(settings: ExperimentSettings, samples: Sequence[quorum.QuorumSample]
         took_ms = max(write.begun_ms + write.latency_ms for write in writes) - min(write.begun_ms for write in writes)
         yield f"throughput {place} (writes/s)", 1000 * len(done) / max(took_ms, 1e-3)
         yield f"success {place} (%)", 100 * len(done) / len(writes)
-        if behind := [sample.differing for sample in here if sample.moment == quorum.AT_ONCE]:
+        if behind := [sample.differing for sample in here if sample.moment == quorum_samples.AT_ONCE]:
             yield f"cells behind at once {place}", sum(behind)
-    if different := [sample.differing for sample in samples if sample.moment == quorum.SETTLED]:
+    if different := [sample.differing for sample in samples if sample.moment == quorum_samples.SETTLED]:
         yield "cells different after settling", sum(different)
 
 

@@ -15,7 +15,7 @@ from retinue.errors import SettingsError
 from retinue.lab.reports.figures import Panel, Series, plot, png
 from retinue.lab.reports.folder import COMPLETE, RunRecord, write_file
 from retinue.lab.reports.text import format_cells, numeric, verdict_line
-from retinue.lab.results import NO, YES, Plot, ResultTable, TableCell, name_and_unit, table
+from retinue.lab.results import NO, YES, Analysis, Plot, ResultTable, TableCell, name_and_unit, table
 
 REPORT = "report.html"
 MAX_PANELS = 2
@@ -43,7 +43,8 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         title=record.title,
         question=record.question,
         alerts=alerts,
-        reading=[*summary.reading, summary.conclusion],
+        analyses=summary.analyses,
+        reading=[*([f"Target: {record.target}."] if summary.analyses else summary.reading), summary.conclusion],
         tables=[
             ResultTable(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
             *summary.tables,
@@ -60,8 +61,10 @@ def _shown_settings(record: RunRecord) -> dict[str, object]:
     unknown = ["memory"] if record.settings.get("other_server") else []
     if not record.settings.get("delay_known", True):
         unknown += ["distribution", "min_delay_ms", "max_delay_ms", "distances_ms"]
+    # If one of these lists is empty, the experiment chooses its values.
+    defaults = [name for name in ("quorums", "clients") if record.settings.get(name) in ([], ())]
     return {
-        name: "unknown" if name in unknown else value
+        name: "unknown" if name in unknown else "default" if name in defaults else value
         for name, value in record.settings.items()
         if name not in ("other_server", "delay_known")
     }
@@ -75,6 +78,7 @@ def write_page(
     question: str,
     tables: Sequence[ResultTable],
     alerts: Sequence[tuple[str, str]] = (),
+    analyses: Sequence[Analysis] = (),
     reading: Sequence[str] = (),
     command: str = "",
     files: Sequence[str] = (),
@@ -84,9 +88,9 @@ def write_page(
     for item in plots:
         image = png(item.figure)
         write_file(folder, f"{item.name}.png", image)
-        rendered.append({"caption": item.caption, "base64": base64.b64encode(image).decode("ascii")})
+        rendered.append({"name": item.name, "caption": item.caption, "base64": base64.b64encode(image).decode("ascii")})
     context = {"title": title, "question": question, "tables": tables, "alerts": alerts, "reading": reading}
-    page = _template().render(plots=rendered, command=command, files=files, **context)
+    page = _template().render(plots=rendered, analyses=analyses, command=command, files=files, **context)
     write_file(folder, REPORT, page.encode())
 
 
@@ -100,7 +104,7 @@ def facts(title: str, entries: Mapping[str, object]) -> ResultTable:
 def format_value(value: object) -> TableCell:
     """Format a setting's value."""
     if isinstance(value, list | tuple):
-        return ", ".join(map(str, value)) or "all"
+        return ", ".join(map(str, value)) or "none"
     if isinstance(value, bool):
         return "yes" if value else "no"
     return "unknown" if value is None else str(value)

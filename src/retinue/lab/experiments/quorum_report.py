@@ -1,0 +1,327 @@
+"""Tables, verdicts and plots of the `quorum` experiment.
+
+Each entry that `_row` returns is a column; this package's `__init__.py` has an example.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import numpy as np
+
+from retinue.checking.diagnosis import counted
+from retinue.core.events import Outcome
+from retinue.lab.experiments.contract import (
+    Report,
+    no_theory,
+)
+from retinue.lab.experiments.quorum_analyses import explain_latency, explain_replicas
+from retinue.lab.experiments.quorum_samples import (
+    AT_ONCE,
+    BEHIND,
+    DIVERGED,
+    PASSED_ON,
+    READ,
+    REPLICA,
+    RESPONDED,
+    SETTLED,
+    WRITE,
+    QuorumSample,
+    QuorumSettings,
+)
+from retinue.lab.inference import allowed_ms, fit_p_value, fit_verdict, latency_verdict, standard_error_in_order
+from retinue.lab.options import Delivery
+from retinue.lab.reports.figures import Panel, Series, curve, plot, points
+from retinue.lab.results import (
+    UNDECIDED,
+    Analysis,
+    Latency,
+    Plot,
+    Row,
+    Summary,
+    Verdict,
+    all_succeeded,
+    grouped,
+    judged,
+    table,
+)
+
+PUBLISHED_MEANS_MS = (209.5, 367.0, 520.0, 657.9, 838.7)
+PUBLISHED_DIFFERING = (40, 29, 20, 10, 0)
+"""A university lab's published results for the preset `classic`, at write quorums 1 to 5.
+
+Mean latency, and the cells out of 50 that were missing or stale after the last write.
+"""
+
+
+BURST_SHARE = 0.15
+"""Extra tolerance of a mean when writes share chunks.
+
+Clients that are acknowledged together also write together, whereas theory assumes that chunks come at random.
+"""
+
+
+def report_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Report:
+    """One row per quorum; verdicts and plots are derived from the rows."""
+    rows = [_row(settings, quorum, here) for quorum, here in grouped(samples, "quorum").items()]
+    return Report(_summary(settings, samples, rows), _plots(settings, samples, rows))
+
+
+def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Summary:
+    by_kind = grouped(samples, "kind")
+    name = f"Write latency by write quorum: {settings.followers} followers, {settings.delays}"
+    tables = [
+        table(name, rows, *_notes(settings, rows), printed=5),
+        table("Reads at all nodes, while others wrote", _read_rows(by_kind.get(READ, []))),
+        table("Writes that were not acknowledged", _failure_rows(by_kind.get(WRITE, []))),
+    ]
+    verdicts = _verdicts(settings, rows)
+    reading = [*explain_latency(settings, rows, verdicts.get("latency_as_theory"))]
+    replicas = explain_replicas(settings, rows, _cells(samples))
+    return Summary(
+        tables=[made for made in tables if made.rows],
+        reading=reading,
+        analyses=[
+            Analysis("How does the quorum change the latency?", "latency", " ".join(reading)),
+            Analysis("Do the replicas match the leader?", "replicas", " ".join(replicas)),
+        ],
+        conclusion=_conclusion(rows, verdicts["replicas_equal"]),
+        verdicts=verdicts,
+        violations=[
+            f"{counted(row[DIVERGED], 'cell')} still differed from the leader's after settling at write quorum "
+            f"{row['quorum']}: replicas must end up equal."
+            for row in rows
+            if row[DIVERGED]
+        ],
+    )
+
+
+def _plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
+    yield from _latency_plots(settings, samples, rows)
+    if cells := _cells(samples):
+        yield _replicas_plot(settings, rows, cells)
+
+
+def _replicas_plot(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Plot:
+    series = [
+        Series("right after the last write", points(rows, "quorum", BEHIND), joined=True),
+        Series("after settling", points(rows, "quorum", DIVERGED), joined=True),
+    ]
+    return plot(
+        "replicas",
+        "Whether the replicas match the leader after the writes. At 0, every follower has the leader's data.",
+        Panel(
+            f"Replicas against the leader, {settings.delays}",
+            f"write quorum (of {settings.followers} followers)",
+            f"keys on followers that differ (of {cells:,})",
+            series,
+            ticks=[row["quorum"] for row in rows],
+            # A follower may also have keys that the leader lacks.
+            top=max(cells, *(count for each in series for _, count in each.points)),
+        ),
+    )
+
+
+def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
+    """Plot latency by quorum, and its cumulative distribution."""
+    acknowledged = grouped(_acknowledged(samples), "quorum")
+    latencies = {quorum: [write.latency_ms for write in done] for quorum, done in acknowledged.items()}
+    if not latencies:
+        return
+    times_ms = np.linspace(0, np.nanmax([row["p99 (ms)"] for row in rows]), 200)
+    shares = np.linspace(0.05, 1, 20)
+    theory = {row["quorum"]: settings.theory(row["quorum"], row["pieces/s"]) for row in rows}
+    yield plot(
+        "latency",
+        "How long a write takes when that many followers must confirm it.",
+        Panel(
+            f"Write latency by write quorum, {settings.delays}",
+            f"write quorum (of {settings.followers} followers)",
+            "latency (ms)",
+            [
+                Series("mean", points(rows, "quorum", "mean (ms)"), points(rows, "quorum", "expected (ms)")),
+                Series("p95", points(rows, "quorum", "p95 (ms)"), points(rows, "quorum", "expected p95 (ms)")),
+            ],
+            ticks=tuple(latencies),
+        ),
+    )
+    yield plot(
+        "cumulative",
+        "The fraction of writes acknowledged within a given time. Each point is 5 % of the writes.",
+        Panel(
+            f"Cumulative distribution of write latency, {settings.delays}",
+            "latency (ms)",
+            "writes acknowledged by then (%)",
+            [
+                Series(
+                    f"quorum {quorum}",
+                    curve(np.quantile(ms, shares), 100 * shares),
+                    curve(times_ms, 100 * dist.cdf(times_ms)) if dist else (),
+                )
+                for quorum, ms in latencies.items()
+                for dist in [theory[quorum]]
+            ],
+            top=100,
+        ),
+    )
+
+
+def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample]) -> Row:
+    """The row of one quorum. Each entry is a column of the report, of `--details` and of `lab compare`."""
+    writes = [sample for sample in samples if sample.kind == WRITE]
+    done = _acknowledged(samples)
+    seen = Latency.of(write.latency_ms for write in done)
+    chunks_per_s = _chunks_per_s(samples)
+    theory, independent = settings.theory(quorum, chunks_per_s), settings.delivery is Delivery.INDEPENDENT
+    overhead = Latency.of(write.latency_ms - write.drawn_ms for write in done if independent and write.drawn_ms)
+    published = settings.is_classic
+    return {
+        "quorum": quorum,
+        "mean (ms)": seen.mean_ms,
+        "expected (ms)": theory and theory.mean(),
+        "p95 (ms)": seen.p95_ms,
+        BEHIND: _differing(samples, AT_ONCE),
+        DIVERGED: _differing(samples, SETTLED),
+        "mean ± (ms)": seen.error_ms,
+        "allowed ± (ms)": theory and _allowed_ms(settings, theory, done, chunks_per_s),
+        "expected p95 (ms)": theory and theory.icdf(0.95),
+        "p50 (ms)": seen.p50_ms,
+        "p99 (ms)": seen.p99_ms,
+        "max (ms)": seen.max_ms,
+        "overhead p50 (ms)": overhead.p50_ms,
+        "overhead p95 (ms)": overhead.p95_ms,
+        "p of the law": fit_p_value([write.latency_ms for write in done], theory) if theory and independent else None,
+        "writes": len(writes),
+        "failed": len(writes) - len(done),
+        "writes/s": _per_second(done),
+        "pieces/s": chunks_per_s,
+        "published mean (ms)": PUBLISHED_MEANS_MS[quorum - 1] if published else None,
+        "published cells": PUBLISHED_DIFFERING[quorum - 1] if published else None,
+    }
+
+
+def _notes(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
+    notes = [
+        "Expected: theory for the simulated delays alone. Allowed ±: tolerance for sampling error and overhead.",
+        "Cells (key x follower) are behind after the last acknowledgement, and different for good after settling.",
+    ]
+    if settings.delivery is Delivery.INDEPENDENT:
+        notes += [
+            "Overhead is latency minus the simulated delay that the write had to wait for.",
+            "p of the law: the p-value of a Kolmogorov-Smirnov test against the predicted distribution.",
+        ]
+    if any(row["pieces/s"] is not None for row in rows):
+        notes.append("Pieces: chunks sent to each replica. Several writes may share one.")
+        if settings.shares_chunks:
+            notes.append(
+                f"Expected is theory at this chunk rate. It may be {BURST_SHARE:.0%} off, because clients that are "
+                "acknowledged together also write together."
+            )
+    if settings.is_classic:
+        notes.append(
+            "Published: the results of a university lab. Its cells differ permanently, because that system stops "
+            "replicating once the quorum is met."
+        )
+    return notes
+
+
+def _allowed_ms(
+    settings: QuorumSettings, dist: Any, writes: Sequence[QuorumSample], chunks_per_s: float | None
+) -> float:
+    """The tolerance of the mean latency around the distribution's mean."""
+    expected_ms = float(dist.mean())
+    seen_ms = standard_error_in_order(np.array([write.latency_ms for write in writes])) if writes else math.inf
+    if chunks_per_s is not None and settings.shares_chunks:
+        return allowed_ms(expected_ms, seen_ms) + BURST_SHARE * expected_ms
+    chance_ms = float(dist.standard_deviation()) / max(len(writes), 1) ** 0.5
+    return allowed_ms(expected_ms, chance_ms if chunks_per_s is None else max(chance_ms, seen_ms))
+
+
+def _chunks_per_s(samples: Sequence[QuorumSample]) -> float | None:
+    """The rate of chunks forwarded to each replica; `None` if they were not counted."""
+    counted = [sample for sample in samples if sample.kind == PASSED_ON]
+    return counted[0].pieces / counted[0].latency_ms * 1000 if counted else None
+
+
+def _read_rows(reads: Sequence[QuorumSample]) -> list[Row]:
+    rows = []
+    for quorum, here in grouped(reads, "quorum").items():
+        responded = [read for read in here if read.outcome == RESPONDED]
+        seen = Latency.of(read.latency_ms for read in responded)
+        rows.append(
+            {
+                "quorum": quorum,
+                "reads": len(here),
+                "failed": len(here) - len(responded),
+                "reads/s": _per_second(responded),
+                "mean (ms)": seen.mean_ms,
+                "p50 (ms)": seen.p50_ms,
+                "p95 (ms)": seen.p95_ms,
+                "p99 (ms)": seen.p99_ms,
+            }
+        )
+    return rows
+
+
+def _failure_rows(writes: Sequence[QuorumSample]) -> list[Row]:
+    failed = [write for write in writes if write.outcome != Outcome.COMMITTED.value]
+    return [
+        {"quorum": quorum, "outcome": outcome, "writes": len(here), "the first": here[0].detail}
+        for (quorum, outcome), here in grouped(failed, "quorum", "outcome").items()
+    ]
+
+
+def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdict]:
+    sent, failed = (sum(row[column] for row in rows) for column in ("writes", "failed"))
+    verdicts = {"writes_acknowledged": all_succeeded(sent - failed, sent, "writes were acknowledged")}
+    known = [row for row in rows if row["writes"] > row["failed"]]
+    delayed = settings.conditions.delayed
+    if not settings.delay_known or (delayed and settings.delivery is Delivery.UNKNOWN):
+        verdicts["latency_as_theory"] = Verdict(UNDECIDED, no_theory(settings))
+    elif delayed:
+        compared = [(row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in known]
+        if settings.distances_ms:  # Followers too near to measure count only if they disagree with theory.
+            compared = [one for one in compared if max(one[1], abs(one[0] - one[1])) > one[2]] or compared
+        verdicts["latency_as_theory"] = latency_verdict(compared)
+    if settings.has_spread and settings.delivery is Delivery.INDEPENDENT:
+        verdicts["latencies_follow_the_law"] = fit_verdict([row["p of the law"] for row in known])
+    verdicts["replicas_equal"] = judged(
+        (None if row[DIVERGED] is None else not row[DIVERGED] for row in rows),
+        yes="All replicas ended up equal.",
+        no=f"{counted(sum(row[DIVERGED] or 0 for row in rows), 'cell')} differed permanently.",
+        undecided="Not all replicas were compared after settling.",
+    )
+    return verdicts
+
+
+def _conclusion(rows: Sequence[Row], equality: Verdict) -> str:
+    overheads_ms = [row["overhead p50 (ms)"] for row in rows if not math.isnan(row["overhead p50 (ms)"])]
+    if not overheads_ms:
+        return equality.why
+    ended = equality.why[0].lower() + equality.why[1:]
+    return f"The cluster itself adds {max(overheads_ms):,.1f} ms a write; {ended}"
+
+
+def _acknowledged(samples: Sequence[QuorumSample]) -> list[QuorumSample]:
+    return [sample for sample in samples if sample.kind == WRITE and sample.outcome == Outcome.COMMITTED.value]
+
+
+def _cells(samples: Sequence[QuorumSample]) -> int:
+    """The number of follower cells in the largest comparison with the leader."""
+    return max(sum(sample.cells for sample in here) for here in grouped(samples, "quorum", "moment").values())
+
+
+def _differing(samples: Sequence[QuorumSample], moment: str) -> int | None:
+    """The number of follower cells that differed from the leader's; `None` if there was nothing to compare."""
+    compared = [sample for sample in samples if sample.kind == REPLICA and sample.moment == moment]
+    return sum(sample.differing for sample in compared) if any(sample.cells for sample in compared) else None
+
+
+def _per_second(samples: Sequence[QuorumSample]) -> float:
+    """Responses per second, from the first request to the last response."""
+    if not samples:
+        return 0.0
+    ended_ms = max(sample.begun_ms + sample.latency_ms for sample in samples)
+    return len(samples) / max(ended_ms - min(sample.begun_ms for sample in samples), 1e-3) * 1000
