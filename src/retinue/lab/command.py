@@ -239,7 +239,6 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         out=arguments.out,
         quiet=arguments.json,
         requested=requested,
-        typed=frozenset(given),
     )
 
 

@@ -16,7 +16,7 @@ from retinue.errors import RetinueError, SettingsError
 from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.experiments.key_figures import key_figures
 from retinue.lab.experiments.restarts import with_restarts
-from retinue.lab.experiments.unapplied import fixed_delays, unapplied
+from retinue.lab.experiments.unapplied import unapplied
 from retinue.lab.options import NETWORK_FIELDS, UNKNOWN_DELAYS, Delivery, ExperimentSettings, option_name
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.folder import RunRecord, describe_host, describe_versions, write_record
@@ -41,8 +41,6 @@ class Plan(msgspec.Struct, kw_only=True):
     quiet: bool = False
     requested: Mapping[str, Any] = {}
     """The values of the preset and the options."""
-    typed: Collection[str] = ()
-    """Those of them that came from options."""
 
 
 class Measured(msgspec.Struct):
@@ -135,10 +133,8 @@ async def _measure(plan: Plan, progress: _RunState) -> None:
 
 
 def _not_applied(plan: Plan, settings: ExperimentSettings, target: Target) -> dict[str, str]:
-    """The reason for each option without effect. Raises `Unsuitable` if the run makes no sense without it."""
+    """The reason for each option without effect."""
     reasons = unapplied(plan.requested, settings, plan.where, target)
-    if target.sessions and target.settings is not None and target.network is None:  # retinue, beyond loopback
-        reasons |= fixed_delays(plan.requested, plan.typed, plan.settings, settings)
     reasons |= {name: why for name, why in plan.experiment.unused(target, settings).items() if name in plan.given}
     return {option_name(name): why for name, why in reasons.items()}
 

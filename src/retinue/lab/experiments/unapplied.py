@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from retinue.lab.options import NETWORK_FIELDS, Delivery, ExperimentSettings
-from retinue.lab.targets.contract import Target, Unsuitable
+from retinue.lab.options import NETWORK_FIELDS, ExperimentSettings
+from retinue.lab.targets.contract import Target
 from retinue.lab.targets.opening import Where
 
 
@@ -32,31 +32,6 @@ def unapplied(
     if where.restart and not settings.other_server:
         reasons["restart"] = "retinue changes its write quorum without a restart"
     return reasons
-
-
-def fixed_delays(
-    requested: Mapping[str, Any], typed: Collection[str], wanted: ExperimentSettings, settings: ExperimentSettings
-) -> dict[str, str]:
-    """The reasons, with the remedy, if a cluster whose network nobody may change lacks the `wanted` delays.
-
-    Its own may stand in for those of a preset. Raises `Unsuitable` if they differ from the options in `typed`.
-    """
-    differing = _other_network(requested, settings)
-    variables = [f"MIN_DELAY={wanted.min_delay_ms:.10g}", f"MAX_DELAY={wanted.max_delay_ms:.10g}"]
-    if wanted.distances_ms or settings.distances_ms:
-        variables.append(f"DISTANCES={','.join(f'{ms:.10g}' for ms in wanted.distances_ms)}")
-    if {wanted.distribution, settings.distribution} != {"uniform"}:
-        variables.append(f"RETINUE_DELAY_DISTRIBUTION={wanted.distribution}")
-    if Delivery.IN_ORDER in (wanted.delivery, settings.delivery):
-        variables.append(f"RETINUE_IN_ORDER_DELIVERY={str(wanted.conditions.in_order_delivery).lower()}")
-    why = (
-        f"the cluster has {settings.delays}. Its nodes listen beyond loopback without tokens, so they take delays only "
-        "at their start. Restart them with these variables, and repeat the run. With retinue's compose file, this "
-        f"keeps the data: `{' '.join(variables)} docker compose up -d --wait`"
-    )
-    if {*differing} & {*typed}:
-        raise Unsuitable(f"This run needs {wanted.delays}, but {why}.")
-    return dict.fromkeys(differing, why)
 
 
 def _other_network(requested: Mapping[str, Any], settings: ExperimentSettings) -> list[str]:
