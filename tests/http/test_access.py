@@ -14,6 +14,7 @@ from retinue.http.routes import ROUTES, HttpRoute
 from retinue.settings import Settings
 from retinue.tokens import Role
 from tests.serving import Secured, Served, make_request
+from tests.waiting import wait_until
 
 CALLERS = (None, "wrong", "read", "write", "admin", "peer")
 ALLOWED: dict[Role, set[str | None]] = {
@@ -91,13 +92,18 @@ def test_the_token_file_is_read_again_when_it_changes(tmp_path: Path) -> None:
     assert file.role_of(later.encode()) is None
 
 
-def test_fault_injection_needs_a_token_beyond_loopback(tmp_path: Path) -> None:
-    path = tmp_path / "tokens"
-    tokens.create(path, "admin")
-    with pytest.raises(Forbidden):
-        Guard(Settings(host="0.0.0.0", insecure=True)).check_fault_injection()
-    Guard(Settings(host="0.0.0.0", insecure=True, token_file=path)).check_fault_injection()
-    Guard(Settings()).check_fault_injection()
+@pytest.mark.parametrize("change", [{"write_quorum": 0}, {"max_delay_ms": 5}])
+def test_an_insecure_node_has_one_rule_for_the_quorum_and_the_delays(nodes, tmp_path: Path, change) -> None:
+    admin, writer = (tokens.create(tmp_path / "tokens", role) for role in ("admin", "write"))
+    nodes.start("open", role="leader", host="0.0.0.0", insecure=True)
+    nodes.start("closed", role="leader", host="0.0.0.0", insecure=True, token_file=tmp_path / "tokens")
+    for name in nodes.running:
+        wait_until(lambda name=name: nodes[name]("GET", "/leader").status == 200)
+    assert change.items() <= nodes["open"]("PATCH", "/config", change).json().items()
+    assert nodes["open"]("PATCH", "/config", change, {"Origin": "http://evil.example"}).status == 403
+    assert nodes["open"]("PATCH", "/config", change, {"Host": "evil.example"}).status == 421
+    responses = [nodes.send("PATCH", "/config", change, "closed", token=token) for token in ("", writer, admin)]
+    assert [response.status for response in responses] == [401, 403, 200]
 
 
 OWN_NAMES = ["localhost", "LOCALHOST:8000", "127.0.0.1:8000", "[::1]:8000", "[::1]", "192.0.2.7"]

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from retinue.errors import BadRequest, Forbidden, Misdirected, Unauthorized
-from retinue.settings import is_ip_address, is_loopback
+from retinue.settings import is_ip_address
 from retinue.tls.credentials import Credentials
 from retinue.tokens import Authenticator, Role, read_secret
 
@@ -31,7 +31,6 @@ class Guard:
         secret_file = settings.peer_secret_file
         self._credentials = None if secret_file is None else credentials or Credentials(read_secret(secret_file))
         self._tokens = Authenticator(settings.token_file, self._secrets) if settings.needs_token else None
-        self._loopback = is_loopback(settings.host)
         self._names = _LOOPBACK_NAMES | {name.lower() for name in settings.own_hosts}
 
     def _secrets(self) -> tuple[bytes, ...]:
@@ -90,13 +89,6 @@ class Guard:
             if role < needed:
                 required, actual = needed.name.lower(), role.name.lower()
                 raise Forbidden(f"A token with the role {required} is required; this one has the role {actual}.")
-
-    def check_fault_injection(self) -> None:
-        """Refuse changes of the simulated network if other machines could make them without a token."""
-        if self._tokens is None and not self._loopback:
-            raise Forbidden(
-                "Changing the simulated network needs an admin token, because this node listens beyond loopback."
-            )
 
 
 def _bearer_token(request: NodeRequest) -> bytes:

@@ -124,8 +124,6 @@ async def change_config(request: NodeRequest) -> Response:
     without_fraction(document, "write_quorum", "seed")
     _refuse_fixed_settings(document, is_in_home=request.node.naming.is_in_home)
     patch = validate(document, ConfigPatch)
-    if document.keys() - {"write_quorum"}:
-        request.app.guard.check_fault_injection()
     return JsonResponse(await request.node.configure(patch, patch.write_quorum) | {"port": request.app.port})
 
 

@@ -54,7 +54,6 @@ def _abilities(request: NodeRequest) -> list[Ability]:
         guard.check_role(Role.WRITE, request)
         can.append("write")
         guard.check_role(Role.ADMIN, request)
-        guard.check_fault_injection()
         can.append("config")
     except (Unauthorized, Forbidden):
         pass
