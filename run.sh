@@ -40,8 +40,8 @@ usage() {
                             of their processes that are stopped
   stop [NODE]               stop them
   restart [NODE]            stop and start with the same data and settings
-  status [--json]           show the processes and the URLs of the dashboard and the proxy; for replication lag:
-                            ./run.sh retinue status
+  status [--json]           show the processes, the cluster's state and the URLs of the dashboard and the proxy, or
+                            else the cluster that serves PORT; for replication lag: ./run.sh retinue status
   logs [NODE] [--follow]    print the nodes' logs; `logs proxy` prints the proxy's
   backup FILE               save all keys to a file, and verify it; a name that ends in .gz is compressed
   restore FILE              start a new local cluster from such a file

@@ -47,7 +47,7 @@ class Shell:
 
     def status(self) -> dict[str, Any]:
         document: dict[str, Any] = json.loads(self("status", "--json").stdout)
-        assert list(document) == ["nodes", "dashboard", "proxy"]
+        assert list(document) == ["nodes", "dashboard", "proxy", "summary", "other_cluster"]
         return document
 
     def nodes(self) -> dict[str, dict[str, object]]:
@@ -91,6 +91,11 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     shown = shell("status").stdout
     assert dashboard["address"] in shown
     assert proxy.url() in shown
+    assert f"redis-cli -u {proxy.url()} get color" in started.stdout
+    summary = "\n".join(shell.status()["summary"]["lines"])
+    assert "write quorum: 2 of 5 followers" in summary
+    assert summary in started.stdout
+    assert summary in shown
     nodes = shell.nodes()
     assert list(nodes) == ["leader", "follower1", "follower2", "follower3", "follower4", "follower5"]
     for number, (name, node) in enumerate(nodes.items()):
@@ -113,7 +118,9 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     # A restart keeps the data, and the settings that are not overridden.
     refused = shell("start", WRITE_QUORUM=3)
     assert (refused.returncode, refused.stderr.count("\n")) == (2, 1)
-    assert shell("restart", MAX_DELAY=1.5).returncode == 0
+    restarted = shell("restart", MAX_DELAY=1.5)
+    assert restarted.returncode == 0
+    assert "simulated delay: 0 to 1.5 ms" in restarted.stdout
     config = client.request("GET", "/config")
     assert (config["write_quorum"], config["max_delay_ms"]) == (2, 1.5)
     assert client.request("GET", "/kv/color")["value"] == "blue"

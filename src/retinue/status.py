@@ -10,6 +10,9 @@ from typing import Annotated
 
 from msgspec import Meta, Struct, field, structs
 
+DATA_LIMIT_SHARE, FULL_SHARE = 0.9, 0.999
+RECENT_REFUSAL_S = 300
+
 
 def _about(text: str) -> Meta:
     return Meta(description=text)
@@ -53,7 +56,7 @@ class FollowerStatus(Struct, frozen=True, kw_only=True):
     voter: Annotated[bool, _about("Whether its acknowledgements count")] = False
     contiguous: Annotated[int, _about("Version up to which a follower holds everything, as the leader knows it")] = 0
     trusted: Annotated[int, _about("The highest `trusted` that it has reported")] = 0
-    lag_versions: Annotated[int, _about("Replication lag of a follower in versions")]
+    lag_versions: Annotated[int, _about("Replication lag of a follower in versions; an upper bound until reached")]
     lag_ms: Annotated[float | None, _about("Replication lag of a follower in milliseconds")] = None
     ack_ms: Annotated[float, _about("Running mean of a follower's acknowledgement time in milliseconds")] = 0.0
     link: Annotated[LinkStatus | None, _about("The link to it")] = None
@@ -92,9 +95,25 @@ class Damage(Struct, frozen=True, kw_only=True):
     found: Annotated[int, _about("How often it has found damage since its start")] = 1
 
 
+class Summary(Struct, frozen=True, kw_only=True):
+    """The state of the cluster, as every view shows it. Only the leader knows all of it."""
+
+    leader: Annotated[str | None, _about("The leader's name; null if this node is in contact with none")] = None
+    write_quorum: Annotated[int | None, _about("Followers that must acknowledge a write; null if unknown")] = None
+    delays: Annotated[str | None, _about("The simulated delays in words; null if unknown")] = None
+    failures_survivable: Annotated[
+        int | None, _about("Further nodes, the leader among them, that may fail now; null if unknown")
+    ] = None
+    takes_writes: Annotated[bool | None, _about("Whether a new key would be accepted now; null if unknown")] = None
+    refusal: Annotated[str | None, _about("The error that such a write would get, if `takes_writes` is false")] = None
+    warning: Annotated[str | None, _about("What else needs an operator, with the cure")] = None
+    lines: Annotated[list[str], _about("All of this as lines of text, which end with the refusal and the warning")]
+
+
 class Status(Struct, frozen=True, kw_only=True):
     """The cluster as one node sees it."""
 
+    summary: Annotated[Summary | None, _about("The state of the cluster in short")] = None
     node: Annotated[str, _about("This node's member name")]
     node_id: Annotated[str, _about("The id of its disk")] = ""
     cluster_id: Annotated[str, _about("The id of its cluster; empty until it has joined one")]
@@ -149,6 +168,9 @@ class Status(Struct, frozen=True, kw_only=True):
     why_not_serving: Annotated[str | None, _about("Why `GET /health` fails; null if it does not")]
     writable: Annotated[bool, _about("Whether it leads, with the followers and disk space for a write")] = False
     rotation: Annotated[str | None, _about("`trusting` or `signing`, while the peer secret is rotated")] = None
+    config_changed_ms: Annotated[
+        dict[str, int], _about("For each setting, when `PATCH /config` last set it on this node, by `time_ms`")
+    ] = field(default_factory=dict)
     release: Annotated[str | None, _about("The release of retinue")] = None
     peer_protocol: Annotated[int | None, _about("The newest peer protocol that it speaks")] = None
     oldest_peer_protocol: Annotated[int | None, _about("The oldest that it accepts; 9 with collections")] = None
@@ -162,6 +184,17 @@ class Status(Struct, frozen=True, kw_only=True):
     def is_shut_out(self) -> bool:
         """Whether the node knows that it is no member. An earlier release reports only its removal."""
         return bool(self.shut_out or self.removed)
+
+    @property
+    def data_share(self) -> float:
+        """The size of the data as a fraction of its limit."""
+        return self.data_bytes / self.max_data_bytes if self.max_data_bytes else 0.0
+
+    @property
+    def is_full(self) -> bool:
+        """Whether this is a leader that refuses writes at its data limit."""
+        has_refused = self.data_limit_refusal_s is not None and self.data_limit_refusal_s < RECENT_REFUSAL_S
+        return self.node_type == "leader" and self.data_share >= (DATA_LIMIT_SHARE if has_refused else FULL_SHARE)
 
     @property
     def own_url(self) -> str:

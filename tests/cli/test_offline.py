@@ -112,10 +112,13 @@ def test_distances_and_random_delays_replace_each_other(tmp_path: Path) -> None:
     assert next_settings(far, {"loss": "0.1"}) == far | {"loss": "0.1"}
 
 
-def test_subcommands_without_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_subcommands_without_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
+    monkeypatch.setenv("PORT", str(free_ports(1)[0]))
     data_dir = ["--data-dir", str(tmp_path / "none")]
     assert cli.main(["nodes", "--json", *data_dir]) == 0
-    assert json.loads(capsys.readouterr().out) == {"nodes": [], "dashboard": None, "proxy": None}
+    assert json.loads(capsys.readouterr().out) == {"nodes": []} | dict.fromkeys(
+        ["dashboard", "proxy", "summary", "other_cluster"]
+    )
     assert cli.main(["stop", *data_dir]) == 0
     assert cli.main(["logs", *data_dir]) == 1
     assert not (tmp_path / "none").exists()

@@ -35,6 +35,7 @@ def test_with_tls_and_tokens_and_a_taken_port(retinue, tmp_path):
         printed = retinue("start", *one_node(), "--tls", "--require-token").out
     proxy, cluster = PROXY.running(tmp_path), Cluster.load(tmp_path)
     assert proxy.port != taken.port
+    assert "writes: accepted" in printed
     assert f"Proxy for Redis clients (the password is a token): redis://127.0.0.1:{proxy.port}/0\n" in printed
     assert json.loads(retinue("nodes", "--json").out)["proxy"] == {"url": proxy.url(), "pid": proxy.pid}
     with redis.from_url(proxy.url(cluster.admin_token)) as connection:

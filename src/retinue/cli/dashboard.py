@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING
 
 from retinue import tokens
 from retinue.cli import output
-from retinue.cli.local import DEFAULT_FOLLOWERS
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import addresses
+from retinue.cluster.lookup import DEFAULT_FOLLOWERS, addresses
 from retinue.cluster.owned import OwnedCluster, temporary_directory
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError

@@ -18,8 +18,10 @@ import psutil
 from retinue.cli import destination, output
 from retinue.cli.changes import ask_leader, await_change, start_node, waiting_for
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, option_value
+from retinue.cli.status import summary_lines
 from retinue.client.blocking import Client, call
 from retinue.cluster.healing import blocking_damage
+from retinue.cluster.statuses import status_after_start
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.home import joining, process
 from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
@@ -193,6 +195,14 @@ def started(home: Home) -> Report:
     if admitted.get("down"):
         line += f" That counts {' and '.join(admitted['down'])}, which cannot take part now: see `retinue doctor`."
     return {"members": admitted["members"], "write_quorum": quorum}, [line]
+
+
+def started_with_summary(home: Home) -> Report:
+    """As `started`, with the cluster's summary of its state."""
+    fields, lines = started(home)
+    to, own_name = destination.of_home(home), process.own_status(home).get("node", "")
+    status = status_after_start(to.urls, [own_name], token=to.token, ca=to.ca)
+    return {**fields, "summary": status.get("summary")}, [*lines, *summary_lines(status)]
 
 
 def _health_report(home: Home) -> Report:

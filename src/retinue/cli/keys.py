@@ -6,7 +6,7 @@ import argparse
 import errno
 import json
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -15,18 +15,17 @@ from typing import Any
 from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
+from retinue.cli.status import member_labels, show_status
 from retinue.client.blocking import Client, call
 from retinue.client.router import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
-from retinue.node.naming import epoch_note
 from retinue.parsing import SECONDS, quantity
-from retinue.settings import MIB, VALUE_BYTES_MAX, named
+from retinue.settings import VALUE_BYTES_MAX, named
 from retinue.text_files import read_at_most
 
 PROMOTE_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5
-_STATES = {"catching_up": "catching up", "snapshot": "receiving snapshot"}
 
 ACCEPT_LOSS = (
     "declare the unreachable nodes and disks permanently lost: writes that only they had are lost, nodes with new "
@@ -193,134 +192,7 @@ def _watch(parsed: argparse.Namespace) -> int:
 def _status(parsed: argparse.Namespace) -> int:
     with _client(parsed) as client:
         document = client.status()
-    return output.result(parsed, document, lambda: _show_status(document))
-
-
-def _show_status(status: Mapping[str, Any]) -> None:
-    """Print `GET /status`. A field that a node of another release lacks is shown as "-", or omitted."""
-    for line in _status_lines(status):
-        output.print_line(line)
-    followers = status.get("followers")
-    if followers:
-        columns = ("follower", "state", "votes", "versions behind", "ms behind", "ack ms", "address")
-        output.show_table(columns, [_follower_row(status, follower) for follower in followers])
-    for problem in status.get("link_problems") or ():
-        output.print_line(str(problem))
-
-
-def _display_name(status: Mapping[str, Any], name: object) -> str:
-    """A member's label, if it has one."""
-    return output.format_value(_labels(status).get(str(name), name))
-
-
-def _labels(status: Mapping[str, Any]) -> dict[str, str]:
-    return {each["name"]: each["label"] for each in status.get("members") or () if each.get("label")}
-
-
-def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
-    def text(name: str) -> str:
-        return output.format_value(status.get(name))
-
-    if status.get("shut_out"):  # What it knows of the cluster is out of date.
-        yield text("why_not_serving")
-        return
-    if (damage := status.get("damage")) and damage["state"] == "waiting":  # Its figures are not those of its data.
-        yield _damage_line(damage)
-        return
-    node, leader = _display_name(status, status.get("node")), _display_name(status, status.get("leader"))
-    if status.get("role") == "leader":
-        waits = "" if status.get("serving") else ", and is not serving yet"
-        yield f"{node} leads in epoch {text('epoch')}{waits}"
-    elif status.get("leader"):
-        yield f"{node} follows {leader} at {text('leader_url')} in epoch {text('epoch')}"
-    else:
-        yield f"{node} has no leader in epoch {text('epoch')}"
-    if note := epoch_note(status.get("epoch") or 0):
-        yield note
-    if status.get("leader_reason"):
-        since_s = status.get("leader_since_s") or 0.0
-        yield f"{leader} has led for {since_s:.0f} s: {text('leader_reason')}"
-    if status.get("no_leader"):
-        yield text("no_leader")
-    yield f"committed up to version {text('commit')}; keys: {text('keys')}; pending writes: {text('pending_writes')}"
-    if "data_bytes" in status:
-        yield _data_line(status["data_bytes"], status.get("max_data_bytes") or 0)
-    if "scrubs" in status and status.get("store_format"):
-        yield f"complete checks of the store since the start: {text('scrubs')}"
-    members = len(status.get("members") or ())
-    yield (
-        f"write quorum {text('write_quorum')} of {members - 1} followers; "
-        f"a take-over needs {text('takeover_quorum')} of {members} nodes"
-    )
-    if tolerance := status.get("failures_survivable"):
-        has_stopped = not status.get("leader") or (status.get("role") == "leader" and status.get("writable") is False)
-        yield from _tolerance_lines(tolerance, has_stopped=has_stopped)
-    lag = status.get("lag")
-    if lag and status.get("role") != "leader":
-        behind, silent_ms = output.format_value(lag.get("versions")), lag.get("ms") or 0.0
-        if status.get("leader"):
-            yield f"{behind} versions behind the leader, last contact {silent_ms:.0f} ms ago"
-        else:
-            yield f"no contact with a leader for {silent_ms / 1000:.1f} s"
-    yield from _problem_lines(status)
-
-
-def _problem_lines(status: Mapping[str, Any]) -> Iterator[str]:
-    if learners := [_display_name(status, name) for name in status.get("without_vote") or ()]:
-        yield f"new or damaged disks, catching up or waiting for a vote: {', '.join(learners)}"
-    if status.get("damage"):
-        yield _damage_line(status["damage"])
-    if status.get("healed"):
-        yield str(status["healed"])
-    elif status.get("lost_commits"):
-        yield "cannot vote: its disk lost recent writes, and it has not replicated all of them again yet"
-    if status.get("cluster_conflict") and status["cluster_conflict"] != status.get("why_not_serving"):
-        yield str(status["cluster_conflict"])
-    if status.get("why_not_serving"):
-        yield str(status["why_not_serving"])
-    if status.get("data_limit_refusal_s") is not None:
-        yield f"last write refused at max_data_bytes: {status['data_limit_refusal_s']:.0f} s ago"
-    if status.get("disk_low"):
-        yield "low disk space: writes are refused"
-
-
-def _damage_line(damage: Mapping[str, Any]) -> str:
-    return f"damaged files ({damage['state'].replace('_', ' ')}): {damage['message']}"
-
-
-def _tolerance_lines(tolerance: Mapping[str, Any], *, has_stopped: bool) -> Iterator[str]:
-    def count(name: str) -> str:
-        configured, now = tolerance.get(name), tolerance.get(f"{name}_now")
-        return f"{configured} for {name}" + ("" if now in (None, configured) else f" (now {now})")
-
-    configured = f"{tolerance.get('writes')} for writes, {tolerance.get('elections')} for elections"
-    if has_stopped and not tolerance.get("writes_now"):
-        yield f"failures survivable: none now; with all nodes up, {configured}"
-    elif tolerance.get("writes_now") is None:  # Only the leader knows who is up.
-        yield f"failures survivable with all nodes up: {configured}"
-    else:
-        yield f"failures survivable: {count('writes')}, {count('elections')}"
-    if tolerance.get("warning"):
-        yield f"warning: {tolerance['warning']}"
-
-
-def _data_line(data_bytes: int, max_bytes: int) -> str:
-    size = f"data: {data_bytes / MIB:.1f} MiB"
-    if not max_bytes:
-        return f"{size}, without a limit"
-    return f"{size} of {max_bytes / MIB:.1f} MiB (max_data_bytes), {data_bytes / max_bytes:.0%}"
-
-
-def _follower_row(status: Mapping[str, Any], follower: Mapping[str, Any]) -> list[str]:
-    state = str(follower.get("state"))
-    name = _display_name(status, follower.get("name"))
-    votes, versions, url = (output.format_value(follower.get(key)) for key in ("voter", "lag_versions", "url"))
-    lag_ms, ack_ms = _number(follower.get("lag_ms"), 0), _number(follower.get("ack_ms"), 1)
-    return [name, _STATES.get(state, state), votes, versions, lag_ms, ack_ms, url]
-
-
-def _number(value: object, digits: int) -> str:
-    return f"{value:.{digits}f}" if isinstance(value, int | float) else output.format_value(value)
+    return output.result(parsed, document, lambda: show_status(document))
 
 
 def _config(parsed: argparse.Namespace) -> int:
@@ -338,7 +210,7 @@ def _config(parsed: argparse.Namespace) -> int:
     with _client(parsed, any_node=not changes) as client, waiting_for("the node, and its followers"):
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
         has_members = not parsed.json and "members" in config
-        labels = _labels(client.status()) if has_members else {}
+        labels = member_labels(client.status()) if has_members else {}
     return output.result(parsed, config, lambda: output.show_mapping(_labelled(config, labels)))
 
 

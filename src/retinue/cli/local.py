@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import shlex
 import subprocess
 import sys
 import time
@@ -15,12 +14,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
-from retinue import tokens
 from retinue.cli import output, precedence
 from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
-from retinue.cli.home import started as home_started
+from retinue.cli.home import started_with_summary
+from retinue.cli.local_output import Sidecars, note_other_cluster, show_nodes, show_start
 from retinue.cli.options import (
     Subparsers,
     add_home_option,
@@ -30,12 +29,12 @@ from retinue.cli.options import (
     warn_of_unknown_variables,
 )
 from retinue.cli.progress import spinner
-from retinue.client.blocking import Client
-from retinue.cluster.health import START_TIMEOUT_S, NodeStatus
+from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
-from retinue.cluster.lookup import DEFAULT_DATA_DIR, data_dir_from
-from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
+from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS, DEFAULT_PORT, data_dir_from
+from retinue.cluster.ports import taken_port
+from retinue.cluster.proxy import PROXY, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import STATE_FILE
 from retinue.cluster.supervisor import PER_NODE
@@ -47,8 +46,6 @@ from retinue.home.files import Home, default_home, image_home, named_home
 from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect
 
-DEFAULT_PORT = 8000
-DEFAULT_FOLLOWERS = 5
 MAX_FOLLOWERS = 99
 FOLLOWER_COUNT_NAMES = (f"{PREFIX}FOLLOWER_COUNT", "FOLLOWER_COUNT")
 LOG_LINES = 100
@@ -236,7 +233,7 @@ def _node_called(parsed: argparse.Namespace) -> str | None:
 
 def _start(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
-        return start_home(parsed, home, lambda: home_started(home))
+        return start_home(parsed, home, lambda: started_with_summary(home))
     options = read_options(parsed, os.environ)
     before = Cluster.load(options.data_dir)
     # The programs that hold a stopped store open still expect its ports and settings.
@@ -250,6 +247,8 @@ def _start(parsed: argparse.Namespace) -> int:
     else:
         cluster = new_cluster(options, before)
         PROXY.stop(options.data_dir)  # It may not have noticed the stop yet, and the nodes' ports may change.
+        if taken_port(cluster.host, cluster.ports) is not None:
+            note_other_cluster(cluster, cluster.ports[0])
     with spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
         started = _start_nodes(parsed, cluster, options)
     return show_started(parsed, cluster, started)
@@ -322,7 +321,7 @@ def _restart_home(parsed: argparse.Namespace, home: Home) -> int:
             "with --systemd or --background."
         )
     stop_node(home)
-    return start_home(parsed, home, lambda: home_started(home))
+    return start_home(parsed, home, lambda: started_with_summary(home))
 
 
 def _stop(parsed: argparse.Namespace) -> int:
@@ -337,6 +336,8 @@ def _stop(parsed: argparse.Namespace) -> int:
         stopped = cluster.stop(_chosen(parsed)) if cluster else []
     if cluster is not None and parsed.node is None:
         precedence.record_stop(cluster, has_preceded=not names_local_cluster(parsed) and default_home().exists())
+    if not stopped:
+        note_other_cluster(cluster, _leader_port())
     return _show_stopped(parsed, stopped, sidecars, cluster.labels if cluster else {})
 
 
@@ -354,46 +355,16 @@ def _show_stopped(
 
 
 def _nodes(parsed: argparse.Namespace) -> int:
-    cluster = _existing(parsed)
-    nodes = cluster.status() if cluster else []
-    page = dashboard.running(cluster.data_dir) if cluster else None
-    proxy = PROXY.running(cluster.data_dir) if cluster else None
-
-    def show() -> None:
-        if cluster is not None and nodes:
-            output.show_rows([_node_fields(node) | {"name": cluster.display_name(node.name)} for node in nodes])
-        elif (home := chosen_home(parsed, has_local_cluster=False)) is not None and home.exists():
-            listing = process.command_for(home, "member list")
-            output.print_line(f"No local cluster exists here. This machine is {home.identity().name}: see `{listing}`.")
-        else:
-            output.print_line("No cluster exists here yet: start one with `retinue start`.")
-        if page is not None:
-            output.print_line(f"Dashboard (pid {page.pid}): {page.address}")
-        if proxy is not None:
-            output.print_line(f"Proxy for Redis clients (pid {proxy.pid}): {proxy.url()}")
-
-    return output.result(parsed, {"nodes": _listed(nodes), **_sidecar_fields(page, proxy)}, show)
+    return show_nodes(parsed, _existing(parsed), _leader_port())
 
 
-def _sidecar_fields(page: dashboard.DashboardRecord | None, proxy: ProxyRecord | None) -> dict[str, object]:
-    return {
-        "dashboard": None if page is None else {"address": page.address, "pid": page.pid},
-        "proxy": None if proxy is None else {"url": proxy.url(), "pid": proxy.pid},
-    }
-
-
-def _listed(nodes: list[NodeStatus]) -> list[dict[str, object]]:
-    return [_node_fields(node) | {"role": json_role(node)} for node in nodes]
-
-
-def json_role(node: NodeStatus) -> str:
-    """The role in JSON output. A follower that is stopped or silent keeps its role, but no such node is a leader."""
-    is_absent_follower = node.role in ("none", "unknown") and node.name != "leader"
-    return "follower" if is_absent_follower else node.role
-
-
-def _node_fields(node: NodeStatus) -> dict[str, object]:
-    return {name: getattr(node, name) for name in ("name", "role", "url", "pid", "data_dir", "healthy")}
+def _leader_port() -> int:
+    """The port that the environment gives the leader. Only `start` and `restart` refuse an invalid one."""
+    for name in (f"{PREFIX}PORT", "PORT"):
+        with suppress(SettingsError):
+            if port := _whole_number(name, cleaned(os.environ.get(name, "")), 1, HTTP_PORT_MAX):
+                return port
+    return DEFAULT_PORT
 
 
 def _show_journal(parsed: argparse.Namespace, home: Home) -> int:
@@ -409,8 +380,9 @@ def _log_files(parsed: argparse.Namespace, home: Home | None) -> dict[str, Path]
     if home is not None:
         return {home.identity().name: home.log_file}
     cluster = _existing(parsed)
+    note_other_cluster(cluster, _leader_port())
     if cluster is None:
-        raise ClusterError("No cluster exists here yet: start one with `retinue start`.")
+        raise ClusterError("No cluster was started here yet: start one with `retinue start`.")
     if parsed.node == PROXY.name:
         return {PROXY.name: cluster.data_dir / PROXY.log_name}
     return {cluster.display_name(name): cluster.log_file(name) for name in _chosen(parsed) or cluster.names}
@@ -461,12 +433,12 @@ def _directory(value: object) -> Path:
         raise SettingsError(f"DATA_DIR={value} is not allowed: {error}.") from None
 
 
-def _start_sidecars(cluster: Cluster) -> tuple[dashboard.DashboardRecord | None, ProxyRecord | None]:
+def _start_sidecars(cluster: Cluster) -> Sidecars:
     """Start the dashboard and, if the nodes serve the Redis protocol, the proxy. They load at the same time."""
     with ThreadPoolExecutor(1) as thread:
         proxy = thread.submit(start_proxy, cluster) if cluster.leader_settings.resp else None
         page = _or_warn(lambda: dashboard.start(cluster.data_dir))
-        return page, _or_warn(proxy.result) if proxy else None
+        return Sidecars(page, _or_warn(proxy.result) if proxy else None)
 
 
 def _or_warn(start: Callable[[], T]) -> T | None:
@@ -481,51 +453,6 @@ def _or_warn(start: Callable[[], T]) -> T | None:
 def show_started(
     parsed: argparse.Namespace, cluster: Cluster, started: list[str], fields: Mapping[str, object] | None = None
 ) -> int:
-    """Start the sidecars, print the nodes, and return the exit code. `fields` are added to JSON output."""
-    page, proxy = _start_sidecars(cluster) if parsed.node is None else (None, None)
-    nodes = cluster.status()
-    healthy = all(node.healthy for node in nodes if node.pid)
-
-    def show() -> None:
-        if page is not None:
-            output.print_line(f"Watch it in a browser: {page.address}")
-        called = ", ".join(map(cluster.display_name, started))
-        output.print_line(f"Started {called}." if started else "All nodes were already running.")
-        for node in nodes:
-            state = node.state if node.pid else "not running"
-            output.print_line(f"  {cluster.display_name(node.name):<10}  {node.role:<9}  {node.url}  {state}")
-        if proxy is not None:
-            password = " (the password is a token)" if cluster.leader_settings.needs_token else ""
-            output.print_line(f"Proxy for Redis clients{password}: {proxy.url()}")
-        if parsed.node is None and healthy:
-            _show_examples(cluster, nodes)
-
-    document = {
-        **(fields or {}),
-        "started": started,
-        "nodes": _listed(nodes),
-        **_sidecar_fields(page, proxy),
-    }
-    output.result(parsed, document, show)
-    return EXIT_DONE if healthy else EXIT_FAILED
-
-
-def _show_examples(cluster: Cluster, nodes: list[NodeStatus]) -> None:
-    leader = next((node.url for node in nodes if node.role == "leader" and node.healthy), nodes[0].url)
-    reader = next((node.url for node in nodes if node.role == "follower" and node.healthy), leader)
-    value = shlex.quote('{"value": "blue"}')
-    ca = f" --cacert {shlex.quote(str(cluster.ca_file))}" if cluster.ca_file else ""
-    output.print_line(
-        f"Data: {cluster.data_dir} (the processes are in {STATE_FILE} there)\n"
-        "Try:\n"
-        f"  curl{ca} -X PUT {leader}/kv/color -H 'Content-Type: application/json' -d {value}\n"
-        f"  curl{ca} {reader}/kv/color\n"
-        f"  curl{ca} {leader}/status"
-    )
-    with (
-        suppress(RetinueError),
-        Client(leader, token=tokens.from_environment(), ca=cluster.ca_file, retry=False) as client,
-    ):
-        resp_port = client.request("GET", "/config").get("resp_port")
-        if resp_port:
-            output.print_line(f"  redis-cli{' --tls' if ca else ''}{ca} -p {resp_port} get color")
+    """Start the sidecars, print the cluster, and return the exit code. `fields` are added to JSON output."""
+    sidecars = _start_sidecars(cluster) if parsed.node is None else Sidecars()
+    return show_start(parsed, cluster, started, sidecars, fields or {})

@@ -25,7 +25,8 @@ In a checkout, type `./run.sh retinue` for `retinue`. `retinue SUBCOMMAND --help
 
 `--url` names the nodes to contact, separated by commas. [Run a cluster](../operate.md#choose-how-to-run-it) explains
 which cluster a subcommand picks without `--url`. `check`, `lab`, `bench` and `dashboard` have their own defaults, which
-their help describes.
+their help describes. If the default node on port 8000 is down and no token is set, a subcommand uses the members of
+its cluster on the next five ports.
 
 If `DATA_DIR` is set, a subcommand looks only for nodes that run in that directory, and fails if there are none. It
 finds a local cluster, a `retinue serve` without TLS, or the node of a [home](machines.md#the-home). Only if `DATA_DIR`
@@ -34,7 +35,9 @@ addition, the directory `DATA_DIR` exists.
 
 In the JSON output of `nodes`, `start` and `up`, the `pid` of a stopped node is null. The `role` of the node named
 `leader` is `none` while that node is stopped, and `unknown` while it does not respond. Any other node that is stopped
-or does not respond has the role `follower`.
+or does not respond has the role `follower`. `start`, `restart` and `nodes` also give the
+[summary](http.md#the-summary) of these nodes. If none of them runs, `nodes` reports in `other_cluster` a cluster that
+serves `PORT` and was started elsewhere, such as in containers.
 """
 
 

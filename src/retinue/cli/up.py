@@ -15,7 +15,8 @@ from types import FrameType
 import msgspec
 
 from retinue.cli import output
-from retinue.cli.local import add_cluster_options, json_role, new_cluster, read_options
+from retinue.cli.local import add_cluster_options, new_cluster, read_options
+from retinue.cli.local_output import json_role
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.health import NodeStatus

@@ -170,6 +170,7 @@ class Node:
         self.backups = Backups(self.cluster, self.driver, self._reads)
         control = Control(self.cluster, self.driver, self.memory)
         self.config, self.configure, self.promote = control.config, control.configure, control.promote
+        self.config_changed_ms = control.changed_ms
         self.leaders = self.driver.leaders
         self.tasks = self.jobs = self.driver.tasks  # The second name is the earlier one.
         self._indexing: asyncio.Future[None] | None = None

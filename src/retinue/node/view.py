@@ -254,6 +254,6 @@ def _follower(progress: Progress) -> FollowerView:
         mode="live" if progress.live else "snapshot" if progress.snapshot else "catching_up",
         contiguous=progress.contiguous,
         trusted=progress.trusted,
-        since_ms=progress.since_ms,
+        since_ms=progress.since_ms if progress.promised or progress.contiguous else 0.0,
         ack_ms=progress.ack_ms,
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from retinue.cli.doctor.availability import check_availability
 from retinue.cli.doctor.cures import Finding
 from retinue.cli.doctor.gathering import Survey
-from retinue.cli.doctor.risks import check_risks, is_full
+from retinue.cli.doctor.risks import check_risks
 from retinue.cli.doctor.survivors import voters_needed
 
 
@@ -31,4 +31,4 @@ def summary(survey: Survey) -> str:
 
 def is_store_full(survey: Survey) -> bool:
     """Whether the leader refuses writes at its data limit."""
-    return any(is_full(report.status) for report in survey.nodes.values())
+    return any(report.status.is_full for report in survey.nodes.values())

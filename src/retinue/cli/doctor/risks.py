@@ -11,12 +11,10 @@ from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Report
 from retinue.cli.doctor.survivors import voters, voters_needed
 from retinue.settings import is_loopback
-from retinue.status import Status
+from retinue.status import DATA_LIMIT_SHARE, Status
 
 MAX_CLOCK_SKEW_MS = 1000
 MIN_CERTIFICATE_DAYS = 14
-DATA_LIMIT_SHARE = 0.9
-FULL_SHARE, RECENT_REFUSAL_S = 0.999, 300
 DISK_RESERVES = 4
 """A disk is nearly full below this many times `min_free_bytes`."""
 
@@ -175,9 +173,9 @@ def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
     elif free is not None and isinstance(reserve, int) and free < DISK_RESERVES * reserve:
         cures = _on(survey, [name], "free some space")
         yield Finding("warning", "disk", name, f"The disk of {label} is nearly full{left}.", cures)
-    if (share := _data_share(status)) >= DATA_LIMIT_SHARE:
+    if (share := status.data_share) >= DATA_LIMIT_SHARE:
         problem = f"The data on {label} is at {share:.0%} of max_data_bytes"
-        if not is_full(status):
+        if not status.is_full:
             problem += ", where a leader refuses writes that add to it."
         elif status.data_limit_refusal_s is None:
             problem += ", so it refuses writes that add to it."
@@ -185,17 +183,6 @@ def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
             problem += f", and it refused a write {status.data_limit_refusal_s:.0f} s ago."
         # Never "wrong": raising the limit takes a restart of each node, with `doctor --wait` in between.
         yield Finding("warning", "data_limit", name, problem, _on(survey, [name], "delete keys, or raise the limit"))
-
-
-def is_full(status: Status) -> bool:
-    """Whether this is a leader that refuses writes at its data limit."""
-    share, refusal_s = _data_share(status), status.data_limit_refusal_s
-    has_refused = refusal_s is not None and refusal_s < RECENT_REFUSAL_S
-    return status.node_type == "leader" and share >= (DATA_LIMIT_SHARE if has_refused else FULL_SHARE)
-
-
-def _data_share(status: Status) -> float:
-    return status.data_bytes / status.max_data_bytes if status.max_data_bytes else 0.0
 
 
 def _certificate(survey: Survey, name: str, status: Status) -> Iterator[Finding]:

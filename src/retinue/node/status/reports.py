@@ -6,6 +6,8 @@ import time
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from retinue import __version__, clock
 from retinue.core.quorum import promises_needed
 from retinue.core.standing import Verdict
@@ -14,6 +16,7 @@ from retinue.errors import NotServing, StorageError
 from retinue.node.advertising import loopback_advice
 from retinue.node.node import Node
 from retinue.node.refusals import lack_of_followers, lack_of_restored_state
+from retinue.node.status.summary import summarize
 from retinue.node.status.tolerance import failures_survivable
 from retinue.node.view import FollowerView
 from retinue.status import FollowerStatus, Lag, MemberStatus, Status
@@ -158,7 +161,7 @@ def cluster_status(node: Node) -> Status:
     """The body of `GET /status`: the cluster as this node sees it."""
     replica, log = node.replica, node.replica.log
     leadership, leaders = replica.leadership, node.leaders
-    return Status(
+    status = Status(
         node=node.name,
         node_id=replica.node_id,
         cluster_id=replica.cluster_id,
@@ -199,8 +202,10 @@ def cluster_status(node: Node) -> Status:
         why_not_serving=why_not_serving(node),
         writable=_is_writable(node),
         rotation=node.rotator.step,
+        config_changed_ms=node.config_changed_ms,
         **_machine(node),
     )
+    return replace(status, summary=summarize(node, status))
 
 
 def _standing(node: Node) -> dict[str, Any]:

@@ -57,6 +57,11 @@ class DataLimit:
         self._request_ids: set[str] = set()
         self.recount(())
 
+    @property
+    def has_room_for_key(self) -> bool:
+        """Whether the smallest new key would be admitted."""
+        return self.spare_bytes + self._near_bytes > KEY_OVERHEAD_BYTES
+
     def recount(self, unproposed: Iterable[Batch]) -> None:
         """Update the balance. All writes admitted so far must have reached the core, or be in `unproposed`."""
         log, pending = self._replica.log, self._pending

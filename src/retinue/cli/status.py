@@ -1,0 +1,135 @@
+"""`GET /status` as text."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from retinue.cli import output
+from retinue.node.naming import epoch_note
+from retinue.settings import MIB
+
+_STATES = {"catching_up": "catching up", "snapshot": "receiving snapshot"}
+
+
+def summary_lines(status: Mapping[str, Any]) -> list[str]:
+    """The summary in a node's response to `GET /status`, or why there is none."""
+    if summary := status.get("summary"):
+        return list(summary["lines"])
+    if "node" not in status:
+        return [f"The state of the cluster is unknown. {status.get('detail', 'No node responds.')}"]
+    warning = (status.get("failures_survivable") or {}).get("warning")
+    return [
+        f"write quorum {output.format_value(status.get('write_quorum'))}",
+        "The rest of the summary is unknown, because this node runs an earlier release.",
+        *([f"warning: {warning}"] if warning else []),
+    ]
+
+
+def show_status(status: Mapping[str, Any]) -> None:
+    """Print `GET /status`. A field that a node of another release lacks is shown as "-", or omitted."""
+    for line in _status_lines(status):
+        output.print_line(line)
+    followers = status.get("followers")
+    if followers:
+        columns = ("follower", "state", "votes", "versions behind", "ms behind", "ack ms", "address")
+        output.show_table(columns, [_follower_row(status, follower) for follower in followers])
+    for problem in status.get("link_problems") or ():
+        output.print_line(str(problem))
+
+
+def _display_name(status: Mapping[str, Any], name: object) -> str:
+    """A member's label, if it has one."""
+    return output.format_value(member_labels(status).get(str(name), name))
+
+
+def member_labels(status: Mapping[str, Any]) -> dict[str, str]:
+    """The operator's names for the members that have one."""
+    return {each["name"]: each["label"] for each in status.get("members") or () if each.get("label")}
+
+
+def _status_lines(status: Mapping[str, Any]) -> Iterator[str]:
+    def text(name: str) -> str:
+        return output.format_value(status.get(name))
+
+    if status.get("shut_out"):  # What it knows of the cluster is out of date.
+        yield text("why_not_serving")
+        return
+    if (damage := status.get("damage")) and damage["state"] == "waiting":  # Its figures are not those of its data.
+        yield _damage_line(damage)
+        return
+    node, leader = _display_name(status, status.get("node")), _display_name(status, status.get("leader"))
+    if status.get("role") == "leader":
+        waits = "" if status.get("serving") else ", and is not serving yet"
+        yield f"{node} leads in epoch {text('epoch')}{waits}"
+    elif status.get("leader"):
+        yield f"{node} follows {leader} at {text('leader_url')} in epoch {text('epoch')}"
+    else:
+        yield f"{node} has no leader in epoch {text('epoch')}"
+    if note := epoch_note(status.get("epoch") or 0):
+        yield note
+    if status.get("leader_reason"):
+        since_s = status.get("leader_since_s") or 0.0
+        yield f"{leader} has led for {since_s:.0f} s: {text('leader_reason')}"
+    if status.get("no_leader") and not status.get("summary"):
+        yield text("no_leader")
+    yield f"committed up to version {text('commit')}; keys: {text('keys')}; pending writes: {text('pending_writes')}"
+    if "data_bytes" in status:
+        yield _data_line(status["data_bytes"], status.get("max_data_bytes") or 0)
+    if "scrubs" in status and status.get("store_format"):
+        yield f"complete checks of the store since the start: {text('scrubs')}"
+    members = len(status.get("members") or ())
+    yield f"a take-over needs {text('takeover_quorum')} of {members} nodes"
+    yield from summary_lines(status)
+    lag = status.get("lag")
+    if lag and status.get("role") != "leader":
+        behind, silent_ms = output.format_value(lag.get("versions")), lag.get("ms") or 0.0
+        if status.get("leader"):
+            yield f"{behind} versions behind the leader, last contact {silent_ms:.0f} ms ago"
+        else:
+            yield f"no contact with a leader for {silent_ms / 1000:.1f} s"
+    yield from _problem_lines(status)
+
+
+def _problem_lines(status: Mapping[str, Any]) -> Iterator[str]:
+    if learners := [_display_name(status, name) for name in status.get("without_vote") or ()]:
+        yield f"new or damaged disks, catching up or waiting for a vote: {', '.join(learners)}"
+    if status.get("damage"):
+        yield _damage_line(status["damage"])
+    if status.get("healed"):
+        yield str(status["healed"])
+    elif status.get("lost_commits"):
+        yield "cannot vote: its disk lost recent writes, and it has not replicated all of them again yet"
+    if status.get("cluster_conflict") and status["cluster_conflict"] != status.get("why_not_serving"):
+        yield str(status["cluster_conflict"])
+    if status.get("why_not_serving"):
+        yield str(status["why_not_serving"])
+    if status.get("data_limit_refusal_s") is not None:
+        yield f"last write refused at max_data_bytes: {status['data_limit_refusal_s']:.0f} s ago"
+    if status.get("disk_low"):
+        yield "low disk space: writes are refused"
+
+
+def _damage_line(damage: Mapping[str, Any]) -> str:
+    return f"damaged files ({damage['state'].replace('_', ' ')}): {damage['message']}"
+
+
+def _data_line(data_bytes: int, max_bytes: int) -> str:
+    size = f"data: {data_bytes / MIB:.1f} MiB"
+    if not max_bytes:
+        return f"{size}, without a limit"
+    return f"{size} of {max_bytes / MIB:.1f} MiB (max_data_bytes), {data_bytes / max_bytes:.0%}"
+
+
+def _follower_row(status: Mapping[str, Any], follower: Mapping[str, Any]) -> list[str]:
+    state = str(follower.get("state"))
+    name = _display_name(status, follower.get("name"))
+    votes, versions, url = (output.format_value(follower.get(key)) for key in ("voter", "lag_versions", "url"))
+    lag_ms, ack_ms = _number(follower.get("lag_ms"), 0), _number(follower.get("ack_ms"), 1)
+    if follower.get("lag_ms") is None:  # This leader has never reached it.
+        votes = versions = lag_ms = ack_ms = "unknown"
+    return [name, _STATES.get(state, state), votes, versions, lag_ms, ack_ms, url]
+
+
+def _number(value: object, digits: int) -> str:
+    return f"{value:.{digits}f}" if isinstance(value, int | float) else output.format_value(value)

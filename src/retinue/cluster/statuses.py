@@ -1,0 +1,63 @@
+"""Reading `GET /status` from several nodes, and choosing the node whose summary speaks for the cluster."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from retinue.client.blocking import call
+from retinue.clock import now_s
+from retinue.errors import RetinueError
+
+TIMEOUT_S = 1.0
+LINK_TIMEOUT_S = 3.0
+"""A leader links to a node that has started within this time."""
+_POLL_S = 0.05
+
+StatusBody = Mapping[str, Any]
+"""A node's status, of any release, or the error with which the node has refused the request."""
+
+
+def read_statuses(urls: Sequence[str], **access: Any) -> dict[str, StatusBody]:
+    """The responses by URL, without the addresses at which no node responds. `access` has the token and the CA."""
+
+    def read(url: str) -> StatusBody:
+        try:
+            body = call(url, "GET", "/status", timeout_s=TIMEOUT_S, **access).json_object
+        except RetinueError:
+            return {}
+        is_from_node = "takeover_quorum" in body or str(body.get("type")).startswith("urn:retinue:")
+        return body if is_from_node else {}
+
+    with ThreadPoolExecutor(max(len(urls), 1)) as pool:
+        return {url: body for url, body in zip(urls, pool.map(read, urls), strict=True) if body}
+
+
+def best_informed(statuses: Iterable[StatusBody]) -> StatusBody:
+    """The status of the current leader, or else of the member with the newest knowledge; empty if there is none."""
+
+    def rank(status: StatusBody) -> tuple[bool, bool, int, bool]:
+        is_member = "node" in status and not status.get("shut_out")
+        return is_member, bool(status.get("writable")), status.get("epoch", 0), status.get("role") == "leader"
+
+    return max(statuses, key=rank, default={})
+
+
+def status_after_start(urls: Sequence[str], started: Collection[str], **access: Any) -> StatusBody:
+    """The best informed status, after a short wait for the leader to count on the members that have just `started`."""
+    deadline = now_s() + LINK_TIMEOUT_S
+    while True:
+        status = best_informed(read_statuses(urls, **access).values())
+        if not started or not _is_in_flux(status, started) or now_s() >= deadline:
+            return status
+        time.sleep(_POLL_S)
+
+
+def _is_in_flux(status: StatusBody, started: Collection[str]) -> bool:
+    """Whether a take-over or a link to one of these members is still to come."""
+    if "node" not in status or status.get("shut_out"):
+        return False
+    awaited = [each for each in status["followers"] if each["name"] in started or status["node"] in started]
+    return not status["serving"] or any(each["state"] == "unreachable" or not each["voter"] for each in awaited)

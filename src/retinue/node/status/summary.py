@@ -1,0 +1,137 @@
+"""The summary of the cluster's state. The subcommands and the live page show its lines unchanged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from retinue.core.events import Reason, Result
+from retinue.core.leader import Leadership
+from retinue.links.network import LinkConditions
+from retinue.node.node import Node
+from retinue.node.refusals import write_error
+from retinue.node.writes.confirmations import not_leading
+from retinue.status import Status, Summary, Tolerance
+
+
+def summarize(node: Node, status: Status) -> Summary:
+    """The summary for the rest of this node's `status`."""
+    if node.exclusion.verdict:  # What it knows of the cluster is out of date.
+        reason = node.exclusion.refusal().detail
+        return Summary(warning=reason, lines=["The state of the cluster is unknown.", f"warning: {reason}"])
+    leader, tolerance = _leader(node), status.failures_survivable
+    refusal = _refusal(node, leader)
+    is_known = refusal is not None or status.serving
+    summary = Summary(
+        leader=leader,
+        write_quorum=None if tolerance is None else status.write_quorum,
+        delays=_delays(node) if node.cluster.leads else None,
+        failures_survivable=None if tolerance is None else tolerance.elections_now,
+        takes_writes=refusal is None if is_known else None,
+        refusal=refusal,
+        warning=_warning(status, refusal),
+        lines=[],
+    )
+    summary.lines.extend(_lines(node, status, summary))
+    return summary
+
+
+def _leader(node: Node) -> str | None:
+    """The leader, if it is linked to this node. Without elections, a follower goes on naming one that is dead."""
+    leader = node.cluster.heard_leader
+    is_linked = leader is not None and (node.cluster.leads or node.driver.peers.is_dialed_by(leader))
+    return leader if is_linked else None
+
+
+def _refusal(node: Node, leader: str | None) -> str | None:
+    """The error that the write of a new key would get; `None` if it would get none, or if only `leader` knows."""
+    if (leadership := node.cluster.leadership) is not None:
+        result = _refusal_by_leader(node, leadership)
+    else:
+        result = None if leader else not_leading(node.replica)
+    return None if result is None else write_error(result, "", None, node.naming).detail
+
+
+def _refusal_by_leader(node: Node, leadership: Leadership) -> Result | None:
+    quorum = leadership.quorum
+    if node.disk_full:
+        return leadership.refusal(Reason.DISK_LOW, quorum)
+    if (refusal := leadership.refusal_of_all()) is not None:
+        return refusal
+    if (reason := leadership.reason_to_refuse(None, leadership.reachable, quorum)) is not None:
+        return leadership.refusal(reason, quorum)
+    return None if node.executor.data_limit.has_room_for_key else leadership.refusal(Reason.DATA_LIMIT, quorum)
+
+
+def _warning(status: Status, refusal: str | None) -> str | None:
+    """The cause of a refusal that does not name it, or else what may soon stop writes."""
+    if refusal is not None:
+        return status.no_leader or status.cluster_conflict
+    warnings = [status.failures_survivable.warning] if status.failures_survivable else []
+    if status.is_full:
+        warnings.append(
+            f"The data is at {status.data_share:.0%} of max_data_bytes, and writes that do not fit are refused. Delete "
+            "keys, or raise the limit on every node."
+        )
+    return " ".join(filter(None, warnings)) or None
+
+
+def _delays(node: Node) -> str:
+    """The simulated delays of a leader's links. If they differ, each is followed by its followers."""
+    followers: dict[str, list[str]] = {}
+    for member in node.members:
+        if member.name != node.name:
+            followers.setdefault(_delay(node.driver.network.conditions(member.name)), []).append(member.name)
+    if len(followers) <= 1:
+        return next(iter(followers), "none")
+    return "; ".join(f"{delay} for {node.naming.names(names)}" for delay, names in followers.items())
+
+
+def _delay(link: LinkConditions) -> str:
+    low, high = f"{link.min_delay_ms:.12g}", f"{link.max_delay_ms:.12g}"
+    if not link.delayed:
+        delay = "none"
+    elif link.delay_distribution == "fixed" or low == high:
+        delay = f"{high} ms"
+    elif link.delay_distribution == "uniform":
+        delay = f"{low} to {high} ms"
+    else:  # These distributions have no maximum.
+        delay = f"{link.delay_distribution} with min_delay_ms={low} and max_delay_ms={high}"
+    return f"{delay} ({link.loss * 100:g}% of messages are lost)" if link.loss else delay
+
+
+def _lines(node: Node, status: Status, summary: Summary) -> Iterator[str]:
+    if summary.leader is None:
+        yield f"led by: no node that {node.display_name} can reach"
+    else:
+        yield f"led by: {node.naming.name(summary.leader)}"
+    if summary.write_quorum is None:
+        yield "write quorum: unknown"
+    else:
+        yield f"write quorum: {summary.write_quorum} of {len(status.members) - 1} followers"
+    yield f"simulated delay: {summary.delays or 'unknown'}"
+    has_stopped = summary.leader is None or (node.cluster.leads and not status.writable)
+    yield f"failures survivable: {_survivable(status.failures_survivable, has_stopped=has_stopped)}"
+    if summary.refusal is not None:
+        yield f'writes: refused with "{summary.refusal}"'
+    elif summary.takes_writes:
+        yield "writes: accepted"
+    else:
+        yield f"writes: unknown, because {'the take-over is not over' if node.cluster.leads else 'this is a follower'}"
+    if summary.warning is not None:
+        yield f"warning: {summary.warning}"
+
+
+def _survivable(tolerance: Tolerance | None, *, has_stopped: bool) -> str:
+    if tolerance is None:
+        return "unknown"
+    with_all = f"with all nodes up, {tolerance.writes} for writes, {tolerance.elections} for elections"
+    if has_stopped and not tolerance.writes_now:
+        return f"none now; {with_all}"
+    if tolerance.writes_now is None:  # Only the leader knows who is up.
+        return f"unknown now; {with_all}"
+    writes = _count(tolerance.writes, tolerance.writes_now, "writes")
+    return f"{writes}, {_count(tolerance.elections, tolerance.elections_now, 'elections')}"
+
+
+def _count(with_all: int, now: int | None, purpose: str) -> str:
+    return f"{with_all} for {purpose}" if now == with_all else f"{with_all} for {purpose} (now {now})"

@@ -1,0 +1,75 @@
+"""Subcommands beside a cluster that they did not start, as after `docker compose up`."""
+
+import json
+
+import pytest
+
+from retinue import cli
+from retinue.cluster import lookup
+from retinue.cluster.local import Cluster
+from tests.serving import ports_in_a_row
+from tests.waiting import wait_until
+
+
+@pytest.fixture
+def run(nodes, tmp_path, monkeypatch, capsys):
+    port = ports_in_a_row(6)
+    nodes.ports.update(enumerate(range(port, port + 6)))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PORT", str(port))
+    monkeypatch.setattr(lookup, "DEFAULT_URL", nodes.url(0))
+    monkeypatch.setattr(lookup, "_CHECKOUT", tmp_path)
+
+    def run_subcommand(command, code=0):
+        assert cli.main(command.split()) == code
+        return "".join(capsys.readouterr())
+
+    return run_subcommand
+
+
+def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_path):
+    assert "No cluster exists" in run("nodes")
+    nodes.start(1, 2, 0, leader_returns=False)
+    nodes.wait_for(2)
+    summary = nodes.status(0)["summary"]
+    assert "\n".join(summary["lines"]) in run("nodes")
+    listed = json.loads(run("nodes --json"))
+    assert (listed["nodes"], listed["summary"], listed["other_cluster"]["summary"]) == ([], None, summary)
+    for command, code in (("stop follower1", 0), ("logs", 1), ("start", 2)):
+        assert "docker compose" in run(command, code)
+
+    earlier = Cluster(tmp_path / ".retinue", list(nodes.ports.values()))
+    earlier.write_state(dict.fromkeys(earlier.names), stopped=True)
+    assert "is stopped" in run("nodes")
+    assert "healthy" not in run("nodes")
+
+    nodes.stop(0)
+    wait_until(lambda: "writes: accepted" in run("nodes"))
+    assert "led by: follower" in run("nodes")
+    run("put color red")
+    assert run("get color --read strong") == "red"
+
+
+def test_a_node_of_another_cluster_on_the_next_port_is_left_alone(nodes, run):
+    nodes.start(1, role="leader")
+    nodes.wait_for(0, 1)
+    assert "No cluster exists" in run("nodes")
+    run("put color red", code=4)
+    assert nodes.status(1)["keys"] == 0
+
+
+@pytest.mark.parametrize("setting", ["require_token", "tls"])
+def test_the_state_of_a_secured_cluster_is_unknown(nodes, run, setting):
+    nodes.secret = b"0123456789abcdef" * 4
+    nodes.start(0, followers=(), write_quorum=0, **{setting: True})
+    assert "Its state is unknown" in run("nodes")
+
+
+def test_three_nodes_that_survive_no_failure_warn_until_the_advice_is_followed(run):
+    try:
+        warning = json.loads(run("start --follower-count 2 --no-resp --json"))["summary"]["warning"]
+        assert f"warning: {warning}" in run("nodes")
+        run(warning.split("`")[1].removeprefix("retinue "))
+        assert "warning" not in run("nodes")
+    finally:
+        run("stop")
