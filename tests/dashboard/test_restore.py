@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from contextlib import closing
 from typing import Any
@@ -103,6 +104,55 @@ async def test_a_restore_that_falls_due_during_a_resume_does_not_undo_it(start_l
         response = await restorer.change(b"{}", {"content-type": "application/json"})  # queues behind the restore
         running.cancel()
     assert response.json_object["max_delay_ms"] == 50
+
+
+NEAR, FAR = {"min_ms": 1, "max_ms": 1}, {"min_ms": 9, "max_ms": 9}
+
+
+@pytest.mark.parametrize(
+    ("steps", "kept"),
+    [
+        ([("page", {"max_delay_ms": 5}), ("operator", {"write_quorum": 1})], {"write_quorum": 1}),
+        ([("page", {"write_quorum": 1, "max_delay_ms": 5}), ("operator", {"max_delay_ms": 7})], {"max_delay_ms": 7}),
+        ([("page", {"write_quorum": 1, "max_delay_ms": 5}), ("operator", {"write_quorum": 1})], {"write_quorum": 1}),
+        (
+            [("page", {"max_delay_ms": 5}), ("operator", {"max_delay_ms": 7}), ("page", {"max_delay_ms": 9})],
+            {"max_delay_ms": 7},
+        ),
+        (
+            [("page", {"write_quorum": 1, "max_delay_ms": 5}), ("operator", {"min_delay_ms": 3})],
+            {"min_delay_ms": 3, "max_delay_ms": 5},
+        ),
+        (
+            [("page", {"links": {"follower1": NEAR}}), ("operator", {"links": {"follower2": FAR}})],
+            {"links": {"follower2": FAR}},
+        ),
+        ([("page", {"links": {"follower1": NEAR}}), ("operator", {"cut": ["follower1"]})], {"cut": ["follower1"]}),
+    ],
+)
+@in_loop
+async def test_what_an_operator_has_set_is_neither_restored_nor_resumed(nodes, steps, kept) -> None:
+    def config() -> dict[str, Any]:
+        return nodes.send("GET", "/config").json_object
+
+    nodes.start(1, 2, 0, write_quorum=2, failover_ms=0, max_data_bytes=0)
+    nodes.wait_for(2)
+    original = config()
+    with closing(Pools("")) as pools:
+        polled = PolledNodes(pools, {"leader": nodes.url(0)})
+        await polled.poll()
+        restorer = ConfigRestorer(Writes(pools, polled))
+        for who, patch in steps:
+            if who == "page":
+                (await restorer.change(json.dumps(patch).encode(), {"content-type": "application/json"})).checked()
+            else:
+                nodes.send("PATCH", "/config", patch).checked()
+        played = config()
+        await restorer.restore()
+        assert config() == original | kept
+        nodes.send("PATCH", "/config", {"max_delay_ms": 11}).checked()
+        await restorer.resume()
+        assert config() == played | {"max_delay_ms": 11}
 
 
 def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> None:

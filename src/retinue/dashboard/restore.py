@@ -1,7 +1,7 @@
 """Config restore: undo the pages' changes to the write quorum and the simulated network after the last one closes.
 
-A page may close in the middle of a story, and several may be open at once. So the original config is kept here, not in
-the pages.
+A page may close in the middle of a story, and several may be open at once. So the original values are kept here, not in
+the pages. A setting belongs to whoever has set it last: once an operator sets it, it is neither restored nor resumed.
 """
 
 from __future__ import annotations
@@ -11,9 +11,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
+import msgspec
+
 from retinue.client.exchange import Response
 from retinue.dashboard.writes import Writes
-from retinue.errors import NoLeader, RetinueError
+from retinue.errors import NoLeader, RetinueError, SettingsConflict
 from retinue.live.events import Rules
 
 GRACE_S = 4.0
@@ -22,25 +24,62 @@ GRACE_S = 4.0
 POLL_S = 0.5
 CONFIG = "/config"
 QUORUM = "write_quorum"
+LINK = "links."
+"""The override of each link counts as a setting, with this prefix before the member's name."""
+
+
+class Ownership:
+    """Which settings the pages have set last, as successive readings of the leader's config show it."""
+
+    def __init__(self) -> None:
+        self.original: dict[str, Any] = {}
+        """The values that those settings had before."""
+        self.undone: dict[str, Any] = {}
+        """The pages' values that a restore has replaced."""
+        self._values: dict[str, Any] = {}
+        self._changed_ms: dict[str, int] = {}
+        self._expected: set[str] = set()
+        self._requested_quorum: object = None
+
+    def expect(self, patch: Mapping[str, Any]) -> None:
+        """Note a patch that the dashboard is about to send."""
+        for name, value in self._values.items():
+            if name.partition(".")[0] in patch:
+                self.original.setdefault(name, value)
+                self._expected.add(name)
+        self._requested_quorum = patch.get(QUORUM, self._requested_quorum)
+
+    def observe(self, values: Mapping[str, Any], changed_ms: Mapping[str, int]) -> None:
+        """Give up each setting that was set unexpectedly. `changed_ms` also shows one that has kept its value."""
+        for name, value in values.items():
+            was_set = changed_ms.get(name, 0) > self._changed_ms.get(name, 0)
+            if was_set:
+                self._changed_ms[name] = changed_ms[name]
+            # A change of the quorum can take effect after its request has timed out.
+            differs = value != self._values.get(name) and (name, value) != (QUORUM, self._requested_quorum)
+            if (was_set or differs) and name not in self._expected:
+                self.original.pop(name, None)
+                self.undone.pop(name, None)
+        self._values.update(values)
+        self._expected -= values.keys()
 
 
 class ConfigRestorer:
-    """Forwards config changes from pages, and restores the original config when no page is open."""
+    """Forwards config changes from pages, and undoes them when no page is open."""
 
     def __init__(self, writes: Writes) -> None:
         self._writes = writes
-        self._original: Mapping[str, Any] | None = None
-        """The config before the pages changed it; `None` if there is nothing to restore."""
-        self._last_set: Mapping[str, Any] | None = None
-        """The config that the pages had set when it was restored, for `resume`."""
+        self._ownership = Ownership()
         self._lock = asyncio.Lock()
 
     async def change(self, patch: bytes | None, headers: Mapping[str, str]) -> Response:
         """Forward a page's change, and return the leader's response. Raises what `Writes.send` raises."""
         async with self._lock:
-            self._original = self._original or await self._read()
-            self._last_set = None
-            return await self._writes.send("PATCH", CONFIG, patch, headers)
+            await self._read()
+            self._ownership.undone.clear()
+            with suppress(msgspec.MsgspecError, RecursionError):  # The leader says what is wrong with such a patch.
+                self._ownership.expect(msgspec.json.decode(patch or b"", type=dict[str, Any]))
+            return await self._send(patch, headers)
 
     async def run(self, watched: Callable[[], bool]) -> None:
         """Until cancelled, restore the config whenever there has been no viewer for `GRACE_S`."""
@@ -55,39 +94,69 @@ class ConfigRestorer:
                             await self._restore()
 
     async def restore(self) -> None:
-        """Restore the config, if pages have changed it. Raises `RetinueError`."""
+        """Restore the settings that pages have set last. Raises `RetinueError`."""
         async with self._lock:
             await self._restore()
 
     async def resume(self) -> None:
         """Reapply the config of a hidden page that resumes its story, unless another page has changed it since."""
         async with self._lock:
-            if self._last_set is not None:
+            if undone := self._ownership.undone:
                 with suppress(RetinueError):
-                    self._original = self._original or await self._read()
-                    await self._write(self._last_set)
-                    self._last_set = None
+                    await self._write(undone, await self._read())
+                    undone.clear()
 
     async def _restore(self) -> None:
-        if self._original is not None:
-            self._last_set = self._last_set or await self._read()
-            await self._write(self._original)
-            self._original = None
+        original = self._ownership.original
+        if original:
+            config = await self._read()
+            current = _settings(config)
+            for name in original.keys() & current.keys():
+                self._ownership.undone.setdefault(name, current[name])
+            await self._write(original, config)
+            for name in current:  # The link to the node that leads now waits for another leader.
+                original.pop(name, None)
 
     async def _read(self) -> Mapping[str, Any]:
-        """Read the current config, which only the leader knows. An empty patch is not sent on to other nodes."""
+        """Read and observe the config, which only the leader knows. An empty patch is not sent on to other nodes."""
         config = (await self._writes.send("PATCH", CONFIG, {})).checked().json_object
-        if config["role"] != "leader":
+        status = (await self._writes.send("GET", "/status")).checked().json_object
+        if config["role"] != "leader" or config["node"] != status["node"]:
             raise NoLeader("The leader has changed: retry shortly.")
-        return {name: config[name] for name in Rules.__struct_fields__}
+        self._ownership.observe(_settings(config), status.get("config_changed_ms", {}))
+        return config
 
-    async def _write(self, config: Mapping[str, Any]) -> None:
-        current = await self._read()
-        different = {name for name in config if config[name] != current[name]}
-        if "links" in different:  # A patch would be merged into the per-link overrides: clear them first.
-            (await self._writes.send("PATCH", CONFIG, {"links": None})).checked()
-        # Network first: changing it needs no followers, while changing the write quorum needs the old quorum.
-        for names in (different - {QUORUM}, different & {QUORUM}):
-            if names:
-                patch = {name: config[name] for name in names}
-                (await self._writes.send("PATCH", CONFIG, patch)).checked()
+    async def _send(self, patch: object, headers: Mapping[str, str] | None = None) -> Response:
+        response = await self._writes.send("PATCH", CONFIG, patch, headers)
+        with suppress(RetinueError):  # Then the next reading shows the effect.
+            await self._read()
+        return response
+
+    async def _write(self, values: Mapping[str, Any], config: Mapping[str, Any]) -> None:
+        for patch in _patches(values, config):
+            self._ownership.expect(patch)
+            with suppress(SettingsConflict):  # An operator's minimum or maximum delay rules these values out.
+                (await self._send(patch)).checked()
+
+
+def _settings(config: Mapping[str, Any]) -> dict[str, Any]:
+    """The settings that pages change, from a leader's config."""
+    shared = {name: config[name] for name in Rules.__struct_fields__ if name != "links"}
+    return shared | {LINK + name: config["links"].get(name) for name in config["members"] if name != config["node"]}
+
+
+def _patches(values: Mapping[str, Any], config: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """The patches that give a leader's config these values.
+
+    The network comes first: changing it needs no followers, while changing the write quorum needs the old quorum.
+    """
+    wanted = {name: values[name] for name, value in _settings(config).items() if values.get(name, value) != value}
+    links = {name.removeprefix(LINK): value for name, value in wanted.items() if name.startswith(LINK)}
+    patches: list[dict[str, Any]] = [
+        {name: wanted[name] for name in names if name in wanted}
+        for names in (("min_delay_ms", "max_delay_ms"), ("delay_distribution",), (QUORUM,))
+    ]
+    if links:  # An override would be merged into the present one, so that is cleared first. Clearing ends a cut.
+        patches.insert(0, {"links": dict.fromkeys(links), "cut": config["cut"]})
+        patches.insert(-1, {"links": links, "cut": config["cut"]})
+    return [patch for patch in patches if patch]
