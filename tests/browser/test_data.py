@@ -271,6 +271,33 @@ def test_nodes_of_an_older_release_are_named(tmp_path, browser):
 
 
 @pytest.mark.long
+def test_the_page_shows_the_refusal_that_a_write_gets(nodes, open_page):
+    nodes.start(1, 2, 0)
+    nodes.wait_for(2)
+    page = open_page(f"{nodes.url(0)}/#data").page
+    expect(page.locator("#cluster-summary li")).to_have_text(nodes.status(0)["summary"]["lines"])
+    nodes.stop(1, 2)
+    expect(page.locator("#replicas .lag").first).to_have_text("refuses writes")
+    refusal = nodes.send("PUT", "/kv/color", {"value": "blue"}).json_object["detail"]
+    expect(page.locator("#cluster-summary .bad")).to_contain_text(refusal)
+
+
+def test_the_axis_holds_a_first_slow_write_and_shrinks_when_that_was_an_outlier(scripts):
+    axes = """async () => {
+        const latencies = new (await import("./latencies.js")).Latencies();
+        const history = new (await import("./history.js")).History();
+        const config = { write_quorum: 1, min_delay_ms: 0, max_delay_ms: 0, delay_distribution: "uniform", links: {} };
+        return [{ count: 1, ms: [13] }, { count: 500, ms: [1] }].map((took, t) => {
+            history.ticks.push({ t: t + 1, since: 0, config, took, nodes: [{ name: "follower1", counts: true }] });
+            for (let frame = 0; frame < 30; frame++) latencies.follow(history, history.ticks.at(-1));
+            return latencies.axis;
+        });
+    }"""
+    first, later = scripts.evaluate(axes)
+    assert 13 < first < 20
+    assert later < 3
+
+
 def test_free_play_plots_each_quorum_that_is_tried(files, open_page):
     page = open_page(f"{files}#free", width=1366, height=680).page
     plot = expect(page.locator("#quorums"))

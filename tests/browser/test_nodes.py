@@ -33,6 +33,8 @@ def test_the_leader_shows_itself(cluster: Cluster, open_page: OpenPage) -> None:
     reader.page.keyboard.press("1")
     expect(reader.page.locator("#quorum input[value='1']")).to_be_checked()
     assert leader("GET", "/config").json()["write_quorum"] == 1
+    expect(reader.page.locator("#cluster-summary")).to_contain_text("write quorum: 1 of 2 followers")
+    expect(reader.page.locator("#why-disabled")).to_contain_text("Only the dashboard adds writes")
 
 
 def test_per_link_delays_are_shown_until_the_slider_resets_them(cluster: Cluster, open_page: OpenPage) -> None:
@@ -64,11 +66,14 @@ def test_without_the_token_of_the_dashboard_a_page_offers_no_changes(tmp_path: P
             page = open_page(address.partition("#")[0] + "#free").page
             expect(page.locator("#source")).to_have_text("live, 2 nodes, read-only")
             expect(page.locator("#load")).to_be_disabled()
+            expect(page.locator("#quorum")).to_have_css("opacity", "0.5")
+            expect(page.locator("#why-disabled")).to_contain_text("need the dashboard's token")
             expect(page.locator("#followers h2")).to_have_text("follower 1")
             expect(page.locator("#followers button")).to_have_count(0)
             page.goto(address)  # in the same tab, where only the fragment changes
             expect(page.locator("#source")).to_have_text("live, 2 processes on this machine")
             expect(page.locator("#followers button").first).to_be_visible()
+            expect(page.locator("#why-disabled")).to_be_hidden()
             assert "token" not in page.url
             page.close()  # It would reconnect to the stopped dashboard, which logs an error.
         finally:

@@ -78,7 +78,13 @@ class App {
     const { can, members } = (this.real ?? this.source).hello;
     const needed = ["config", "write", "load", ...(breaks ? ["processes", "promote"] : [])];
     const fits = members.length === STORY_NODES && needed.every((one) => can.includes(one));
-    await (fits ? this.own() : this.simulate());
+    await (fits && (can.includes("processes") || (await this.#isWhole())) ? this.own() : this.simulate());
+  }
+
+  /** Whether all real nodes take part. A story needs them, and not every page can start them. */
+  async #isWhole() {
+    const { body } = await this.real.request("GET", "/status");
+    return body.writable && body.followers.every(({ state }) => state === "live");
   }
 
   /** Whether the cluster has other keys than those of the picture. */

@@ -4,6 +4,7 @@
 import { Listing } from "./listing.js";
 import { Replicas } from "./replicas.js";
 import { Poll } from "./reports.js";
+import { showSummary } from "./summary.js";
 import { byId } from "./texts.js";
 import { Usage } from "./usage.js";
 
@@ -25,12 +26,14 @@ export class DataPanel {
     const usage = new Usage((key) => replicas.watch(key));
     const listing = new Listing(replicas);
     /** @type {Poll<Status>} */
-    const status = new Poll(
+    this.status = new Poll(
       () => "status",
       PAUSE_MS,
       (body) => {
         // While no leader responds, the members are still known, but their lag is not.
-        replicas.status = body ?? (replicas.status && { ...replicas.status, node: "", leader: null, followers: [] });
+        const unknown = { node: "", leader: null, followers: [], summary: undefined };
+        replicas.status = body ?? (replicas.status && { ...replicas.status, ...unknown });
+        showSummary(body);
         usage.showSize(body);
       },
     );
@@ -44,13 +47,19 @@ export class DataPanel {
         if (body) listing.showDatabases(body);
       },
     );
-    this.polls = [status, this.keyspace, listing.poll, replicas.poll];
+    this.polls = [this.status, this.keyspace, listing.poll, replicas.poll];
     byId("data-open").addEventListener("click", () => this.open());
   }
 
   /** Open as soon as the cluster has keys that no story has written, unless `close` is called first. */
   awaitKeys() {
     this.keyspace.start();
+  }
+
+  /** Show the summary of the cluster without the rest of the view, until `close` is called. */
+  openSummary() {
+    byId("cluster-summary").hidden = false;
+    this.status.start();
   }
 
   open() {
@@ -69,6 +78,7 @@ export class DataPanel {
   #show(isOpen) {
     this.isOpen = isOpen;
     byId("data").hidden = !isOpen;
+    byId("cluster-summary").hidden = !isOpen;
     byId("story").hidden = isOpen;
     byId("data-open").ariaCurrent = isOpen ? "page" : null;
     document.body.classList.toggle("shows-data", isOpen);

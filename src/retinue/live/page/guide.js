@@ -178,6 +178,7 @@ export class Guide {
     this.#say([], []);
     const { app } = this;
     await app.own();
+    if (turn === this.#turn && app.source === app.real) app.data.openSummary();
     if (!app.source.played) return;
     app.source.played = false;
     await mend(app);
@@ -243,14 +244,15 @@ async function busy(button, work) {
 function ruleOf(tick, latencies, can) {
   const k = tick.config.write_quorum;
   const trouble = troubleOf(tick, latencies);
-  if (trouble === "nobody leads") return rich`Nobody leads, so nothing can be saved. Start a node, or let a follower lead.`;
+  if (trouble === "nobody leads") return rich`Nobody leads, so nothing can be saved. Start a node${can.includes("promote") ? ", or let a follower lead" : ""}.`;
   if (trouble) return rich`${capital(NUMBER[latencies.links])} can answer and ${NUMBER[k]} are needed: every write is refused.`;
   const all = k === tick.nodes.length - 1;
-  const rule = all ? "all followers" : k === latencies.links ? `all ${NUMBER[k]} that are left` : `the ${ORDINAL[k]} of ${NUMBER[latencies.links]}`;
+  const rule = !k ? "no follower" : all ? "all followers" : k === latencies.links ? `all ${NUMBER[k]} that are left` : `the ${ORDINAL[k]} of ${NUMBER[latencies.links]}`;
   const gone = rows(tick).filter((one) => !one.counts).map((one) => spoken(one.name));
   const away = gone.length ? ` Without an answer: ${gone.join(", ")}.` : "";
+  if (!can.includes("config")) return rich`Each write waits for *${rule}*.${away}`;
   // A page that a node serves has neither load nor a server that restores the rules.
-  const until = can.includes("load") ? " The rules are restored when the page is closed." : "";
+  const until = can.includes("load") ? " Closing the page undoes its changes." : "";
   return rich`Each write waits for *${rule}*.${away} Change something, and see where the pile goes.${until}`;
 }
 

@@ -15,7 +15,8 @@ export class Latencies {
   follow(history, tick) {
     const { since } = tick;
     if (since !== this.since) this.stretch = 1;
-    else if (this.total > 50 && this.fine[FINE] > 0.05 * this.total) this.stretch += 0.2; // slower than delays explain
+    else if (this.fine[FINE] > 0.05 * this.total) this.stretch *= 1.2; // slower than delays explain
+    else if (this.quantile(0.99) < this.axis / 2) this.stretch = Math.max(1, this.stretch / 1.2);
     const axis = axisOf(tick) * this.stretch;
     if (since !== this.since || tick.t < this.until || axis !== this.axis) {
       if (since !== this.since && this.total > 30 && tick.t > this.until) this.before = { bars: this.bars(), axis: this.axis };

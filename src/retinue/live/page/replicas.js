@@ -138,7 +138,7 @@ function cardOf(member, status, reports, newest) {
   const follower = status.followers.find(({ name }) => name === member.name);
   const seen = follower?.state === "unreachable" ? "unreachable" : FAULTS[follower?.state ?? ""];
   const fault = FAULTS[report?.state ?? ""] ?? seen ?? "";
-  const leads = fault ? "was the leader" : "takes the writes";
+  const leads = fault ? "was the leader" : writesOf(member, status);
   const lag = isLeader ? leads : lagOf(member, status, fault);
   const node = { member, role: isLeader ? "leader" : "follower", lag, fault };
   if (report?.problem !== undefined) return { ...node, item: undefined, isOld: false, note: report.problem };
@@ -156,6 +156,15 @@ function cardOf(member, status, reports, newest) {
 }
 
 /**
+ * @param {Member} leader
+ * @param {Status} status
+ */
+function writesOf({ name }, { node, summary }) {
+  if (name !== node || !summary || summary.takes_writes === null) return "writes unknown";
+  return summary.takes_writes ? "takes the writes" : "refuses writes";
+}
+
+/**
  * @param {Member} member
  * @param {Status} status
  * @param {string} fault
@@ -163,7 +172,7 @@ function cardOf(member, status, reports, newest) {
 function lagOf({ name }, status, fault) {
   const follower = status.followers.find((each) => each.name === name);
   const versions = name === status.node ? status.lag.versions : follower?.lag_versions;
-  if (versions === undefined || !status.leader) return "lag unknown";
+  if (versions === undefined || follower?.lag_ms === null || !status.leader) return "lag unknown";
   if (!versions) return fault ? "nothing missed yet" : "no lag";
   return `lag ${counted(versions, "version")}`; // `lag_ms` restarts with each acknowledgement, so it is not the age
 }

@@ -32,11 +32,14 @@
  * @typedef {{ node: string, state: string, problem: string }} NoReport
  * @typedef {{ name: string, url: string, label?: string }} Member
  *
+ * @typedef {{ takes_writes: boolean | null, refusal: string | null, warning: string | null, lines: string[] }} Summary
+ *
  * @typedef {object} Status
+ * @property {Summary} [summary]
  * @property {string} node
  * @property {string | null} leader
  * @property {Member[]} members
- * @property {{ name: string, state: string, lag_versions: number }[]} followers
+ * @property {{ name: string, state: string, lag_versions: number, lag_ms: number | null }[]} followers
  * @property {{ versions: number }} lag
  * @property {number} [data_bytes]
  * @property {number} [max_data_bytes]

@@ -2,6 +2,7 @@
 // the cluster: a change made with curl moves the same sliders.
 
 import { rows } from "./history.js";
+import { whyDisabled } from "./permissions.js";
 import { element } from "./rich.js";
 import { lawOf } from "./theory.js";
 import { grouped } from "./words.js";
@@ -29,6 +30,8 @@ export class Rules {
 
   members(count) {
     const { can } = this.app.hello;
+    const why = whyDisabled(this.app.hello);
+    Object.assign($("why-disabled"), { textContent: why, hidden: !why });
     $("load").disabled = !can.includes("load");
     for (const id of ["delay-min", "delay-max"]) $(id).disabled = !can.includes("config");
     $("quorum-of").textContent = `of ${count} followers have it.`;
