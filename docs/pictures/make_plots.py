@@ -2,8 +2,9 @@
 
 Run ./run.sh retinue lab presets once, then: .venv/bin/python docs/pictures/make_plots.py [RUN FOLDER ...]
 
-Experiments run in the simulator, so the same code draws the same plots. If run folders are given, their plots are used
-instead.
+The plots of `./run.sh perf` come from real processes, so use an idle machine and copy the printed table to docs/lab.md.
+The other experiments run in the simulator, so the same code draws the same plots. If run folders are given, their plots
+are used instead.
 """
 
 from __future__ import annotations
@@ -16,47 +17,44 @@ from pathlib import Path
 from PIL import Image
 
 from retinue import cli
-from retinue.lab.reports.folder import read_record
+from retinue.lab.reports.folder import RunRecord, read_record
 
 OUTPUT_DIR = Path(__file__).parent
 COLOURS = 96
 
-COMMANDS = {
-    "quorum": ["--preset", "tail"],
-    "consistency": ["--rounds", "20"],
-    "staleness": [],
-    "faults": ["--schedule", "leader-killed"],
-    "ordering": [],
-    "throughput": [],
+RUNS = {
+    "quorum --preset classic --min-delay-ms 0 --max-delay-ms 1000": ("latency", "replicas"),
+    "quorum --simulated --preset tail": ("cumulative",),
+    "consistency --simulated --rounds 20": ("consistency-grid", "consistency-over-time"),
+    "staleness --simulated": ("staleness-over-time",),
+    "faults --simulated --schedule leader-killed": ("outcomes",),
+    "ordering --simulated": ("ordering-latency-over-rate",),
+    "throughput --simulated": ("throughput-over-clients",),
 }
-"""The experiments and their options."""
-
-PLOTS = {
-    "quorum": ("latency", "cumulative"),
-    "consistency": ("consistency-grid", "consistency-over-time"),
-    "staleness": ("staleness-over-time",),
-    "faults": ("outcomes",),
-    "ordering": ("ordering-latency-over-rate",),
-    "throughput": ("throughput-over-clients",),
-}
-"""The plots used in the docs, by experiment."""
+"""The arguments of `retinue lab`, and the plots that the docs take from that run."""
 
 
 def main(folders: list[Path]) -> int:
     """Generate all plots, or take those of the given runs."""
     with tempfile.TemporaryDirectory() as temporary:
-        for name, options in {} if folders else COMMANDS.items():
-            out = Path(temporary) / name
-            code = cli.main(["lab", name, "--simulated", "--seed", "1", *options, "--out", str(out)])
-            if code:
+        for command in () if folders else RUNS:
+            if code := cli.main(["lab", *command.split(), "--seed", "1", "--out", temporary]):
                 return code
-            folders.append(next(out.iterdir()))
-        for folder in folders:
-            experiment = read_record(folder).experiment
-            for plot in PLOTS[experiment]:
-                name = plot.removeprefix(f"{experiment}-")
-                _take(folder / f"{plot}.png", OUTPUT_DIR / f"lab-{experiment}-{name}.png")
+        for folder in folders or Path(temporary).iterdir():
+            record = read_record(folder)
+            for plot in _plots_of(record):
+                name = plot.removeprefix(f"{record.experiment}-")
+                _take(folder / f"{plot}.png", OUTPUT_DIR / f"lab-{record.experiment}-{name}.png")
     return 0
+
+
+def _plots_of(record: RunRecord) -> tuple[str, ...]:
+    """The plots to take from a run. A simulated run never stands in for real processes."""
+    return next(
+        plots
+        for command, plots in RUNS.items()
+        if command.startswith(record.experiment) and ("--simulated" in command or "--simulated" not in record.command)
+    )
 
 
 def _take(source: Path, destination: Path) -> None:

@@ -103,6 +103,15 @@ def test_bad_options(words, message, capsys):
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.long
+def test_plot_draws_both_analyses(tmp_path):
+    variant = variants.draw(7)
+    with running(variant, 3, 100) as where:
+        options = [f"--dialect={variant.dialect}", "--write-quorum=3", "--max-delay-ms=100", f"--out={tmp_path}"]
+        assert main(["check", *where, *options, "--plot"]) == 0
+    assert {file.name for file in tmp_path.rglob("*.png")} == {"latency.png", "replicas.png"}
+
+
 def test_without_docker_there_is_another_way(tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
     assert main(["check", "--json", str(tmp_path)]) == EXIT_USAGE

@@ -154,7 +154,7 @@ def test_both_analyses_give_the_figures_of_the_run(classic):
     rows = rows_of(summary)
     low_ms, high_ms = rows[0]["mean (ms)"], rows[-1]["mean (ms)"]
     assert all(f"{ms:.1f} ms" in latency for ms in (low_ms, high_ms, (high_ms - low_ms) / 4, 1000 / 6, 5000 / 6))
-    assert all(f"{row['cells behind']} at quorum {row['quorum']}" in replicas for row in rows)
+    assert all(f"{row['cells behind']} (quorum {row['quorum']})" in replicas for row in rows)
     assert "50 cells" in replicas
     assert "only replication lag" in replicas
 
@@ -175,7 +175,7 @@ EXPLAINED = {
     "no lag": ({}, [TWO[0], replica(1, AT_ONCE), replica(1, SETTLED)], "none differed", "lag"),
     "never settled": ({}, LAGGING, "At quorum 1, it is unknown", "matched"),
     "interrupted": ({}, [*LAGGING, replica(1, SETTLED), TWO[1]], "At quorum 5, it is unknown", "lag"),
-    "diverged": ({}, [*LAGGING, replica(1, SETTLED, differing=2)], "2 at quorum 1", "matched"),
+    "diverged": ({}, [*LAGGING, replica(1, SETTLED, differing=2)], "2 (quorum 1)", "matched"),
     "behind at the full quorum": ({}, [TWO[1], replica(5, AT_ONCE, differing=1)], "no cell should", "none is left"),
     "another server": ({"other_server": True}, [*LAGGING, replica(1, SETTLED)], "matched", "version"),
 }

@@ -109,13 +109,13 @@ def _after_settling(settings: QuorumSettings, rows: Sequence[Row]) -> Iterator[s
     missing = ", ".join(str(row["quorum"]) for row in rows if row["quorum"] not in settled)
     if any(settled.values()):
         yield (
-            f"Once every write had had time to arrive, the number that differed was {_listed(settled)}. The delays do "
-            "not explain that. Likely a follower was cut off, the leader stopped sending once it had its quorum, or a "
-            "late write replaced a newer value."
+            f"After enough time for every write to arrive, the number that differed was {_listed(settled)}. The delays "
+            "do not explain that. Likely a follower was cut off, the leader stopped sending once it had its quorum, "
+            "or a late write replaced a newer value."
         )
     elif not missing:
         lag = ", so the differences were only replication lag" if any(row[BEHIND] for row in rows) else ""
-        yield f"Once every write had had time to arrive, all replicas matched the leader{lag}."
+        yield f"After enough time for every write to arrive, all replicas matched the leader{lag}."
         if settings.has_spread and settings.delivery is Delivery.INDEPENDENT and not settings.other_server:
             yield "Writes can overtake each other, but each has a version, and a follower keeps the newest of each key."
     elif settled:
@@ -132,5 +132,5 @@ def _by_quorum(rows: Sequence[Row], column: str) -> dict[int, int]:
 
 
 def _listed(counts: Mapping[int, int]) -> str:
-    *others, last = (f"{count:,} at quorum {quorum}" for quorum, count in counts.items())
+    *others, last = (f"{count:,} (quorum {quorum})" for quorum, count in counts.items())
     return f"{', '.join(others)} and {last}" if others else last

@@ -109,19 +109,20 @@ def _replicas_plot(settings: QuorumSettings, rows: Sequence[Row], cells: int) ->
         Series("right after the last write", points(rows, "quorum", BEHIND), joined=True),
         Series("after settling", points(rows, "quorum", DIVERGED), joined=True),
     ]
-    return plot(
+    drawn = plot(
         "replicas",
-        "Whether the replicas match the leader after the writes. At 0, every follower has the leader's data.",
+        "How far the replicas differ from the leader. At 0, they all match it.",
         Panel(
             f"Replicas against the leader, {settings.delays}",
             f"write quorum (of {settings.followers} followers)",
             f"keys on followers that differ (of {cells:,})",
             series,
             ticks=[row["quorum"] for row in rows],
-            # A follower may also have keys that the leader lacks.
-            top=max(cells, *(count for each in series for _, count in each.points)),
+            top=1.05 * max(1, *(count for each in series for _, count in each.points)),
         ),
     )
+    drawn.figure.axes[0].locator_params(axis="y", integer=True)
+    return drawn
 
 
 def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
