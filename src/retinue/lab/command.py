@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 import shlex
 import sys
 import tempfile
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -20,6 +22,7 @@ import msgspec
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION, RetinueError, SettingsError
 from retinue.lab.experiments import EXPERIMENTS, load, packages_missing
+from retinue.lab.experiments.delay_variables import Delays, read_delays
 from retinue.lab.options import (
     ENGINES,
     PRESETS,
@@ -31,9 +34,10 @@ from retinue.lab.options import (
     given_options,
     parse,
     preset,
+    with_implied,
 )
 from retinue.lab.reports import folder as folders
-from retinue.lab.reports.text import brief, lines_of, print_lines, print_table, verdict_line
+from retinue.lab.reports.text import WIDTH, brief, lines_of, print_lines, print_table, verdict_line
 from retinue.lab.results import ResultTable, Summary
 from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
@@ -162,6 +166,7 @@ def _experiment(arguments: argparse.Namespace) -> int:
         _print_json(measured)
     else:
         last = [ENGINES[arguments.on]] if arguments.on and arguments.lab_subcommand == "quorum" else []
+        last += textwrap.wrap(measured.record.delay_note, WIDTH, break_on_hyphens=False)
         if measured.record.not_applied:
             last.append(f"Not applied: {', '.join(measured.record.not_applied)}. The report says why.")
         last.append(f"To repeat this run, pass --seed {measured.record.seed}.")
@@ -187,7 +192,7 @@ def _print_json(measured: Measured) -> None:
     record = measured.record
     output: dict[str, Any] = {"folder": str(measured.folder), "state": record.state, "note": record.note}
     output |= {"experiment": record.experiment, "preset": record.preset, "settings": record.settings}
-    output["not_applied"] = record.not_applied
+    output |= {"not_applied": record.not_applied, "delay_source": record.delay_source}
     output["summary"] = msgspec.to_builtins(record.summary)
     if isinstance(measured.stopped_by, RetinueError):
         measured.stopped_by.fields |= output
@@ -200,17 +205,17 @@ def _plan(arguments: argparse.Namespace) -> Plan:
     from retinue.lab.targets.opening import Where
 
     experiment = load(arguments.lab_subcommand)
-    values: dict[str, Any] = {}
-    if arguments.preset is not None:
-        values |= preset(arguments.preset, experiment.name).settings
-    values |= (given := given_options(arguments, experiment.settings_type))
+    values = {} if arguments.preset is None else dict(preset(arguments.preset, experiment.name).settings)
+    given = given_options(arguments, experiment.settings_type)
+    delays = _delays(arguments, given)
+    values |= with_implied({**delays.values, **given}, experiment.settings_type)
     requested = dict(values)
     if arguments.on:
         values = _on_engine(arguments.on, experiment, values, given)
     count, urls = _followers(arguments.followers)
     if count is not None:
         values["followers"] = requested["followers"] = count
-    elif "distances_ms" in values:
+    elif values.get("distances_ms"):
         values["followers"] = len(values["distances_ms"])
     write_quorum = None if arguments.write_quorum is None else parse("--write-quorum", arguments.write_quorum, Count)
     if write_quorum is not None:
@@ -235,11 +240,20 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         ),
         given=frozenset(values),
         preset=arguments.preset or "",
-        command=shlex.join(["retinue", "lab", arguments.lab_subcommand, *argv]),
+        command=shlex.join(["retinue", "lab", arguments.lab_subcommand, *argv, *delays.options]),
         out=arguments.out,
         quiet=arguments.json,
         requested=requested,
+        delay_source=delays.source,
     )
+
+
+def _delays(arguments: argparse.Namespace, given: Mapping[str, Any]) -> Delays:
+    """Read the variables of the delays, and print what they set."""
+    delays = read_delays(arguments.preset, given, os.environ) if arguments.preset else Delays()
+    for notice in delays.notices:
+        print(notice, file=sys.stderr)
+    return delays
 
 
 def _on_engine(

@@ -40,7 +40,9 @@ class Plan(msgspec.Struct, kw_only=True):
     out: Path
     quiet: bool = False
     requested: Mapping[str, Any] = {}
-    """The values of the preset and the options."""
+    """The values of the preset, the variables and the options."""
+    delay_source: str = ""
+    """Which of them gave the delays."""
 
 
 class Measured(msgspec.Struct):
@@ -60,6 +62,7 @@ class _RunState(msgspec.Struct):
     """The effective settings."""
     target: str = ""
     not_applied: dict[str, str] = {}
+    delay_source: str = ""
 
 
 def measure(plan: Plan) -> Measured:
@@ -127,9 +130,19 @@ async def _measure(plan: Plan, progress: _RunState) -> None:
         progress.target = target.description
         progress.settings = effective_settings(plan, target)
         progress.not_applied = _not_applied(plan, progress.settings, target)
+        progress.delay_source = _delay_source(plan, target)
         for option, why in progress.not_applied.items():
             print(f"Not applied: {option}, because {why}.", file=sys.stderr, flush=True)
         await plan.experiment.measure(target, progress.settings, progress.run)
+
+
+def _delay_source(plan: Plan, target: Target) -> str:
+    """Where the effective delays come from: a running server may keep its own."""
+    if not plan.delay_source or plan.where.url is None or target.network is not None:
+        return plan.delay_source
+    if target.conditions is not None:
+        return "the running cluster"
+    return f"{plan.delay_source} (assumed)"
 
 
 def _not_applied(plan: Plan, settings: ExperimentSettings, target: Target) -> dict[str, str]:
@@ -218,6 +231,7 @@ def _record(plan: Plan, progress: _RunState, begun: str, stopped_by: BaseExcepti
         attachments=[attachment.name for attachment in progress.run.attachments],
         probes=progress.run.probes,
         not_applied=progress.not_applied,
+        delay_source=progress.delay_source,
     )
 
 

@@ -301,10 +301,13 @@ def given_options(parsed: argparse.Namespace, settings_type: type[ExperimentSett
         text = getattr(parsed, field.name, None)
         if text is not None and field.name != "followers":
             given[field.name] = parse(option_name(field.name), text, field.type)
-    if given.get("distances_ms"):
-        known = settings_type.__struct_fields__
-        given = {name: value for name, value in _WITH_DISTANCES.items() if name in known} | given
     return given
+
+
+def with_implied(given: dict[str, Any], settings_type: type[ExperimentSettings]) -> dict[str, Any]:
+    """The `given` settings, and those that their distances imply."""
+    implied = _WITH_DISTANCES if given.get("distances_ms") else {}
+    return {name: value for name, value in implied.items() if name in settings_type.__struct_fields__} | given
 
 
 def parse(option: str, text: str | bool, annotation: Any) -> Any:

@@ -75,12 +75,19 @@ class RunRecord(msgspec.Struct, kw_only=True):
     """The writes after restarts; `None` if the server was not restarted."""
     not_applied: dict[str, str] = {}
     """The reason for each option that had no effect."""
+    delay_source: str = ""
+    """Of a run with a preset: the options, variables or defaults that gave its delays."""
     format: int = FORMAT
 
     def __post_init__(self) -> None:
         # Also runs when a record is read, because records of earlier releases may contain passwords.
         self.command = redact_command(self.command)
         self.target, self.note = redact(self.target), redact(self.note)
+
+    @property
+    def delay_note(self) -> str:
+        """The sentence that names the source of the delays; empty if none was recorded."""
+        return self.delay_source and f"The delays come from {self.delay_source}."
 
 
 def utc_now() -> str:

@@ -37,6 +37,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         [name.replace("_", " "), verdict.answer, verdict.why] for name, verdict in summary.verdicts.items()
     ]
     where: dict[str, object] = {"target": record.target, "begun": record.begun, "ended": record.ended, **record.host}
+    reading = [f"Target: {record.target}.", record.delay_note] if summary.analyses else summary.reading
     write_page(
         folder,
         plots,
@@ -44,7 +45,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         question=record.question,
         alerts=alerts,
         analyses=summary.analyses,
-        reading=[*([f"Target: {record.target}."] if summary.analyses else summary.reading), summary.conclusion],
+        reading=[*reading, summary.conclusion],
         tables=[
             ResultTable(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
             *summary.tables,
