@@ -49,8 +49,11 @@ usage() {
                             linters, type check and tests; --long adds the slow tests, --containers the Compose tests
   test --quick              the linter and the tests of the protocol, the store and the main requests, within a minute
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
+  test tests/test_integration.py [--url URL]
+                            the integration test, on a cluster of its own or on a running one
   perf (or analyze) [OPTION...]
-                            measure write latency at write quorum 1 to 5 and write a report (a minute or two)
+                            measure write latency at write quorum 1 to 5, compare the replicas, and write a report (a
+                            minute or two); it reads MIN_DELAY, MAX_DELAY and DISTANCES
   check DIR...              find what is wrong with solutions of the exercise (needs Docker; a few minutes each)
   retinue ARGUMENT...       the retinue command itself, such as: ./run.sh retinue get color
                             more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick

@@ -31,7 +31,19 @@ def commands_of(text: str) -> list[tuple[str, str]]:
     return [(command.rstrip(), comment) for command, _, comment in (line.partition(" # ") for line in lines)]
 
 
-COMMANDS = list(dict.fromkeys(command for text in (README, TUTORIAL, LAB) for command, _ in commands_of(text)))
+TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
+
+
+def inline_commands(text: str) -> list[str]:
+    command = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm|kill) ")
+    return [span for span in re.findall(r"`([^`]+)`", FENCE.sub("", text)) if command.match(span)]
+
+
+FENCED = [command for text in (README, TUTORIAL, LAB) for command, _ in commands_of(text)]
+COMMANDS = list(dict.fromkeys([*FENCED, *inline_commands(README)]))
+
+# The tutorial's commands, each with its replacement. tests/containers/test_tutorial.py executes these.
+IN_CONTAINERS = dict(filter(None, map(inline_commands, TABLE_ROW.findall(TUTORIAL))))
 
 # Parsed in every run, and executed only with the `long` marker.
 SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
@@ -39,6 +51,8 @@ SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
 # Parsed here, and executed by the tests named.
 TESTED_ELSEWHERE = {
     "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
+    "./run.sh test tests/test_integration.py": "tests/test_integration.py",
+    "docker compose logs dashboard": "tests/containers/test_compose.py",
     "pip install .": "tests/platforms/test_dependencies.py",
     "./run.sh retinue up": "tests/cluster/test_up.py",
     "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
@@ -59,6 +73,7 @@ class Terminal:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self.variables: dict[str, str] = {}
         self.port = ports_in_a_row(6)
         self.urls = [f"http://127.0.0.1:{self.port + number}" for number in range(6)]
 
@@ -70,7 +85,7 @@ class Terminal:
         environment |= {"PORT": str(self.port), "DATA_DIR": str(self.directory / "data")}
         done = subprocess.run(
             ["bash", "-c", script],
-            env=environment,
+            env=environment | self.variables,
             cwd=self.directory,
             text=True,
             capture_output=True,
@@ -100,8 +115,7 @@ def test_no_command_is_overlooked(text: str, languages: set[str]) -> None:
     assert {language for language, _ in FENCE.findall(text)} == languages
     prose = FENCE.sub("", text)
     assert not re.search(r"^    ", prose, re.MULTILINE), "use a fenced sh block"
-    inline = re.compile(r"(\w+=\S+ )*(\./run\.sh|retinue|curl|docker|pip|python|redis-cli|git|rm|kill) ")
-    assert [span for span in re.findall(r"`([^`]+)`", prose) if inline.match(span)] == [], "use a fenced sh block"
+    assert inline_commands(TABLE_ROW.sub("", prose)) == [], "use a fenced sh block or a table"
 
 
 def test_every_command_has_a_test() -> None:
@@ -109,6 +123,7 @@ def test_every_command_has_a_test() -> None:
     in_readme, in_tutorial = ([command for command, _ in walkthrough_of(text)] for text in (README, TUTORIAL))
     assert in_readme == in_tutorial[: len(in_readme)]
     assert set(WALKTHROUGH) == set(in_tutorial)
+    assert set(IN_CONTAINERS) < set(in_tutorial)
     for command, tests in TESTED_ELSEWHERE.items():
         assert command in COMMANDS
         assert (ROOT / tests).is_file()
@@ -116,6 +131,10 @@ def test_every_command_has_a_test() -> None:
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_tutorial(terminal: Terminal) -> None:
+    follow_the_tutorial(terminal, {})
+
+
+def follow_the_tutorial(terminal: Terminal, replacements: dict[str, str]) -> None:
     """A comment `prints TEXT` or `exits with CODE` is checked."""
     steps = walkthrough_of(TUTORIAL)
     assert (steps[0][0], steps[-1][0]) == ("./run.sh start", "./run.sh stop")
@@ -130,12 +149,12 @@ def test_the_tutorial(terminal: Terminal) -> None:
                 # A follower outside the write quorum may not have the key yet.
                 wait_until(partial(terminal.responds, command, text), command)
             elif command == "kill -9 PID":
-                (pid,) = re.findall(r"^ *leader +leader +\S+ +(\d+) ", output, re.MULTILINE)
-                terminal.run(command.replace("PID", pid))
+                pids = re.findall(r"^ *leader +leader +\S+ +(\d+) ", output, re.MULTILINE)
+                terminal.run(replacements.get(command) or command.replace("PID", pids[0]))
                 # The client retries during the election, which is over before a reader has typed the next command.
                 assert client.put("after", command).committed, "writes continue without the leader"
             else:
-                output = terminal.run(command, exit_code=code)
+                output = terminal.run(replacements.get(command, command), exit_code=code)
                 assert text in output, command
 
 
@@ -172,7 +191,7 @@ def test_the_other_commands_parse(command: str) -> None:
     dispatch = re.search(rf'^(?:\w+ \| )*{subcommand}(?: \| \w+)*\) (\w+) (.*)"\$@"', script, re.MULTILINE)
     assert dispatch, f"run.sh has no subcommand {subcommand}"
     if dispatch[1] == "run_tests":
-        assert arguments == []
+        assert all((ROOT / path).is_file() for path in arguments)
     else:
         words = [*dispatch[2].split(), *arguments]
         build_parser(laboratory=words).parse_args(words)
