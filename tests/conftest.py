@@ -42,6 +42,10 @@ SKIPS_IN_CI = ("takes minutes", "only root may mount", "this kernel", "in the hi
 collect_ignore = [] if os.environ.get("RETINUE_CONTAINERS") else ["containers"]
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--url", help="a node of a running cluster, which tests/test_integration.py then tests")
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     gc.freeze()
     if os.environ.get("RETINUE_LONG"):

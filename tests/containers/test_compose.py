@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 from contextlib import closing
 from typing import Any
 
@@ -13,6 +15,7 @@ from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from tests.containers.compose import SERVICES, Project, until
 from tests.containers.conftest import MAX_DELAY_MS, MIN_DELAY_MS
+from tests.containers.engine import ROOT
 from tests.dashboard.watching import Watching, states
 
 # The first test waits for the engine and the image too, and for another test process that uses them.
@@ -23,17 +26,35 @@ def until_all_have(project: Project, key: str, value: str) -> None:
     until(lambda: all(project.has(service, key, value) for service in SERVICES), f"all nodes have {key}")
 
 
+def run_integration_test(project: Project) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "pytest", "tests/test_integration.py", "--url", project.url("leader")]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
 # --- a healthy cluster ---
 
 
-def test_six_nodes_serve_what_was_written(project: Project) -> None:
-    receipt = project.put("color", "blue").checked().json()
-    assert receipt["outcome"] == "committed"
-    assert receipt["required_quorum"] == 3
-    until_all_have(project, "color", "blue")
-    health = {service: project.request(service, "/health").json() for service in SERVICES}
-    assert {service: shown["node"] for service, shown in health.items()} == {service: service for service in SERVICES}
-    assert [shown["role"] for shown in health.values()] == ["leader", *["follower"] * 5]
+def test_the_nodes_have_the_names_of_their_services_and_a_quorum_of_three(project: Project) -> None:
+    health = [project.request(service, "/health").json() for service in SERVICES]
+    assert [(each["node"], each["write_quorum"]) for each in health] == [(service, 3) for service in SERVICES]
+
+
+@pytest.mark.parametrize("leader", ["leader", "follower2"])
+def test_the_integration_test_passes_and_changes_no_key_or_setting(project: Project, leader: str) -> None:
+    def keys_and_settings() -> list[Any]:
+        return [
+            project.request(leader, "/dump").json(),
+            *(project.request(each, "/config").json() for each in SERVICES),
+        ]
+
+    project.promote(leader)
+    until(lambda: len(project.followers_in(leader, "live")) == 5, "all nodes follow")
+    project.put("color", leader, to=leader).checked()
+    until_all_have(project, "color", leader)
+    before = keys_and_settings()
+    done = run_integration_test(project)
+    assert (done.returncode, "8 passed" in done.stdout) == (0, True), done.stdout
+    assert keys_and_settings() == before
 
 
 def test_entries_are_delayed_as_configured_in_the_shell(project: Project) -> None:
@@ -71,7 +92,7 @@ def test_the_dashboard_shows_the_nodes_and_cannot_kill_them(project: Project) ->
     address, _, token = logged.split("Open ")[1].split()[0].partition("/#token=")
     with closing(Watching(int(address.rpartition(":")[2]), token)) as page:
         hello = next(iter(page))
-        assert set(hello["can"]) == {"write", "load"}
+        assert set(hello["can"]) == {"write", "config", "load"}
         page.until(lambda tick: states(tick) == dict.fromkeys(SERVICES, "up"))
     own = {"Authorization": f"Bearer {token}"}
     assert call(address, "PUT", "/kv/canvas/1,1", {"value": 3}, headers=own).status == 200
@@ -168,6 +189,12 @@ def test_the_shell_sets_quorum_and_delays(unstarted_project: Project) -> None:
     for service in SERVICES:
         environment = services[service]["environment"]
         assert [environment[name] for name in ("WRITE_QUORUM", "MIN_DELAY", "MAX_DELAY")] == ["1", "2.5", "7"]
+
+
+def test_the_integration_test_says_once_how_to_start_the_cluster(unstarted_project: Project) -> None:
+    done = run_integration_test(unstarted_project)
+    assert done.returncode != 0
+    assert done.stdout.count("docker compose up") == 1
 
 
 def test_down_leaves_nothing(unstarted_project: Project) -> None:

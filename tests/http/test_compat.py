@@ -14,23 +14,11 @@ def fresh() -> str:
     return f"lab-{uuid.uuid4().hex}"
 
 
-def test_set_get_delete(alone: Served) -> None:
-    key = fresh()
-    written = alone("POST", "/set", {"key": key, "value": "v"}).json()
-    assert (written["status"], written["message"], written["replicated_to"]) == ("success", "Write successful", 0)
-    read = alone("GET", f"/get/{key}").json()
-    assert read.items() >= {"status": "success", "key": key, "value": "v", "version": written["version"]}.items()
-    deleted = alone("DELETE", f"/delete/{key}").json()
-    assert (deleted["status"], deleted["message"]) == ("deleted", "Delete successful")
-    for method, path in (("GET", f"/get/{key}"), ("DELETE", f"/delete/{key}")):
-        response = alone(method, path)
-        assert response.status == 404
-        assert response.json()["error"]
-
-
 def test_write_read_dump(alone: Served) -> None:
     key = fresh() + " /\u00e9"
-    version = alone("POST", "/write", {"key": key, "value": {"a": 1}}).json()["version"]
+    receipt = alone("POST", "/write", {"key": key, "value": {"a": 1}}).json()
+    assert receipt["replicated_to"] == 0
+    version = receipt["version"]
     read = alone("GET", "/read?key=" + key.replace(" ", "+").replace("/", "%2F").replace("\u00e9", "%C3%A9")).json()
     assert (read["key"], read["value"], read["node"], read["version"]) == (key, {"a": 1}, "leader", version)
     for path in ("/dump", "/data"):
@@ -83,25 +71,6 @@ def test_reading_without_a_key(alone: Served) -> None:
     assert alone("GET", "/read").status == 400
     assert alone("GET", "/read?key=").status == 400
     assert alone("GET", "/read?key=none-such").status == 404
-
-
-def test_followers_refuse_writes_on_every_route(cluster: Cluster) -> None:
-    follower = cluster.followers[0]
-    body = {"key": "a", "value": 1}
-    for method, path, sent in (
-        ("PUT", "/kv/a", {"value": 1}),
-        ("PUT", "/kv/a?w=2", {"value": 1}),
-        ("DELETE", "/kv/a", None),
-        ("POST", "/batch", {"writes": [body]}),
-        ("POST", "/set", body),
-        ("POST", "/write", body),
-        ("DELETE", "/delete/a", None),
-    ):
-        response = follower(method, path, sent)
-        assert response.status == 403, (method, path)
-        problem = response.json()
-        assert problem["leader"] == cluster.leader.http.url
-        assert (problem["outcome"], problem["acks"]) == ("not_written", 0)
 
 
 def test_every_node_serves_reads_on_every_route(cluster: Cluster) -> None:

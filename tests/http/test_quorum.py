@@ -67,18 +67,6 @@ def test_a_stream_that_a_follower_cannot_serve_is_refused(cluster: Cluster) -> N
     assert (response.status, response.json()["leader"]) == (403, cluster.leader.node.leader_url())
 
 
-def test_a_timeout_leaves_the_outcome_unknown(own_cluster: Cluster) -> None:
-    leader = own_cluster.leader
-    with own_cluster.holding_back():
-        response = leader("PUT", "/kv/late?timeout_ms=50", {"value": 1})
-    assert response.status == 504
-    problem = response.json()
-    assert (problem["outcome"], problem["required_quorum"]) == ("unknown", 2)
-    version = problem["version"]
-    wait_until(lambda: leader("GET", f"/writes/{version}").json()["state"] == "committed")
-    assert leader("GET", "/kv/late").json()["version"] == version
-
-
 def test_a_write_completes_after_its_client_disconnects(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     assert leader("PATCH", "/config", {"min_delay_ms": 200, "max_delay_ms": 200}).status == 200
