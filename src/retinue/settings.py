@@ -59,6 +59,8 @@ DEFAULT_WRITE_QUORUM = 3
 DATA_PARENT = Path(".retinue")
 HOME_IDENTITY_FILE = "node.json"
 """The file that makes a directory a node's home."""
+START_GRACE_S = 15.0
+"""Nodes that are started together come up within this time. Until then, a missing one is no cause for a warning."""
 
 MIB = 1 << 20
 VALUE_BYTES_MAX, ENTRY_BYTES_MAX = 64 * MIB, 200 * MIB

@@ -22,12 +22,14 @@ _LABEL = "label=com.docker.compose.project="
 _SETTINGS = ("WRITE_QUORUM", "MIN_DELAY", "MAX_DELAY", "DISTANCES", "PROXY_PORT")
 
 
-def docker(*arguments: str, timeout_s: float = 60, environ: dict[str, str] | None = None) -> str:
+def docker(
+    *arguments: str, timeout_s: float = 60, environ: dict[str, str] | None = None, with_stderr: bool = False
+) -> str:
     """Run docker and return its output. A failure fails the test."""
     command = ["docker", *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, env=environ, check=False)
     assert ended.returncode == 0, f"{' '.join(command)} ended with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
-    return ended.stdout.strip()
+    return (ended.stdout + ended.stderr if with_stderr else ended.stdout).strip()
 
 
 def until(condition: Callable[[], bool], what: str, timeout_s: float = 30) -> None:
@@ -52,18 +54,20 @@ class Project:
         self._ports = dict(zip(SERVICES, ports, strict=True))
         given = {f"PORT{index}": str(port) for index, port in enumerate(ports)} | settings
         inherited = {name: text for name, text in os.environ.items() if name not in _SETTINGS}
-        self._environ = inherited | given | {"RETINUE_IMAGE": image}
+        self.environ = inherited | given | {"RETINUE_IMAGE": image}
 
     # --- commands ---
 
-    def run(self, *arguments: str, timeout_s: float = 60) -> str:
+    def run(self, *arguments: str, timeout_s: float = 60, with_stderr: bool = False) -> str:
         """Run `docker compose` with these arguments, ignoring any .env file in the checkout."""
         options = ("--project-name", self.name, "--file", str(self.file), "--env-file", os.devnull)
-        return docker("compose", *options, *arguments, timeout_s=timeout_s, environ=self._environ)
+        return docker(
+            "compose", *options, *arguments, timeout_s=timeout_s, environ=self.environ, with_stderr=with_stderr
+        )
 
-    def up(self, *arguments: str) -> None:
-        """Start what is not running and wait until all of it is healthy."""
-        self.run("up", "--detach", "--wait", "--wait-timeout", "90", *arguments, timeout_s=400)
+    def up(self, *arguments: str) -> str:
+        """Start what is not running, wait until all of it is healthy, and return what Compose has printed."""
+        return self.run("up", "--detach", "--wait", "--wait-timeout", "90", *arguments, timeout_s=400, with_stderr=True)
 
     def container(self, service: str) -> str:
         """The id of a container, running or not."""

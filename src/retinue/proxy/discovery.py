@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,7 +18,8 @@ from retinue import clock
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import NotSent, parse_address
 from retinue.client.trust import Trust, dialed_host
-from retinue.errors import RetinueError, SettingsError, Unauthorized
+from retinue.errors import RetinueError, SettingsError, Unauthorized, Unreachable
+from retinue.settings import START_GRACE_S
 
 log = logging.getLogger("retinue.proxy")
 
@@ -65,7 +67,9 @@ class _Node:
     wakeup: asyncio.Event = field(default_factory=asyncio.Event)
     cluster_id: str = ""
     """Empty while it does not respond."""
-    problem: str = ""
+    logged: set[tuple[int, type]] = field(default_factory=set)
+    """The level and the type of each error that was logged since its last response."""
+    failing_since_s: float = math.inf
     name: str = ""
     """The member that it was last known as."""
     is_polled: bool = False
@@ -137,7 +141,7 @@ class Discovery:
                 async with client:
                     while True:
                         await self._poll(url, node, client)
-                        node.problem, node.is_polled = "", True
+                        node.logged, node.failing_since_s, node.is_polled = set(), math.inf, True
                         await self._pause(url, node)
             except (RetinueError, NotSent) as error:
                 self._note_failure(url, node, error)
@@ -162,13 +166,22 @@ class Discovery:
         node.cluster_id, node.is_polled = "", True
         if self.leader is not None and self.leader.url == url:
             self._heard_s = 0.0
-        if node.problem != type(error).__name__ and not self._may_be_alias(url, node):
-            log.warning("%s cannot be used: %s", url, error)
-            node.problem = type(error).__name__
+        if not self._may_be_alias(url, node):
+            self._log_failure(url, node, error)
         if is_refused and clock.node_s() > self._access_found_s + IDLE_POLL_S:
             self._access_found_s = clock.node_s()
             with suppress(RetinueError):
                 self._access = self._find_access()
+
+    def _log_failure(self, url: str, node: _Node, error: RetinueError | NotSent) -> None:
+        """A node that may still be starting is no cause for a warning, unless there are clients."""
+        now_s = clock.node_s()
+        node.failing_since_s = min(node.failing_since_s, now_s)
+        may_be_starting = isinstance(error, Unreachable | NotSent) and now_s < node.failing_since_s + START_GRACE_S
+        level = logging.INFO if may_be_starting and not self.has_clients else logging.WARNING
+        if (level, type(error)) not in node.logged:
+            node.logged.add((level, type(error)))
+            log.log(level, "%s cannot be used: %s", url, error)
 
     def _may_be_alias(self, url: str, node: _Node) -> bool:
         """Whether a given URL may lead to the same member. A container advertises its address on the host."""

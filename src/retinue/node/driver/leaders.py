@@ -9,6 +9,7 @@ from retinue.core.quorum import WIDE_EPOCHS
 from retinue.core.replica import Replica
 from retinue.core.takeover import Mode
 from retinue.node.naming import RECOVER, UNLABELLED, Naming
+from retinue.settings import START_GRACE_S
 
 log = logging.getLogger("retinue.node.leaders")
 
@@ -42,7 +43,7 @@ class Leaders:
         self._naming = naming
         self._epoch = 0
         self._must_log_leader = False
-        self._logged: str | None = None
+        self._logged: tuple[int, str] | None = None
 
     @property
     def reason(self) -> str | None:
@@ -87,10 +88,13 @@ class Leaders:
             log.info("%s leads in epoch %d%s", name, self._epoch, f": {self.reason}" if self.reason else "")
 
     def _log_why_nobody_leads(self) -> None:
-        message = self.why_nobody_leads()
-        if message is not None and message != self._logged:
-            self._logged = message
-            log.warning("%s", message)
+        if (message := self.why_nobody_leads()) is None:
+            return
+        is_starting = not self.changes and clock.node_s() < self.since_s + START_GRACE_S
+        level = logging.INFO if is_starting else logging.WARNING
+        if (level, message) != self._logged:
+            self._logged = level, message
+            log.log(level, "%s", message)
 
     def why_nobody_leads(self) -> str | None:
         """Why there is no leader, once this node has been without one for longer than an election; else `None`."""

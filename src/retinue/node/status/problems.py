@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from retinue import clock
 from retinue.node.node import Node
 from retinue.node.status.reports import link_problems, why_not_serving
 from retinue.node.status.tolerance import failures_survivable
+from retinue.settings import START_GRACE_S
 
 log = logging.getLogger("retinue")
 
@@ -15,8 +17,13 @@ POLL_S = 3.0
 
 
 async def log_problems(node: Node) -> None:
-    """Run until cancelled. A problem is logged when two polls in a row find it, so a quick restart logs nothing."""
-    logged = seen = _tolerance_warnings(node)
+    """Run until cancelled. A problem is logged when two polls in a row find it, so a quick restart logs nothing.
+
+    While the other members may still be starting, a problem with them is logged as information. If it lasts, it is
+    logged again as a warning.
+    """
+    seen = _tolerance_warnings(node)
+    logged = dict.fromkeys(seen, logging.WARNING)
     for warning in logged:
         log.warning("%s", warning)
     has_served = False
@@ -28,12 +35,14 @@ async def log_problems(node: Node) -> None:
         if reason is not None:  # It has lasted since the start.
             links = [" ".join([reason, *links])]
             seen = seen + links
-        found = links + _tolerance_warnings(node)
-        lasting = [problem for problem in found if problem in seen]
-        for problem in lasting:
-            if problem not in logged:
-                log.warning("%s", problem)
-        seen, logged = found, lasting
+        is_starting = clock.node_s() < node.started_s + START_GRACE_S
+        found = dict.fromkeys(links, logging.INFO if is_starting else logging.WARNING)
+        found |= dict.fromkeys(_tolerance_warnings(node), logging.WARNING)
+        lasting = {problem: level for problem, level in found.items() if problem in seen}
+        for problem, level in lasting.items():
+            if logged.get(problem) != level:
+                log.log(level, "%s", problem)
+        seen, logged = list(found), lasting
 
 
 def _tolerance_warnings(node: Node) -> list[str]:
