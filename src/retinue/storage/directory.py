@@ -27,6 +27,7 @@ from retinue.files import delete_file, make_directory, move, replace_file
 from retinue.platforms import boot_id, file_system_type, sync_descriptor
 from retinue.storage import format3
 from retinue.storage.formats import NEWEST_FORMAT
+from retinue.storage.ownership import mount_advice
 from retinue.storage.rows import APPLICATION_ID, FORMAT, DamagedRow
 from retinue.storage.wal import WalIndex, read_index
 from retinue.storage.watermark import WATERMARK_NAME
@@ -305,10 +306,10 @@ class DataDirectory:
 def _unusable(path: Path, error: OSError) -> StorageError:
     if error.errno in _NO_SPACE:
         return DiskFull(f"There is no space left for the data directory {path}: free some, and start the node again.")
-    return DataDirError(
-        f"The data directory {path} cannot be used ({error.strerror}): make it a writable directory, or choose another"
-        " with the setting data_dir."
-    )
+    advice = "make it a writable directory, or choose another with the setting data_dir."
+    if isinstance(error, PermissionError):
+        advice = mount_advice(path) or advice
+    return DataDirError(f"The data directory {path} cannot be used ({error.strerror}): {advice}")
 
 
 def is_blank(db: Database, where: str) -> bool:
@@ -428,7 +429,8 @@ def _not_usable(code: int, error: sqlite3.Error, where: str) -> DataDirError | N
                 f" the last copy of a node's data, {salvage_advice(Path(where).parent)}."
             )
         case sqlite3.SQLITE_READONLY | sqlite3.SQLITE_PERM | sqlite3.SQLITE_CANTOPEN:
-            return DataDirError(f"{where} cannot be opened for writing ({error}): check its owner and permissions.")
+            advice = mount_advice(Path(where).parent) or "check its owner and permissions."
+            return DataDirError(f"{where} cannot be opened for writing ({error}): {advice}")
         case sqlite3.SQLITE_BUSY | sqlite3.SQLITE_LOCKED:
             return DataDirError(
                 f"Another program has kept {where} locked for {BUSY_TIMEOUT_S:g} s: close that program or its"
