@@ -169,7 +169,7 @@ def leader(pytestconfig):
 
 def find_leader(url):
     try:
-        wait_until(lambda: get(f"{url}/status")["leader"], "a node leads")
+        wait_until(lambda: get(f"{url}/status")["leader_url"], "it knows a leader that can write")
         leader = get(f"{url}/status")["leader_url"]
         wait_until(lambda: get(f"{leader}/status")["writable"], "the leader takes writes")
     except (OSError, HTTPException, ValueError, KeyError, AssertionError) as error:

@@ -8,7 +8,6 @@ import yaml
 
 from retinue.cli import main
 from retinue.cluster.ports import free_ports
-from retinue.errors import EXIT_USAGE
 from tests.containers.compose import FOLLOWERS, SERVICES, Project, until
 from tests.manual import code_blocks, marked_part
 
@@ -87,23 +86,23 @@ def test_the_compose_file_of_the_manual(project, ports, tmp_path):
     assert project.has("follower1", "a", "1")
 
 
-def test_perf_names_the_command_that_gives_its_plot(project, ports, tmp_path, capsys):
+def test_perf_sets_its_delays_without_a_restart_and_restores_them(project, tmp_path, capsys):
     perf = ["lab", "quorum", "--preset=classic", "--writes=20", "--quorums=1,5", f"--out={tmp_path}", "--json"]
     perf.append(f"--url={project.url('leader')}")
     project.up(*SERVICES)
     project.put("kept", "x").checked()
     for options in ([], ["--max-delay-ms=50", "--distribution=exponential", "--delivery=in-order"]):
-        assert main([*perf, *options]) == (EXIT_USAGE if options else 0)
-        [variables] = re.findall(r"`(.*) docker compose up -d --wait`", capsys.readouterr().err)
-        Project(project.name, project.image, ports, **dict(each.split("=") for each in variables.split())).up(*SERVICES)
         assert main([*perf, *options]) == 0
         run = json.loads(capsys.readouterr().out)
         assert (run["settings"]["max_delay_ms"], run["not_applied"]) == (50 if options else 1000, {})
         assert run["summary"]["verdicts"]["replicas_equal"]["answer"] == "yes"
         assert (tmp_path / run["folder"] / "latency.png").exists()
+        config = project.request("leader", "/config").json()
+        assert (config["write_quorum"], config["max_delay_ms"], config["in_order_delivery"]) == (3, 0, False)
     assert project.has("leader", "kept", "x")
 
     project.promote("follower2")
     until(lambda: len(project.followers_in("follower2", "live")) == 5, "all follow the new leader")
-    assert main(perf) == 0, "the cluster's own delays stand in for those of a preset"
-    assert "--max-delay-ms" in json.loads(capsys.readouterr().out)["not_applied"]
+    until(lambda: project.request("leader", "/status").json()["leader_url"], "the old leader names the new one")
+    assert main(perf) == 0
+    assert json.loads(capsys.readouterr().out)["not_applied"] == {}
