@@ -245,6 +245,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
         quiet=arguments.json,
         requested=requested,
         delay_source=delays.source,
+        typed=frozenset(given),
     )
 
 
