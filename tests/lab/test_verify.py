@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 
 import pytest
 
@@ -45,6 +47,28 @@ def test_nodes_that_agree_are_counted(cluster: Cluster, capsys: pytest.CaptureFi
         {},
     )
     assert document["keys"] >= 1
+
+
+def test_lag_under_load_is_no_violation(nodes, capsys: pytest.CaptureFixture[str]) -> None:
+    nodes.start(1, 2, 0)
+    nodes.wait_for(2)
+    nodes.send("PATCH", "/config", {"links": {"follower2": {"min_ms": 1000, "max_ms": 1000}}}).checked()
+    command = ["verify", f"--url={nodes.url(0)}"]
+    has_ended = Event()
+
+    def keep_writing() -> None:
+        while not has_ended.wait(0.02):
+            nodes.put("next")
+
+    nodes.put("first")
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(keep_writing)
+        exit_code = main([*command, "--timeout=3"])
+        has_ended.set()
+        writing.result()
+    assert exit_code == EXIT_FAILED
+    assert "keeps taking writes" in capsys.readouterr().err
+    assert main(command) == EXIT_DONE
 
 
 def test_a_history_with_writes_that_are_not_there_is_a_violation(

@@ -2,8 +2,8 @@
 
 It also checks recorded histories against the final state.
 
-Exit code 0: all nodes agree. 1: undecided, because a node does not respond or the linearizability search gave up on a
-key. 7: the nodes differ, or the history has a violation.
+Exit code 0: all nodes agree. 1: undecided, because a node does not respond, clients keep writing, or the
+linearizability search gave up on a key. 7: the nodes differ, or the history has a violation.
 """
 
 from __future__ import annotations
@@ -141,9 +141,13 @@ async def verify(where: Where, history: Sequence[Operation], timeout_s: float, q
                     "give a --history, or let `retinue check --url` write keys and compare them."
                 )
             target.known_keys |= {operation.key for operation in history}
-        settled = await settle(
-            target, Watch(target), timeout_ms=timeout_s * 1000, quiet_ms=min(quiet_s, timeout_s) * 1000
-        )
+        watch, quiet_ms = Watch(target), min(quiet_s, timeout_s) * 1000
+        first = settled = await settle(target, watch, timeout_ms=0)
+        if not first.equal:
+            settled = await settle(target, watch, timeout_ms=timeout_s * 1000, quiet_ms=quiet_ms)
+        is_written = settled.dumps.get(settled.leader) != first.dumps.get(settled.leader)
+        if is_written and settled.quiet_ms < quiet_ms and any(settled.differences.values()) and not history:
+            settled = _without_lag(first, settled)
         judgement = None
         if history:
             ended_ms = max(max(op.invoked_ms, op.completed_ms or 0.0) for op in history) + 1
@@ -151,6 +155,20 @@ async def verify(where: Where, history: Sequence[Operation], timeout_s: float, q
             levels = STRONG_ONLY if any(op.version for op in history) else FIXED_LEADER
             judgement = check_outcome(history, settled.dumps.get(settled.leader), ended_ms, levels)
         return Findings(redact(target.description), settled, history, judgement)
+
+
+def _without_lag(first: Settled, last: Settled) -> Settled:
+    """While clients write, only a difference that has lasted throughout counts. Raises `ClusterError` if none has."""
+    lasting = {}
+    for node, differences in last.differences.items():
+        earlier = {each.key: each.node for each in first.differences.get(node, ())}
+        lasting[node] = [each for each in differences if each.key in earlier and earlier[each.key] == each.node]
+    if not any(lasting.values()):
+        raise ClusterError(
+            "The nodes could not be compared, because the leader keeps taking writes: stop the clients, or the "
+            "dashboard's load, and try again."
+        )
+    return msgspec.structs.replace(last, differences=lasting)
 
 
 def _load(file: Path) -> list[Operation]:
