@@ -1,4 +1,5 @@
 # A leader, five followers, the dashboard and a proxy for Redis clients: docker compose up -d --build --wait
+# To end them: docker compose down
 #
 # Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5,
 # DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/reference/containers.md.
@@ -113,6 +114,8 @@ services:
       - dashboard
       - --published-port=${DASHBOARD_PORT:-7900}
       - --url=http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
+    # So it stops before the nodes, and can undo the changes of a page that is still open.
+    depends_on: [leader, follower1, follower2, follower3, follower4, follower5]
     ports: ["127.0.0.1:${DASHBOARD_PORT:-7900}:7900"]
     healthcheck: # at the image's interval
       test: [CMD, python, -ISc, "import _socket; _socket.socket().connect(('127.0.0.1', 7900))"]

@@ -1,14 +1,17 @@
-"""What `docker compose up` logs: no warning, unless a node stays away."""
+"""`docker compose up` and `down`: what is logged, and what becomes of an open page."""
 
 import os
 import re
+from contextlib import closing
 
 import pytest
 
+from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.node.status.problems import POLL_S
 from retinue.settings import START_GRACE_S
 from tests.containers.compose import SERVICES, Project, docker, until
+from tests.dashboard.watching import Watching
 
 pytestmark = pytest.mark.timeout(1500)
 
@@ -45,3 +48,15 @@ def test_the_leader_and_the_proxy_warn_of_a_follower_that_stays_away(project):
     project.up(*SERVICES[:-1], "proxy")
     until(lambda: all(warnings(project.run("logs", each)) for each in ("leader", "proxy")), "both warn", 60)
     assert [line for line in warnings(project.run("logs")) if "follower5" not in line] == []
+
+
+def test_a_page_keeps_its_token_through_new_settings_and_its_changes_end_with_the_containers(project):
+    project.up()
+    address, port, token = re.search(r"(http://\S+:(\d+))/#token=(\S+)", project.run("logs", "dashboard")).groups()
+    project.environ["MAX_DELAY"] = "100"
+    project.up()
+    with closing(Watching(int(port), token)):
+        until(lambda: call(address, "PATCH", "/config", {"write_quorum": 5}, token=token).status == 200, "a change")
+        project.run("down")
+    project.up()
+    assert project.request("leader", "/config").json()["write_quorum"] == 3

@@ -16,6 +16,7 @@ from retinue.dashboard import restore
 from retinue.dashboard.nodes import PolledNodes
 from retinue.dashboard.restore import GRACE_S, ConfigRestorer
 from retinue.dashboard.writes import Writes
+from retinue.lab.targets.retinue import find_cluster
 from tests.dashboard.conftest import Live
 from tests.dashboard.test_process import dashboard
 from tests.dashboard.watching import Watching
@@ -121,13 +122,14 @@ NEAR, FAR = {"min_ms": 1, "max_ms": 1}, {"min_ms": 9, "max_ms": 9}
         ),
         (
             [("page", {"write_quorum": 1, "max_delay_ms": 5}), ("operator", {"min_delay_ms": 3})],
-            {"min_delay_ms": 3, "max_delay_ms": 5},
+            {"min_delay_ms": 3, "max_delay_ms": 3},
         ),
         (
             [("page", {"links": {"follower1": NEAR}}), ("operator", {"links": {"follower2": FAR}})],
             {"links": {"follower2": FAR}},
         ),
         ([("page", {"links": {"follower1": NEAR}}), ("operator", {"cut": ["follower1"]})], {"cut": ["follower1"]}),
+        ([(who, {"links": {"follower1": NEAR}}) for who in ("page", "operator")], {"links": {"follower1": NEAR}}),
     ],
 )
 @in_loop
@@ -153,6 +155,29 @@ async def test_what_an_operator_has_set_is_neither_restored_nor_resumed(nodes, s
         nodes.send("PATCH", "/config", {"max_delay_ms": 11}).checked()
         await restorer.resume()
         assert config() == played | {"max_delay_ms": 11}
+
+
+@in_loop
+async def test_an_operators_links_outlast_a_story_under_another_leader(nodes) -> None:
+    async def promote(number: int) -> None:
+        nodes.send("POST", "/promote", {}, number).checked()
+        nodes.wait_for(2, number)
+        await polled.poll()
+
+    nodes.start(1, 2, 0, failover_ms=0)
+    nodes.wait_for(2)
+    links = {"follower1": NEAR, "follower2": FAR}
+    nodes.send("PATCH", "/config", {"links": links}).checked()
+    with closing(Pools("")) as pools:
+        polled = PolledNodes(pools, {str(number): nodes.url(number) for number in range(3)})
+        restorer = ConfigRestorer(Writes(pools, polled))
+        await promote(1)
+        cleared = await restorer.change(b'{"links": null, "max_delay_ms": 5}', {"content-type": "application/json"})
+        assert cleared.json_object["links"] == {}
+        await find_cluster(pools, nodes.url(1))  # as `retinue verify` does, which must set nothing
+        await restorer.restore()
+        await promote(0)
+    assert nodes.send("GET", "/config").json_object.items() >= {"links": links, "max_delay_ms": 0}.items()
 
 
 def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> None:

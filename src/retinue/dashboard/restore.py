@@ -43,25 +43,32 @@ class Ownership:
 
     def expect(self, patch: Mapping[str, Any]) -> None:
         """Note a patch that the dashboard is about to send."""
-        for name, value in self._values.items():
-            if name.partition(".")[0] in patch:
-                self.original.setdefault(name, value)
-                self._expected.add(name)
+        links = patch["links"] if isinstance(patch.get("links"), dict) else {}
+        self._expected = self._values.keys() & {*patch, *(LINK + name for name in links)}
+        for name in self._expected:
+            self.original.setdefault(name, self._values[name])
         self._requested_quorum = patch.get(QUORUM, self._requested_quorum)
 
-    def observe(self, values: Mapping[str, Any], changed_ms: Mapping[str, int]) -> None:
-        """Give up each setting that was set unexpectedly. `changed_ms` also shows one that has kept its value."""
+    def observe_status(self, status: Mapping[str, Any]) -> None:
+        """Note which settings were set, even to the values that they had. An old status does no harm."""
+        for name, changed_ms in status.get("config_changed_ms", {}).items():
+            if changed_ms > self._changed_ms.get(name, 0):
+                self._changed_ms[name] = changed_ms
+                self._give_up(name)
+
+    def observe_values(self, values: Mapping[str, Any]) -> None:
+        """Note the current values, which a restart can change too."""
         for name, value in values.items():
-            was_set = changed_ms.get(name, 0) > self._changed_ms.get(name, 0)
-            if was_set:
-                self._changed_ms[name] = changed_ms[name]
             # A change of the quorum can take effect after its request has timed out.
-            differs = value != self._values.get(name) and (name, value) != (QUORUM, self._requested_quorum)
-            if (was_set or differs) and name not in self._expected:
-                self.original.pop(name, None)
-                self.undone.pop(name, None)
+            if value != self._values.get(name) and (name, value) != (QUORUM, self._requested_quorum):
+                self._give_up(name)
         self._values.update(values)
-        self._expected -= values.keys()
+        self._expected.clear()
+
+    def _give_up(self, name: str) -> None:
+        if name not in self._expected:
+            self.original.pop(name, None)
+            self.undone.pop(name, None)
 
 
 class ConfigRestorer:
@@ -75,10 +82,15 @@ class ConfigRestorer:
     async def change(self, patch: bytes | None, headers: Mapping[str, str]) -> Response:
         """Forward a page's change, and return the leader's response. Raises what `Writes.send` raises."""
         async with self._lock:
-            await self._read()
+            config = await self._read()
             self._ownership.undone.clear()
             with suppress(msgspec.MsgspecError, RecursionError):  # The leader says what is wrong with such a patch.
-                self._ownership.expect(msgspec.json.decode(patch or b"", type=dict[str, Any]))
+                fields = msgspec.json.decode(patch or b"", type=dict[str, Any])
+                if fields.get("links", {}) is None:
+                    # That would also clear the override for the leader itself, which it neither shows nor accepts.
+                    fields = {"cut": config["cut"], **fields, "links": dict.fromkeys(_followers(config))}
+                    patch = msgspec.json.encode(fields)
+                self._ownership.expect(fields)
             return await self._send(patch, headers)
 
     async def run(self, watched: Callable[[], bool]) -> None:
@@ -86,6 +98,7 @@ class ConfigRestorer:
         idle_s = 0.0
         while True:
             await asyncio.sleep(POLL_S)
+            self._ownership.observe_status(self._writes.leader_status)  # The next leader will not know.
             idle_s = 0 if watched() else idle_s + POLL_S
             if idle_s > GRACE_S:
                 with suppress(RetinueError):  # Without a leader or a quorum, retry later.
@@ -108,13 +121,14 @@ class ConfigRestorer:
 
     async def _restore(self) -> None:
         original = self._ownership.original
-        if original:
+        # The override for the node that leads now must wait for another leader.
+        if original.keys() - {LINK + self._writes.leader_status.get("node", "")}:
             config = await self._read()
             current = _settings(config)
             for name in original.keys() & current.keys():
                 self._ownership.undone.setdefault(name, current[name])
             await self._write(original, config)
-            for name in current:  # The link to the node that leads now waits for another leader.
+            for name in current:
                 original.pop(name, None)
 
     async def _read(self) -> Mapping[str, Any]:
@@ -123,7 +137,8 @@ class ConfigRestorer:
         status = (await self._writes.send("GET", "/status")).checked().json_object
         if config["role"] != "leader" or config["node"] != status["node"]:
             raise NoLeader("The leader has changed: retry shortly.")
-        self._ownership.observe(_settings(config), status.get("config_changed_ms", {}))
+        self._ownership.observe_status(status)
+        self._ownership.observe_values(_settings(config))
         return config
 
     async def _send(self, patch: object, headers: Mapping[str, str] | None = None) -> Response:
@@ -135,14 +150,18 @@ class ConfigRestorer:
     async def _write(self, values: Mapping[str, Any], config: Mapping[str, Any]) -> None:
         for patch in _patches(values, config):
             self._ownership.expect(patch)
-            with suppress(SettingsConflict):  # An operator's minimum or maximum delay rules these values out.
+            with suppress(SettingsConflict):  # An operator's minimum or maximum delay rules out a link's override.
                 (await self._send(patch)).checked()
 
 
 def _settings(config: Mapping[str, Any]) -> dict[str, Any]:
     """The settings that pages change, from a leader's config."""
     shared = {name: config[name] for name in Rules.__struct_fields__ if name != "links"}
-    return shared | {LINK + name: config["links"].get(name) for name in config["members"] if name != config["node"]}
+    return shared | {LINK + name: config["links"].get(name) for name in _followers(config)}
+
+
+def _followers(config: Mapping[str, Any]) -> list[str]:
+    return [name for name in config["members"] if name != config["node"]]
 
 
 def _patches(values: Mapping[str, Any], config: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -151,6 +170,10 @@ def _patches(values: Mapping[str, Any], config: Mapping[str, Any]) -> list[dict[
     The network comes first: changing it needs no followers, while changing the write quorum needs the old quorum.
     """
     wanted = {name: values[name] for name, value in _settings(config).items() if values.get(name, value) != value}
+    if "max_delay_ms" in wanted:  # An operator may have set the other end of the range.
+        wanted["max_delay_ms"] = max(wanted["max_delay_ms"], wanted.get("min_delay_ms", config["min_delay_ms"]))
+    elif "min_delay_ms" in wanted:
+        wanted["min_delay_ms"] = min(wanted["min_delay_ms"], config["max_delay_ms"])
     links = {name.removeprefix(LINK): value for name, value in wanted.items() if name.startswith(LINK)}
     patches: list[dict[str, Any]] = [
         {name: wanted[name] for name in names if name in wanted}

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import secrets
 import signal
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 import psutil
 import uvicorn
@@ -41,6 +43,7 @@ NEXT_PORTS = 20
 CHECK_S = 0.5
 STOP_GRACE_S = 2
 RESTART_DELAY_S = 2
+IMAGE_VOLUME = Path("/data")
 
 
 @dataclass(frozen=True)
@@ -73,7 +76,8 @@ def run(plan: DashboardOptions, announce: Callable[[str], None]) -> None:
     Raises `SettingsError` if the port is in use.
     """
     processes.raise_open_file_limit()
-    previous = process.read(plan.cluster.data_dir) if plan.cluster is not None else None
+    directory = _record_directory(plan)
+    previous = None if directory is None else process.read(directory)
     listener = _listen(plan, previous)
     port = plan.published_port or listener.getsockname()[1]
     # Open pages send the old token to whatever program has the old port now.
@@ -81,10 +85,18 @@ def run(plan: DashboardOptions, announce: Callable[[str], None]) -> None:
     own = psutil.Process()
     record = DashboardRecord(port, token, own.pid, processes.started_s(own), plan.allow_faults)
     with listener, asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        if plan.cluster is not None:
-            process.write(plan.cluster.data_dir, record)
+        if directory is not None:
+            process.write(directory, record)
         announce(record.address)
         runner.run(_serve(plan, record, listener))
+
+
+def _record_directory(plan: DashboardOptions) -> Path | None:
+    """Where the token is kept, so that open pages outlast a restart. In the image, that is the container's volume."""
+    if plan.cluster is not None:
+        return plan.cluster.data_dir
+    has_volume = plan.published_port is not None and "RETINUE_IN_IMAGE" in os.environ
+    return IMAGE_VOLUME if has_volume and os.access(IMAGE_VOLUME, os.W_OK) else None
 
 
 def _listen(plan: DashboardOptions, previous: DashboardRecord | None) -> socket.socket:

@@ -153,7 +153,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         memory=config.get("memory") is True,
         trust=servers.trust,
         changes_quorum=may_change,
-        changes_network=may_change and await _may_patch(pools[leader], {"max_delay_ms": config["max_delay_ms"]}),
+        changes_network=may_change and await _may_patch(pools[leader], {"links": {}}),
     )
 
 

@@ -89,6 +89,8 @@ class Control:
                 outcome="committed",
             ) from None
         given = asdict(network) | {"write_quorum": write_quorum}
+        links = peers if network.links is None else network.links or ()
+        given |= dict.fromkeys(f"links.{peer}" for peer in links)
         self.changed_ms.update({name: now_ms() for name, value in given.items() if value is not UNSET})
         if was_held_back and not self._driver.network.is_held_back:
             self._driver.peers.reset_links()  # On a new link, the leader sends what is missing without a timeout.
