@@ -56,6 +56,21 @@ def test_from_all_nodes_to_no_quorum(nodes, start_three):
     assert summary(nodes)["refusal"] == write(nodes).json_object["detail"]
 
 
+def test_writes_that_time_out_are_not_called_accepted(nodes, start_three):
+    start_three(write_timeout_ms=100, min_delay_ms=200, max_delay_ms=200)
+    assert summary(nodes)["takes_writes"] is None
+    assert "Lower the delay" in summary(nodes)["warning"]
+    nodes.send("PATCH", "/config", {"min_delay_ms": 0, "max_delay_ms": 0}).checked()
+    wait_until(lambda: summary(nodes)["takes_writes"])
+
+    for follower in (1, 2):
+        nodes.send("PATCH", "/config", {"held_back": True}, follower).checked()
+    assert write(nodes).status == 504
+    wait_until(lambda: "writes: may time out" in summary(nodes)["lines"])
+    nodes.send("PATCH", "/config", {"held_back": False}, 1).checked()
+    wait_until(lambda: summary(nodes)["takes_writes"])
+
+
 def test_delays_in_words(nodes, start_three):
     start_three()
     for change, words in [
@@ -81,6 +96,8 @@ def test_a_dead_leader_is_not_named_and_its_lag_is_unknown(nodes, start_three, c
     write(nodes).checked()
     nodes.stop(0)
     wait_until(lambda: summary(nodes, 1)["leader"] is None)
+    assert summary(nodes, 1)["refusal"] == write(nodes, 1).json_object["detail"]
+    assert "`retinue promote`" in summary(nodes, 1)["warning"]
     nodes.send("POST", "/promote", {}, 1).checked()
     assert cli.main(["status", "--url", nodes.url(1)]) == 0
     rows = [line.split() for line in capsys.readouterr().out.splitlines()]

@@ -20,7 +20,8 @@ def summarize(node: Node, status: Status) -> Summary:
         return Summary(warning=reason, lines=["The state of the cluster is unknown.", f"warning: {reason}"])
     leader, tolerance = _leader(node), status.failures_survivable
     refusal = _refusal(node, leader)
-    is_known = refusal is not None or status.serving
+    stall = _stall(node)
+    is_known = refusal is not None or (status.serving and stall is None)
     summary = Summary(
         leader=leader,
         write_quorum=None if tolerance is None else status.write_quorum,
@@ -28,7 +29,7 @@ def summarize(node: Node, status: Status) -> Summary:
         failures_survivable=None if tolerance is None else tolerance.elections_now,
         takes_writes=refusal is None if is_known else None,
         refusal=refusal,
-        warning=_warning(status, refusal),
+        warning=_cause_of_refusal(node, status, leader) if refusal else stall or _risks(status),
         lines=[],
     )
     summary.lines.extend(_lines(node, status, summary))
@@ -48,7 +49,7 @@ def _refusal(node: Node, leader: str | None) -> str | None:
         result = _refusal_by_leader(node, leadership)
     else:
         result = None if leader else not_leading(node.replica)
-    return None if result is None else write_error(result, "", None, node.naming).detail
+    return None if result is None else write_error(result, "", node.leader_url(), node.naming).detail
 
 
 def _refusal_by_leader(node: Node, leadership: Leadership) -> Result | None:
@@ -62,10 +63,33 @@ def _refusal_by_leader(node: Node, leadership: Leadership) -> Result | None:
     return None if node.executor.data_limit.has_room_for_key else leadership.refusal(Reason.DATA_LIMIT, quorum)
 
 
-def _warning(status: Status, refusal: str | None) -> str | None:
-    """The cause of a refusal that does not name it, or else what may soon stop writes."""
-    if refusal is not None:
-        return status.no_leader or status.cluster_conflict
+def _cause_of_refusal(node: Node, status: Status, leader: str | None) -> str | None:
+    """The cause and the cure, if the refusal does not name them."""
+    if leader is None and not node.replica.election.enabled:
+        return "With failover_ms=0, no leader is elected. Start the leader, or run `retinue promote` on a follower."
+    return status.no_leader or status.cluster_conflict
+
+
+def _stall(node: Node) -> str | None:
+    """Why a leader's writes time out, although it does not refuse them; `None` if nothing shows that they do."""
+    if (leadership := node.cluster.leadership) is None:
+        return None
+    timeout_ms, network = node.settings.write_timeout_ms, node.driver.network
+    setting = f"write_timeout_ms={timeout_ms:.12g}"
+    in_time = [name for name in leadership.reach.able if network.conditions(name).quantile(0.99) < timeout_ms]
+    if len(in_time) < leadership.quorum <= leadership.reachable:
+        return f"The simulated delay can exceed {setting}. Lower the delay, or raise that timeout."
+    oldest = next((each for each in leadership.pending.versions.values() if not each.committed), None)
+    if oldest is not None and node.cluster.is_due(oldest.assigned_ms + timeout_ms):
+        return (
+            f"Version {oldest.version} has waited for its quorum for longer than {setting}. Check the followers that "
+            "lag in `retinue status`."
+        )
+    return None
+
+
+def _risks(status: Status) -> str | None:
+    """What may soon stop writes."""
     warnings = [status.failures_survivable.warning] if status.failures_survivable else []
     if status.is_full:
         warnings.append(
@@ -101,7 +125,7 @@ def _delay(link: LinkConditions) -> str:
 
 def _lines(node: Node, status: Status, summary: Summary) -> Iterator[str]:
     if summary.leader is None:
-        yield f"led by: no node that {node.display_name} can reach"
+        yield f"led by: nobody, as far as node {node.display_name} knows"
     else:
         yield f"led by: {node.naming.name(summary.leader)}"
     if summary.write_quorum is None:
@@ -115,8 +139,11 @@ def _lines(node: Node, status: Status, summary: Summary) -> Iterator[str]:
         yield f'writes: refused with "{summary.refusal}"'
     elif summary.takes_writes:
         yield "writes: accepted"
+    elif status.serving:
+        yield "writes: may time out"
     else:
-        yield f"writes: unknown, because {'the take-over is not over' if node.cluster.leads else 'this is a follower'}"
+        reason = "is still taking over" if node.cluster.leads else "does not lead"
+        yield f"writes: unknown to node {node.display_name}, which {reason}"
     if summary.warning is not None:
         yield f"warning: {summary.warning}"
 
