@@ -11,6 +11,7 @@ import pytest
 
 from retinue import tokens
 from retinue.cli import main
+from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.home.joining import Ticket, parse_ticket, read_ticket
 from retinue.tokens import Role
@@ -103,7 +104,8 @@ def test_an_incomplete_ticket_is_refused(text):
 
 def test_join_takes_the_whole_line_as_its_words(tmp_path, capsys):
     words = f"retinue join 127.0.0.1:1/{'6d' * 20} {'6d' * 12}.{'59' * 16}".split()
-    assert main(["join", *words, "--home", str(tmp_path / "home"), "--address", "127.0.0.1"])
+    address = ["--address", "127.0.0.1", "--port", str(free_ports(1)[0])]
+    assert main(["join", *words, "--home", str(tmp_path / "home"), *address])
     assert "127.0.0.1:1" in capsys.readouterr().err
 
 

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from retinue import cli
+from retinue.cli import destination
 from retinue.cluster import lookup
 from retinue.cluster.local import Cluster
 from tests.serving import ports_in_a_row
@@ -17,7 +18,8 @@ def run(nodes, tmp_path, monkeypatch, capsys):
     nodes.ports.update(enumerate(range(port, port + 6)))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PORT", str(port))
-    monkeypatch.setattr(lookup, "DEFAULT_URL", nodes.url(0))
+    for module in (lookup, destination):
+        monkeypatch.setattr(module, "DEFAULT_URL", nodes.url(0))
     monkeypatch.setattr(lookup, "_CHECKOUT", tmp_path)
 
     def run_subcommand(command, code=0):
@@ -35,7 +37,7 @@ def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_pat
     assert "\n".join(summary["lines"]) in run("nodes")
     listed = json.loads(run("nodes --json"))
     assert (listed["nodes"], listed["summary"], listed["other_cluster"]["summary"]) == ([], None, summary)
-    for command, code in (("stop follower1", 0), ("logs", 1), ("start", 2)):
+    for command, code in (("stop follower1", 0), ("logs", 1), ("start", 2), ("restart", 2)):
         assert "docker compose" in run(command, code)
 
     earlier = Cluster(tmp_path / ".retinue", list(nodes.ports.values()))
@@ -47,7 +49,11 @@ def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_pat
     wait_until(lambda: "writes: accepted" in run("nodes"))
     assert "led by: follower" in run("nodes")
     run("put color red")
-    assert run("get color --read strong") == "red"
+    assert run("get color --read strong").startswith(f"redThe node at {nodes.url(0)} does not respond")
+    run("config max_delay_ms=7")
+    assert "simulated delay: 0 to 7 ms" in run("status")
+    assert "Not compared" in run("verify --quiet 0.1", code=1)
+    run("promote", code=4)
 
 
 def test_a_node_of_another_cluster_on_the_next_port_is_left_alone(nodes, run):

@@ -16,7 +16,14 @@ from retinue.client.blocking import Client, call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
 from retinue.client.exchange import parse_address
 from retinue.client.trust import CONNECT_TO
-from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_URL, addresses, named_directory, running_cluster
+from retinue.cluster.lookup import (
+    DEFAULT_DATA_DIR,
+    DEFAULT_URL,
+    addresses,
+    named_directory,
+    other_default_members,
+    running_cluster,
+)
 from retinue.cluster.state import STATE_FILE
 from retinue.errors import SettingsError, Unreachable
 from retinue.home import process
@@ -31,6 +38,8 @@ _MEASURING = ("lab", "bench", "check")
 """Subcommands whose `--url` is one address."""
 _IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
 """Subcommands that do not read `RETINUE_URL`."""
+_FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "status", "config", "verify")
+"""Subcommands for which another member may stand in for the node at the default address."""
 _READING_VARIABLES = (*_IGNORING_ENVIRONMENT, "verify")
 """Subcommands whose code, outside this package, takes its token and CA from the environment."""
 
@@ -69,6 +78,11 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
         return of_home(home, tokens.from_environment())
     if not text and cluster is None and directory is None:
         check_no_hidden_home()
+        # A token goes only to an address that the user has chosen.
+        may_stand_in = getattr(parsed, "subcommand", "") in _FOR_ANY_MEMBER and not tokens.from_environment()
+        if may_stand_in and (others := other_default_members()):
+            output.note(f"The node at {DEFAULT_URL} does not respond, so this goes to {others[0]} of the same cluster.")
+            return ChosenCluster(others)
     urls, token = addresses(text, os.environ), tokens.from_environment()
     if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
         return replace(of_home(home, token), urls=urls)
@@ -135,7 +149,7 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
     text, to = _given_url(parsed), resolve(parsed)
     if is_cluster_url(text):
         parsed.url = to.urls[0] if parsed.subcommand in _MEASURING else ",".join(to.urls)
-    urls = to.urls if to.home is not None and not text else ()
+    urls = () if text else to.urls
     variables = {"RETINUE_URL": ",".join(urls), "RETINUE_TOKEN": to.token, "RETINUE_CA": to.ca}
     return {name: value for name, value in variables.items() if value}
 

@@ -29,11 +29,11 @@ from retinue.cli.options import (
     warn_of_unknown_variables,
 )
 from retinue.cli.progress import spinner
+from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
-from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS, DEFAULT_PORT, data_dir_from
-from retinue.cluster.ports import taken_port
+from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS, data_dir_from
 from retinue.cluster.proxy import PROXY, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import STATE_FILE
@@ -247,8 +247,6 @@ def _start(parsed: argparse.Namespace) -> int:
     else:
         cluster = new_cluster(options, before)
         PROXY.stop(options.data_dir)  # It may not have noticed the stop yet, and the nodes' ports may change.
-        if taken_port(cluster.host, cluster.ports) is not None:
-            note_other_cluster(cluster, cluster.ports[0])
     with spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
         started = _start_nodes(parsed, cluster, options)
     return show_started(parsed, cluster, started)
@@ -256,7 +254,12 @@ def _start(parsed: argparse.Namespace) -> int:
 
 def _start_nodes(parsed: argparse.Namespace, cluster: Cluster, options: ClusterOptions) -> list[str]:
     """Start the named node, or all nodes. An explicit write quorum is applied to the leader."""
-    started = cluster.start(_chosen(parsed))
+    try:
+        started = cluster.start(_chosen(parsed))
+    except SettingsError as error:
+        if "taken_port" in error.fields:
+            note_other_cluster(cluster, cluster.ports[0])
+        raise
     given = options.settings.get("write_quorum")
     leader = cluster.leader() if given else None
     wanted = acknowledgements(quorum(given or 0), len(cluster.names) - 1)
@@ -337,7 +340,7 @@ def _stop(parsed: argparse.Namespace) -> int:
     if cluster is not None and parsed.node is None:
         precedence.record_stop(cluster, has_preceded=not names_local_cluster(parsed) and default_home().exists())
     if not stopped:
-        note_other_cluster(cluster, _leader_port())
+        note_other_cluster(cluster, _leader_port(cluster))
     return _show_stopped(parsed, stopped, sidecars, cluster.labels if cluster else {})
 
 
@@ -355,16 +358,17 @@ def _show_stopped(
 
 
 def _nodes(parsed: argparse.Namespace) -> int:
-    return show_nodes(parsed, _existing(parsed), _leader_port())
+    cluster = _existing(parsed)
+    return show_nodes(parsed, cluster, _leader_port(cluster))
 
 
-def _leader_port() -> int:
-    """The port that the environment gives the leader. Only `start` and `restart` refuse an invalid one."""
+def _leader_port(cluster: Cluster | None) -> int:
+    """The leader's port: that of `PORT`, else the last one. Only `start` and `restart` refuse an invalid one."""
     for name in (f"{PREFIX}PORT", "PORT"):
         with suppress(SettingsError):
             if port := _whole_number(name, cleaned(os.environ.get(name, "")), 1, HTTP_PORT_MAX):
                 return port
-    return DEFAULT_PORT
+    return DEFAULT_PORT if cluster is None else cluster.ports[0]
 
 
 def _show_journal(parsed: argparse.Namespace, home: Home) -> int:
@@ -380,7 +384,7 @@ def _log_files(parsed: argparse.Namespace, home: Home | None) -> dict[str, Path]
     if home is not None:
         return {home.identity().name: home.log_file}
     cluster = _existing(parsed)
-    note_other_cluster(cluster, _leader_port())
+    note_other_cluster(cluster, _leader_port(cluster))
     if cluster is None:
         raise ClusterError("No cluster was started here yet: start one with `retinue start`.")
     if parsed.node == PROXY.name:

@@ -18,11 +18,10 @@ def summary_lines(status: Mapping[str, Any]) -> list[str]:
         return list(summary["lines"])
     if "node" not in status:
         return [f"The state of the cluster is unknown. {status.get('detail', 'No node responds.')}"]
-    warning = (status.get("failures_survivable") or {}).get("warning")
+    reported = {"write_quorum": status.get("write_quorum"), "failures_survivable": status.get("failures_survivable")}
     return [
-        f"write quorum {output.format_value(status.get('write_quorum'))}",
-        "The rest of the summary is unknown, because this node runs an earlier release.",
-        *([f"warning: {warning}"] if warning else []),
+        "This node runs an earlier release, which gives no summary.",
+        *(f"{name.replace('_', ' ')}: {output.format_value(value)}" for name, value in reported.items()),
     ]
 
 

@@ -12,16 +12,16 @@ import psutil
 
 from retinue import tokens
 from retinue.client.blocking import call
+from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.client.exchange import parse_address
 from retinue.cluster.local import Cluster
 from retinue.cluster.state import STATE_FILE
-from retinue.cluster.statuses import StatusBody, read_statuses
+from retinue.cluster.statuses import StatusBody, best_informed, read_statuses
 from retinue.errors import RetinueError, SettingsError, Unreachable
 from retinue.parsing import cleaned, join_address, path, unquoted
 from retinue.platforms import IS_WINDOWS
 from retinue.settings import PEER_PORT_OFFSET, PREFIX
 
-DEFAULT_PORT = 8000
 DEFAULT_FOLLOWERS = 5
 DEFAULT_URL = f"http://127.0.0.1:{DEFAULT_PORT}"
 DEFAULT_DATA_DIR = Path(".retinue")
@@ -59,26 +59,31 @@ def addresses(given: str | None, environ: Mapping[str, str]) -> tuple[str, ...]:
         return urls
     if (cluster := running_cluster(environ)) is None:
         directory = named_directory(environ)
-        return _default_addresses() if directory is None else (_node_in(directory),)
+        return (DEFAULT_URL if directory is None else _node_in(directory),)
     return tuple(cluster.url(name) for name in sorted(cluster.names, key=lambda name: not cluster.running(name)))
 
 
-def _default_addresses() -> tuple[str, ...]:
-    """The default address. If no token would be sent, the other members stand in for a node that is down there."""
-    others = {} if tokens.from_environment() else cluster_at(parse_address(DEFAULT_URL).port)
-    return (DEFAULT_URL,) if DEFAULT_URL in others else (DEFAULT_URL, *others)
+def other_default_members() -> tuple[str, ...]:
+    """If the node at the default address is down, the other members of its cluster, with the leader first."""
+    if read_statuses([DEFAULT_URL]):
+        return ()
+    found = cluster_at(parse_address(DEFAULT_URL).port)
+    best = best_informed(found.values())
+    return tuple(sorted(found, key=lambda url: found[url] is not best))
 
 
 def cluster_at(port: int) -> dict[str, StatusBody]:
     """The statuses, by URL, of the cluster that has a member at this port of loopback, whoever has started it.
 
-    Unless that member takes writes, this also asks the next ports, where followers listen by default. A node there
-    counts only if it lists the member. No token is sent.
+    Unless that member takes writes, this also tries its leader, and the next ports, where followers listen by default.
+    A node there counts only if it lists the member. No token is sent.
     """
     first, *following = (f"http://127.0.0.1:{port + number}" for number in range(DEFAULT_FOLLOWERS + 1))
     found = read_statuses([first])
     own = found.get(first, {})
     if not own.get("writable"):
+        if str(own.get("leader_url")).startswith("http://127.0.0.1:"):
+            following.append(own["leader_url"])
         for url, status in read_statuses(following).items():
             lists_first = any(member["url"] == first for member in status.get("members", ()))
             if lists_first and (not own or own.get("cluster_id") == status["cluster_id"]):

@@ -303,7 +303,8 @@ class Supervisor:
                 raise SettingsError(f"{PREFIX}HOST={self.host} is not an address of this machine. Try 127.0.0.1.")
             raise SettingsError(
                 f"PORT={self.ports[0]} cannot be used: port {taken}, which {name} needs, is in use; "
-                "stop the program that uses it, or set PORT to another number."
+                "stop the program that uses it, or set PORT to another number.",
+                taken_port=taken,
             )
 
     def write_state(self, changed: Mapping[str, psutil.Process | None], *, stopped: bool) -> None:
