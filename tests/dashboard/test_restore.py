@@ -177,7 +177,8 @@ async def test_an_operators_links_outlast_a_story_under_another_leader(nodes) ->
         await find_cluster(pools, nodes.url(1))  # as `retinue verify` does, which must set nothing
         await restorer.restore()
         await promote(0)
-    assert nodes.send("GET", "/config").json_object.items() >= {"links": links, "max_delay_ms": 0}.items()
+    config = nodes.send("GET", "/config").json_object
+    assert (config["links"], config["max_delay_ms"]) == (links, 0)
 
 
 def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> None:

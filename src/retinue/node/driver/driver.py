@@ -614,7 +614,8 @@ class Driver:
 
     def adopt_delays(self) -> None:
         """Adopt the delays that the leader has published, if they or the epoch have changed."""
-        if self._received_delays is None or self._received_delays[0] != self.replica.leader:
+        # They can arrive before the first heartbeat, from which this node learns that their sender leads.
+        if self._received_delays is None or not self.replica.election.is_last_leader(self._received_delays[0]):
             return
         adopted = self.replica.promised, self._received_delays[1]
         if adopted != self._adopted_delays:
