@@ -67,7 +67,7 @@ def test_lag_under_load_is_no_violation(nodes, capsys: pytest.CaptureFixture[str
         has_ended.set()
         writing.result()
     assert exit_code == EXIT_FAILED
-    assert "keeps taking writes" in capsys.readouterr().err
+    assert "keeps taking writes" in capsys.readouterr().out
     assert main(command) == EXIT_DONE
 
 

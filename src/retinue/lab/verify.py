@@ -48,13 +48,16 @@ class Findings(msgspec.Struct, frozen=True):
     settled: Settled
     history: Sequence[Operation] = ()
     judgement: CheckResult | None = None
+    may_be_lag: bool = False
+    """Whether writes that went on during the comparison can explain all differences."""
 
     def violations(self) -> list[str]:
         """One message per violation. Unresponsive nodes are not violations."""
         lost = [str(loss) for loss in self.judgement.lost] if self.judgement else []
         known = known_from(self.history, self.settled)
+        differences = {} if self.may_be_lag else self.settled.differences
         facts = Facts(
-            nodes=tuple(node_facts(node, found, known) for node, found in self.settled.differences.items()),
+            nodes=tuple(node_facts(node, found, known) for node, found in differences.items()),
             settled_s=self.settled.quiet_ms / 1000,
             once=len(known.once),
             lost=tuple(lost),
@@ -65,6 +68,8 @@ class Findings(msgspec.Struct, frozen=True):
     def verdicts(self) -> dict[str, str]:
         """The verdicts by name, as in `results.json` of the `faults` experiment."""
         verdicts = verdicts_on(self.settled, self.history, self.judgement or CheckResult())
+        if self.may_be_lag:
+            verdicts[EQUAL] = UNDECIDED
         return verdicts if self.judgement else {EQUAL: verdicts[EQUAL]}
 
 
@@ -146,29 +151,25 @@ async def verify(where: Where, history: Sequence[Operation], timeout_s: float, q
         if not first.equal:
             settled = await settle(target, watch, timeout_ms=timeout_s * 1000, quiet_ms=quiet_ms)
         is_written = settled.dumps.get(settled.leader) != first.dumps.get(settled.leader)
-        if is_written and settled.quiet_ms < quiet_ms and any(settled.differences.values()) and not history:
-            settled = _without_lag(first, settled)
+        may_be_lag = is_written and settled.quiet_ms < quiet_ms and _keep_up(first, settled, watch)
         judgement = None
         if history:
             ended_ms = max(max(op.invoked_ms, op.completed_ms or 0.0) for op in history) + 1
             # The leader may have changed meanwhile, so only strong reads must have returned the newest value.
             levels = STRONG_ONLY if any(op.version for op in history) else FIXED_LEADER
             judgement = check_outcome(history, settled.dumps.get(settled.leader), ended_ms, levels)
-        return Findings(redact(target.description), settled, history, judgement)
+        return Findings(redact(target.description), settled, history, judgement, may_be_lag)
 
 
-def _without_lag(first: Settled, last: Settled) -> Settled:
-    """While clients write, only a difference that has lasted throughout counts. Raises `ClusterError` if none has."""
-    lasting = {}
+def _keep_up(first: Settled, last: Settled, watch: Watch) -> bool:
+    """Whether followers differ, but none has been stuck on a key from the first comparison to the last."""
     for node, differences in last.differences.items():
         earlier = {each.key: each.node for each in first.differences.get(node, ())}
-        lasting[node] = [each for each in differences if each.key in earlier and earlier[each.key] == each.node]
-    if not any(lasting.values()):
-        raise ClusterError(
-            "The nodes could not be compared, because the leader keeps taking writes: stop the clients, or the "
-            "dashboard's load, and try again."
-        )
-    return msgspec.structs.replace(last, differences=lasting)
+        for each in differences:
+            seen = watch.changes[node].get(each.key, ())
+            if each.key in earlier and all(cell == each.node for cell in (earlier[each.key], *seen)):
+                return False
+    return any(last.differences.values())
 
 
 def _load(file: Path) -> list[Operation]:
@@ -191,6 +192,8 @@ def _show(findings: Findings, violations: Sequence[str]) -> None:
         print_lines(f"and {counted(len(violations) - SHOWN_VIOLATIONS, 'more violation')}")
     for why in settled.silent.values():
         print_lines(f"Not compared: {why}")
+    if findings.may_be_lag:
+        print_lines("Undecided: the leader keeps taking writes. Stop the clients or the dashboard's load, and repeat.")
     keys = len(settled.dumps.get(settled.leader, {}))
     if settled.equal:
         print_lines(f"All {len(settled.dumps)} nodes agree on {counted(keys, 'key')}.")
