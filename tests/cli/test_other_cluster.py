@@ -50,8 +50,8 @@ def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_pat
     assert "led by: follower" in run("nodes")
     run("put color red")
     assert run("get color --read strong").startswith(f"redThe node at {nodes.url(0)} does not respond")
-    run("config max_delay_ms=7")
-    assert "simulated delay: 0 to 7 ms" in run("status")
+    assert "writes: accepted" in run("status")
+    run("config held_back=true", code=4)
     assert "Not compared" in run("verify --quiet 0.1", code=1)
     run("promote", code=4)
 

@@ -64,12 +64,14 @@ def addresses(given: str | None, environ: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def other_default_members() -> tuple[str, ...]:
-    """If the node at the default address is down, the other members of its cluster, with the leader first."""
+    """If the node at the default address is down, the members of its cluster, with the leader first."""
     if read_statuses([DEFAULT_URL]):
         return ()
     found = cluster_at(parse_address(DEFAULT_URL).port)
+    if not found or DEFAULT_URL in found:
+        return ()
     best = best_informed(found.values())
-    return tuple(sorted(found, key=lambda url: found[url] is not best))
+    return (*sorted(found, key=lambda url: found[url] is not best), DEFAULT_URL)  # It may only be slow.
 
 
 def cluster_at(port: int) -> dict[str, StatusBody]:

@@ -29,7 +29,7 @@ def summarize(node: Node, status: Status) -> Summary:
         failures_survivable=None if tolerance is None else tolerance.elections_now,
         takes_writes=refusal is None if is_known else None,
         refusal=refusal,
-        warning=_cause_of_refusal(node, status, leader) if refusal else stall or _risks(status),
+        warning=_cause_of_refusal(node, status, leader) if refusal else _risks(status, stall),
         lines=[],
     )
     summary.lines.extend(_lines(node, status, summary))
@@ -88,9 +88,9 @@ def _stall(node: Node) -> str | None:
     return None
 
 
-def _risks(status: Status) -> str | None:
+def _risks(status: Status, stall: str | None) -> str | None:
     """What may soon stop writes."""
-    warnings = [status.failures_survivable.warning] if status.failures_survivable else []
+    warnings = [stall, status.failures_survivable.warning if status.failures_survivable else None]
     if status.is_full:
         warnings.append(
             f"The data is at {status.data_share:.0%} of max_data_bytes, and writes that do not fit are refused. Delete "
