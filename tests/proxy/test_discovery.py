@@ -28,7 +28,7 @@ def test_it_warns_only_of_members_that_no_given_url_reaches(host, tmp_path):
 
 def test_without_clients_it_warns_only_of_a_node_that_stays_away(fast_forward, caplog):
     def levels():
-        return [record.levelname for record in caplog.records if f"{down} cannot be used" in record.getMessage()]
+        return [record.levelname for record in caplog.records if record.getMessage().startswith(down)]
 
     async def start():
         return Discovery(lambda: SimpleNamespace(urls=(down,), token="", ca=None), lambda: None, needs_tokens=False)

@@ -181,7 +181,8 @@ class Discovery:
         level = logging.INFO if may_be_starting and not self.has_clients else logging.WARNING
         if (level, type(error)) not in node.logged:
             node.logged.add((level, type(error)))
-            log.log(level, "%s cannot be used: %s", url, error)
+            problem = "does not respond, and may be starting" if level == logging.INFO else f"cannot be used: {error}"
+            log.log(level, "%s %s", url, problem)
 
     def _may_be_alias(self, url: str, node: _Node) -> bool:
         """Whether a given URL may lead to the same member. A container advertises its address on the host."""
