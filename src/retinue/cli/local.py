@@ -19,7 +19,7 @@ from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started_with_summary
-from retinue.cli.local_output import Sidecars, note_other_cluster, show_nodes, show_start
+from retinue.cli.local_output import Sidecars, note_other_cluster, show_nodes, show_start_result
 from retinue.cli.options import (
     Subparsers,
     add_home_option,
@@ -363,7 +363,7 @@ def _nodes(parsed: argparse.Namespace) -> int:
 
 
 def _leader_port(cluster: Cluster | None) -> int:
-    """The leader's port: that of `PORT`, else the last one. Only `start` and `restart` refuse an invalid one."""
+    """The leader's port: a valid `PORT`, else the port that the cluster had, else the default."""
     for name in (f"{PREFIX}PORT", "PORT"):
         with suppress(SettingsError):
             if port := _whole_number(name, cleaned(os.environ.get(name, "")), 1, HTTP_PORT_MAX):
@@ -459,4 +459,4 @@ def show_started(
 ) -> int:
     """Start the sidecars, print the cluster, and return the exit code. `fields` are added to JSON output."""
     sidecars = _start_sidecars(cluster) if parsed.node is None else Sidecars()
-    return show_start(parsed, cluster, started, sidecars, fields or {})
+    return show_start_result(parsed, cluster, started, sidecars, fields or {})

@@ -29,7 +29,7 @@ class Sidecars(NamedTuple):
     proxy: ProxyRecord | None = None
 
 
-def show_start(
+def show_start_result(
     parsed: argparse.Namespace, cluster: Cluster, started: list[str], sidecars: Sidecars, fields: Mapping[str, object]
 ) -> int:
     """Print the cluster after a start, and return the exit code."""
@@ -129,7 +129,7 @@ def _show_other_cluster(status: StatusBody, port: int) -> None:
 
 def _status_of(cluster: Cluster, started: Sequence[str] = ()) -> StatusBody:
     access = cluster.health.credentials
-    with suppress(RetinueError):  # Whoever can read the cluster's secret needs no other token.
+    with suppress(RetinueError):  # The admin token is derived from the cluster's secret, if that can be read.
         access["token"] = cluster.admin_token or access["token"]
     return status_after_start([cluster.url(name) for name in cluster.names if cluster.running(name)], started, **access)
 

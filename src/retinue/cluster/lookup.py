@@ -71,11 +71,12 @@ def other_default_members() -> tuple[str, ...]:
     if not found or DEFAULT_URL in found:
         return ()
     best = best_informed(found.values())
-    return (*sorted(found, key=lambda url: found[url] is not best), DEFAULT_URL)  # It may only be slow.
+    # The default node stays in the list, because it may only be slow.
+    return (*sorted(found, key=lambda url: found[url] is not best), DEFAULT_URL)
 
 
 def cluster_at(port: int) -> dict[str, StatusBody]:
-    """The statuses, by URL, of the cluster that has a member at this port of loopback, whoever has started it.
+    """The statuses, by URL, of the cluster that has a member at this port of loopback.
 
     Unless that member takes writes, this also tries its leader, and the next ports, where followers listen by default.
     A node there counts only if it lists the member. No token is sent.

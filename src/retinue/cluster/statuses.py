@@ -50,12 +50,12 @@ def status_after_start(urls: Sequence[str], started: Collection[str], **access: 
     deadline = now_s() + LINK_TIMEOUT_S
     while True:
         status = best_informed(read_statuses(urls, **access).values())
-        if not started or not _is_in_flux(status, started) or now_s() >= deadline:
+        if not started or not _is_starting(status, started) or now_s() >= deadline:
             return status
         time.sleep(_POLL_S)
 
 
-def _is_in_flux(status: StatusBody, started: Collection[str]) -> bool:
+def _is_starting(status: StatusBody, started: Collection[str]) -> bool:
     """Whether a take-over or a link to one of these members is still to come."""
     if "node" not in status or status.get("shut_out"):
         return False

@@ -1,7 +1,7 @@
 """Config restore: undo the pages' changes to the write quorum and the simulated network after the last one closes.
 
 A page may close in the middle of a story, and several may be open at once. So the original values are kept here, not in
-the pages. A setting belongs to whoever has set it last: once an operator sets it, it is neither restored nor resumed.
+the pages. Once an operator changes a setting, that setting is neither restored nor resumed.
 """
 
 from __future__ import annotations
@@ -98,7 +98,8 @@ class ConfigRestorer:
         idle_s = 0.0
         while True:
             await asyncio.sleep(POLL_S)
-            self._ownership.observe_status(self._writes.leader_status)  # The next leader will not know.
+            # Only this leader knows what an operator has set on it, and it may fail before the restore.
+            self._ownership.observe_status(self._writes.leader_status)
             idle_s = 0 if watched() else idle_s + POLL_S
             if idle_s > GRACE_S:
                 with suppress(RetinueError):  # Without a leader or a quorum, retry later.

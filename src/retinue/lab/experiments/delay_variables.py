@@ -9,7 +9,7 @@ from retinue.lab.options import PRESETS, option_name
 from retinue.settings import DEFINITIONS, RANDOM_DELAYS, Settings, collect
 
 PERF_PRESET = "classic"
-"""The only preset that yields to variables. Whoever names another one has chosen its delays."""
+"""The only preset that variables override. A user who names another preset has chosen its delays."""
 
 _FIELDS = {name: name.removeprefix("delay_") for name in (*RANDOM_DELAYS, "distances_ms")}
 """The experiment's name for each of these settings of a node."""
