@@ -50,7 +50,7 @@ def test_the_cluster_is_shown_and_used_also_after_a_failover(nodes, run, tmp_pat
     assert "led by: follower" in run("nodes")
     run("put color red")
     assert run("get color --read strong").startswith(f"redThe node at {nodes.url(0)} does not respond")
-    assert "writes: accepted" in run("status")
+    run("status", code=4)
     run("config held_back=true", code=4)
     assert "Not compared" in run("verify --quiet 0.1", code=1)
     run("promote", code=4)

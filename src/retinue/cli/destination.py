@@ -38,7 +38,7 @@ _MEASURING = ("lab", "bench", "check")
 """Subcommands whose `--url` is one address."""
 _IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
 """Subcommands that do not read `RETINUE_URL`."""
-_FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "status", "verify")
+_FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "verify")
 """Subcommands for which another member may stand in for the node at the default address."""
 _READING_VARIABLES = (*_IGNORING_ENVIRONMENT, "verify")
 """Subcommands whose code, outside this package, takes its token and CA from the environment."""
