@@ -54,6 +54,7 @@ def test_a_proxy_that_cannot_start_is_a_warning_and_without_the_redis_protocol_t
     started = retinue("start", *one_node(), "--json")
     assert json.loads(started.out)["proxy"] is None
     assert f"retinue: The proxy did not start: {tmp_path}/proxy.json cannot be written" in started.err
+    assert f"redis-cli -p {Cluster.load(tmp_path).redis_port('leader')} get color" in retinue("start").out
     (tmp_path / "proxy.json").rmdir()
     restarted = retinue("restart", "--no-resp", "--json")
     assert (json.loads(restarted.out)["proxy"], restarted.err, PROXY.read(tmp_path)) == (None, "", None)

@@ -72,6 +72,8 @@ def _show_examples(cluster: Cluster, nodes: list[NodeStatus], proxy: ProxyRecord
     if proxy is not None:
         password = " --askpass" if cluster.leader_settings.needs_token else ""
         output.print_line(f"  redis-cli{password} -u {proxy.url()} get color")
+    elif port := cluster.redis_port(next(node.name for node in nodes if node.url == leader)):
+        output.print_line(f"  redis-cli{' --tls' if ca else ''}{ca} -p {port} get color")
 
 
 def show_nodes(parsed: argparse.Namespace, cluster: Cluster | None, port: int) -> int:
