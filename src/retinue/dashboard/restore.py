@@ -43,8 +43,8 @@ class Ownership:
 
     def expect(self, patch: Mapping[str, Any]) -> None:
         """Note a patch that the dashboard is about to send."""
-        links = patch["links"] if isinstance(patch.get("links"), dict) else {}
-        self._expected = self._values.keys() & {*patch, *(LINK + name for name in links)}
+        # A patch may name a link by its member's label, so it counts for all links.
+        self._expected = {name for name in self._values if name.partition(".")[0] in patch}
         for name in self._expected:
             self.original.setdefault(name, self._values[name])
         self._requested_quorum = patch.get(QUORUM, self._requested_quorum)
