@@ -82,3 +82,9 @@ def test_a_restart_without_a_majority_leaves_the_node_running(machines) -> None:
     machines.run("b", "start")
     main([*doctor[1:], "--wait", "30"])
     assert "2 of 2 nodes" in machines.capsys.readouterr().out
+
+
+def test_start_and_restart_show_the_summary_with_the_operators_names(machines):
+    machines.create("a", "init")
+    for subcommand in ("restart", "start"):
+        assert {"led by: a", "writes: accepted"} <= set(machines.run("a", subcommand).splitlines())

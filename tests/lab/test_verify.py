@@ -49,7 +49,7 @@ def test_nodes_that_agree_are_counted(cluster: Cluster, capsys: pytest.CaptureFi
     assert document["keys"] >= 1
 
 
-def test_lag_under_load_is_no_violation(nodes, capsys: pytest.CaptureFixture[str]) -> None:
+def test_under_load_only_a_stuck_follower_is_a_violation(nodes, capsys: pytest.CaptureFixture[str]) -> None:
     nodes.start(1, 2, 0)
     nodes.wait_for(2)
     nodes.send("PATCH", "/config", {"links": {"follower2": {"min_ms": 1000, "max_ms": 1000}}}).checked()
@@ -64,9 +64,12 @@ def test_lag_under_load_is_no_violation(nodes, capsys: pytest.CaptureFixture[str
     with ThreadPoolExecutor() as pool:
         writing = pool.submit(keep_writing)
         exit_code = main([*command, "--timeout=3"])
+        nodes.send("PATCH", "/config", {"held_back": True}, 2)
+        exit_code_when_stuck = main([*command, "--timeout=1"])
+        nodes.send("PATCH", "/config", {"held_back": False}, 2)
         has_ended.set()
         writing.result()
-    assert exit_code == EXIT_FAILED
+    assert (exit_code, exit_code_when_stuck) == (EXIT_FAILED, EXIT_VIOLATION)
     assert "keeps taking writes" in capsys.readouterr().out
     assert main(command) == EXIT_DONE
 
