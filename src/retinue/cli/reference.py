@@ -25,8 +25,8 @@ In a checkout, type `./run.sh retinue` for `retinue`. `retinue SUBCOMMAND --help
 
 `--url` names the nodes to contact, separated by commas. [Run a cluster](../operate.md#choose-how-to-run-it) explains
 which cluster a subcommand picks without `--url`. `check`, `lab`, `bench` and `dashboard` have their own defaults, which
-their help describes. If the default node on port 8000 is down and no token is set, `verify` and the subcommands for keys
-use the members of its cluster on the next five ports.
+their help describes. If the default node on port 8000 is down and no token is set, `verify` and the subcommands for
+keys use the members of its cluster on the next five ports.
 
 If `DATA_DIR` is set, a subcommand looks only for nodes that run in that directory, and fails if there are none. It
 finds a local cluster, a `retinue serve` without TLS, or the node of a [home](machines.md#the-home). Only if `DATA_DIR`
