@@ -90,6 +90,15 @@ def make_directory(directory: Path, mode: int | None = PRIVATE_DIRECTORY, *, exi
         sync_directory(each.parent)
 
 
+def directory_id(directory: Path) -> str:
+    """A directory's device and inode, which a rename keeps and a copy does not. Empty if there is no such directory."""
+    try:
+        found = directory.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return ""
+    return f"{found.st_dev:x}-{found.st_ino:x}"
+
+
 def move(source: Path, target: Path) -> Path:
     """Rename a file or directory whose content is durable, and return `target`. A file there is replaced."""
     source.replace(target)
