@@ -23,6 +23,7 @@ MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel
 
 # Files and functions that change files without `files.py`, and why they may.
 MAY_WRITE_PLAINLY = {
+    "the file is empty, and a start does not need it": {"storage/wal.py:visible_close"},
     "it syncs by itself": {
         *("files.py", "platforms.py", "backup/seeding.py:_move_database", "home/files.py:_claim", "tokens.py:create"),
         *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "storage/watermark.py", "tokens.py:_revoke"),

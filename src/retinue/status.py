@@ -93,6 +93,10 @@ class Damage(Struct, frozen=True, kw_only=True):
     data_dir: Annotated[str, _about("Its data directory")] = ""
     copy: Annotated[str | None, _about("The directory in which it keeps the damaged files")] = None
     found: Annotated[int, _about("How often it has found damage since its start")] = 1
+    first_missing_version: Annotated[
+        int | None, _about("If it is the only member and serves after a rollback: the first version that it lacks")
+    ] = None
+    last_missing_version: Annotated[int | None, _about("The last version that it then lacks, if known")] = None
 
 
 class Summary(Struct, frozen=True, kw_only=True):

@@ -15,6 +15,7 @@ from retinue.errors import RetinueError
 from retinue.storage.copies import MAX_HEALINGS
 from retinue.storage.watermark import read_watermark
 from tests.cluster.verification import dump, led, put, status, wait_for_agreement
+from tests.disks.damages import read_files, roll_back
 from tests.releases.workload import connect
 from tests.storage.samples import tamper
 from tests.waiting import wait_until
@@ -277,3 +278,26 @@ def test_a_node_without_space_serves_from_memory_and_heals_when_some_is_freed(st
         assert (disk / "damaged" / "retinue.db-wal").read_bytes() == wal
     finally:
         subprocess.run(["umount", "--lazy", disk], check=True)
+
+
+def test_an_only_member_serves_a_copy_whose_watermark_is_ahead_and_uses_no_version_twice(start_cluster):
+    cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0)
+    data_dir = cluster.node_dir("leader")
+    with connect(cluster.ports[0]) as client:
+        client.pipeline().rpush("list", 1, 2).set("expiring", 1, ex=3600).execute()
+    fill(cluster)
+    files, kept = read_files(data_dir), status(cluster, "leader")["last_version"]
+    put(cluster, "key", "missing")
+    files["watermark"] = (data_dir / "watermark").read_bytes()
+    put(cluster, "key", "after the copy")
+    cluster.kill("leader")
+    roll_back(data_dir, files)
+    cluster.start()
+    damage = wait_for_damage(cluster, "leader", state="healed", obstacle=None, copy=str(data_dir / "damaged"))
+    assert (damage["first_missing_version"], damage["last_missing_version"]) == (kept + 1, kept + 1)
+    with connect(cluster.ports[0]) as client:
+        assert (client.llen("list"), client.strlen("key"), client.ttl("expiring") > 0) == (2, len("current"), True)
+    assert status(cluster, "leader")["floor"] > kept + 2
+    assert cluster.request("leader", "GET", f"/watch?since={kept + 1}").status == 410
+    put(cluster, "later", "1")
+    check_restart(cluster)

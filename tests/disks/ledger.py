@@ -6,6 +6,7 @@ import http.client
 import json
 import random
 from contextlib import closing, suppress
+from itertools import accumulate
 
 import redis
 from redis.backoff import NoBackoff
@@ -39,6 +40,7 @@ class Ledger:
         keys = [f"string:{number}" for number in range(16)]
         keys += [f"{kind}:{name}" for kind in _READS for name in "ab" if has_collections]
         self._history: dict[str, list[Value]] = {key: [()] for key in keys}
+        self._writes: list[tuple[str, Value]] = []
         self._last_key = self._unacknowledged_key = ""
 
     def write(self, leader: Node, count: int, *, max_bytes: int = 300) -> bool:
@@ -50,6 +52,7 @@ class Ledger:
                 key = self._unacknowledged_key = self._rng.choice(list(self._history))
                 command, value = self._draw(key, max_bytes if key.startswith("string") else min(max_bytes, 3000))
                 self._history[key].append(value)
+                self._writes.append((key, value))
                 connection.send_command(*command)
                 connection.read_response()
                 self._last_key, self._unacknowledged_key = key, ""
@@ -110,6 +113,11 @@ class Ledger:
         """The keys that lack an acknowledged write."""
         optional = [self._unacknowledged_key, self._last_key if but_for_last_write else ""]
         return {key for key, value in values.items() if value not in self._history[key][-1 - optional.count(key) :]}
+
+    def is_prefix(self, values: dict[str, Value]) -> bool:
+        """Whether all keys had these values at one time."""
+        empty = dict.fromkeys(self._history, ())
+        return values in accumulate(self._writes, lambda state, write: state | dict([write]), initial=empty)
 
     def check_watch(self, node: Node) -> None:
         """Check the strings in the retained log, which a watch reads from the store. The node may refuse."""

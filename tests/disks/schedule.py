@@ -205,6 +205,9 @@ class Schedule:
                 }
                 assert not silent, f"lost: the salvage had no doubt of {sorted(silent)}"
             return f"loss announced, cured by {cures}"
+        if not self._others and self._victim.has_reported_rollback:
+            assert self._ledger.is_prefix(values), "lost: more than the newest writes"
+            return "loss announced, serves an earlier state"
         if self._when == "rolled back":
             return "undetectable loss, consistent rollback"
         is_power_cut = self._signal == signal.SIGKILL and self._reboots

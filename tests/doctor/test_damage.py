@@ -76,10 +76,11 @@ def test_a_local_cluster_names_the_cure_for_its_last_copy(tmp_path):
 
 def test_a_local_cluster_without_a_leader_names_its_lost_commits(tmp_path):
     with LocalCluster(directory=tmp_path) as cluster:
-        cluster.client().put("color", "ultramarine")
+        for color in "ultramarine", "blue":
+            cluster.client().put("color", color)
         cluster.nodes[0].kill()
         wal = tmp_path / "leader/retinue.db-wal"
-        wal.write_bytes(wal.read_bytes().partition(b"ultramarine")[0])
+        wal.write_bytes(wal.read_bytes().replace(b"ultramarine", b"ultramarinX", 1))
         cluster.nodes[0].start()
         with pytest.raises(ClusterError, match=r"No node leads\. Node leader .*retinue salvage"):
             cluster.wait_for_leader(timeout_s=0.1)
@@ -210,10 +211,26 @@ def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
     assert machines.run("a", "get", "color").strip() == "blue"
 
 
+def test_an_only_home_starts_with_a_warning_after_its_database_was_put_back(machines):
+    machines.create("a", "init")
+    database = machines.home("a").data_dir / "retinue.db"
+    machines.run("a", "put", "color", "kept")
+    machines.run("a", "stop")
+    saved = database.read_bytes()
+    machines.run("a", "start")
+    machines.run("a", "put", "color", "missing")
+    machines.run("a", "stop")
+    database.write_bytes(saved)
+    assert "an earlier state" in machines.run("a", "start")
+    assert machines.run("a", "get", "color").strip() == "kept"
+    assert findings(machines, "a")["damage"]["level"] == "warning"
+    machines.run("a", "put", "color", "new")
+
+
 @pytest.mark.long
 def test_a_home_that_has_lost_commits_starts_with_a_warning_and_can_be_promoted(machines):
     machines.create("a", "init")
-    for value in ("kept", "ultramarine"):
+    for value in ("kept", "ultramarine", "later"):
         machines.run("a", "put", "color", value)
     machines.kill("a")
     wal = machines.home("a").data_dir / "retinue.db-wal"

@@ -22,6 +22,7 @@ from retinue.core.origin import BASE_STEP, base_version, restored_cluster_id
 from retinue.errors import DataDirError, DiskFull, SettingsError
 from retinue.storage.directory import DATABASE_NAME, DataDirectory
 from retinue.storage.store import Store
+from retinue.storage.wal import size_of, wal_of
 
 
 class Source(Protocol):
@@ -56,7 +57,8 @@ class Restored(msgspec.Struct, frozen=True):
 
 def has_data(data_dir: Path) -> bool:
     """Whether a node's data directory has a database, or what is left of one."""
-    return any(data_dir.glob(f"{DATABASE_NAME}*"))
+    wal = wal_of(data_dir / DATABASE_NAME)  # A clean stop leaves an empty one.
+    return any(file != wal or size_of(wal) for file in data_dir.glob(f"{DATABASE_NAME}*"))
 
 
 def check_no_partial_restore(data_dir: Path) -> None:

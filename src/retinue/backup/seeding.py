@@ -24,6 +24,7 @@ from retinue.files import delete_file, move
 from retinue.platforms import sync_path
 from retinue.storage.directory import DATABASE_NAME
 from retinue.storage.store import Store
+from retinue.storage.wal import has_active_wal
 from retinue.storage.watermark import WATERMARK_NAME
 
 STAGING_NAME = "restoring"
@@ -86,10 +87,10 @@ def seed(
 
 
 def _move_database(staging: Path, data_dir: Path) -> None:
-    database, log_name = staging / DATABASE_NAME, f"{DATABASE_NAME}-wal"
-    if (staging / log_name).exists():
+    database = staging / DATABASE_NAME
+    if has_active_wal(database):
         raise DiskFull("The write-ahead log could not be merged into the database.")
-    if (data_dir / log_name).exists():  # SQLite would apply it to the new database.
+    if has_active_wal(data_dir / DATABASE_NAME):  # SQLite would apply it to the new database.
         raise DataDirError(f"Another program has {data_dir / DATABASE_NAME} open: end it, and try again.")
     try:
         database.chmod(0o600)

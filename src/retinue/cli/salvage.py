@@ -73,6 +73,8 @@ def _salvage(parsed: argparse.Namespace) -> int:
 
 def _store(parsed: argparse.Namespace) -> Path:
     """The directory that is meant, or its only subdirectory with a store."""
+    from retinue.backup.restoring import has_data  # not at the top: Windows has no store
+
     home = None if parsed.data_dir else destination.chosen_home(parsed, has_local_cluster=False)
     given = str(home.data_dir if home else parsed.data_dir or data_dir_from(os.environ))
     directory = Path(os.path.normpath(option_value("--data-dir", given, path).absolute()))
@@ -80,7 +82,7 @@ def _store(parsed: argparse.Namespace) -> Path:
         raise DataDirError(
             f"{directory} is no directory that this user can read: give --data-dir, or run as its owner."
         )
-    stores = [directory] if any(directory.glob(_STORE_FILES)) else _stores_below(directory)
+    stores = [directory] if has_data(directory) else _stores_below(directory)
     if len(stores) > 1:
         raise BadRequest(f"{directory} has several stores: give one of {_listed(stores)} as --data-dir.")
     if stores and stores[0] != directory and _is_copy(stores[0]):

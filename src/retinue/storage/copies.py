@@ -68,22 +68,22 @@ def make_way_for_copy(data_dir: Path, *, lost_commits: bool) -> None:
         (data_dir / COPY_NAME / name).unlink(missing_ok=True)
 
 
-def begin_copy(data_dir: Path, what: str) -> Path:
-    """Count a healing, and return the directory for the damaged files."""
+def begin_copy(data_dir: Path, what: str, *, blames_disk: bool = True) -> Path:
+    """Record a healing, and return the directory for the damaged files. `blames_disk` counts it for `is_failing`."""
     copy = data_dir / COPY_NAME
     make_directory(copy)
-    record = _Record(what, [*_recent_times(data_dir), time.time()])
+    record = _Record(what, _recent_times(data_dir) + ([time.time()] if blames_disk else []))
     replace_file(copy / _RECORD_NAME, msgspec.json.encode(record) + b"\n")
     return copy
 
 
-def copy_files(directory: DataDirectory, what: str) -> None:
+def copy_files(directory: DataDirectory, what: str, *, blames_disk: bool = True) -> None:
     """Copy a store that stays in use, in place of the earlier copy."""
     make_way_for_copy(directory.path, lost_commits=False)
     wal = wal_of(directory.database)
     if shutil.disk_usage(directory.path).free < size_of(directory.database) + 2 * size_of(wal) + _SPARE_BYTES:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    copy = begin_copy(directory.path, what)
+    copy = begin_copy(directory.path, what, blames_disk=blames_disk)
     for file in (wal, directory.path / WATERMARK_NAME):
         if file.exists():
             with file.open("rb") as source, replacing(copy / file.name) as target:

@@ -63,6 +63,22 @@ _UNREADABLE = (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _SQLI
 
 
 @dataclass(frozen=True)
+class Rollback:
+    """The versions without which an only member continues (`rollback.py`)."""
+
+    first: int
+    last: int | None
+    """`None` if the watermark names no missing version."""
+
+    @property
+    def summary(self) -> str:
+        """What is missing, as a sentence."""
+        if self.last is None:
+            return f"Any writes after version {self.first - 1} are missing."
+        return f"The writes of versions {self.first} to {self.last} are missing."
+
+
+@dataclass(frozen=True)
 class OpenReport:
     """The result of opening a store."""
 
@@ -80,6 +96,7 @@ class OpenReport:
     """The previous format, if the file was migrated."""
     damage: str = ""
     """Why the store could not be opened, if a `DamagedStore` stands in for it."""
+    rollback: Rollback | None = None
 
     @property
     def summary(self) -> str:
@@ -91,6 +108,8 @@ class OpenReport:
                 f"The newest commits are missing in {self.where}, because it or its write-ahead log is damaged: this"
                 " node has no vote until it has caught up with a leader."
             )
+        if self.rollback is not None:
+            return f"{self.where} was rolled back. {self.rollback.summary}"
         if self.fresh:
             return f"{self.where} is new."
         rows, took = self.rows_checked, f"{self.duration_ms:.0f} ms"

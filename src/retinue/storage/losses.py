@@ -19,18 +19,23 @@ _FILE_VERSIONS_OFFSET, _WAL_FILE_VERSION = 18, 2
 class Evidence:
     """What the files beside a database show. Gather it before the database is opened, and within `mapped_errors`."""
 
-    def __init__(self, directory: DataDirectory) -> None:
+    def __init__(self, directory: DataDirectory, *, starts_alone: bool = False) -> None:
         self._directory = directory
         self._where = str(directory.database)
         self._index = directory.previous_index
         mark = read_watermark(directory.path)
         self._may_lose_commits = mark is not None and mark.boot not in ("", boot_id())
+        self.last_mark = mark
+        """The watermark, even if it is no evidence of damage."""
         self.mark = None if self._may_lose_commits else mark
         self._may_lack_tables = self._may_lose_commits and mark is not None and not mark.cluster_id
         side_files = (WATERMARK_NAME, f"{DATABASE_NAME}-shm")  # A copy of the database alone has neither.
         self._has_lost_mark = mark is None and any((directory.path / name).exists() for name in side_files)
         wal_bytes = size_of(wal_of(directory.database))
-        has_frames = wal_bytes > HEADER_BYTES or (self._index and self._index.frames)
+        may_reset = starts_alone and mark is not None and mark.is_closed and mark.members == 1
+        self.is_reset = may_reset and not wal_bytes and not os.path.lexists(directory.database)
+        """Whether the database of an only member was deleted after a clean stop."""
+        has_frames = wal_bytes > HEADER_BYTES or (self._index and self._index.frames and not self.is_reset)
         if is_empty(directory.database) and (has_frames or (wal_bytes and self._has_had_tables())):
             raise self._emptied()  # SQLite would delete the write-ahead log.
         if mark is not None and not is_empty(directory.database):
@@ -41,7 +46,7 @@ class Evidence:
 
     def check_blank(self) -> None:
         """Raise `StoreDamaged` unless a blank database may be that of a new node."""
-        if self._has_had_tables() or self._wal_lacks_commits(has_watermark=False):
+        if not self.is_reset and (self._has_had_tables() or self._wal_lacks_commits(has_watermark=False)):
             raise self._emptied()
 
     def _has_had_tables(self) -> bool:
@@ -66,6 +71,11 @@ class Evidence:
         if mark is None or mark.cluster_id != hard.cluster_id:
             return False
         return hard.promised < mark.promised or hard.trusted < mark.trusted
+
+    def is_consistent(self, db: Database, head: Head) -> bool:
+        """Whether the database and its write-ahead log show no loss by themselves, whatever the side files show."""
+        is_wal_broken = self._wal.has_later_commits or self._wal.has_bad_header
+        return not is_wal_broken and (head.manifest is None or not head.is_behind(db, (0, 0)))
 
     def _wal_lacks_commits(self, *, has_watermark: bool) -> bool:
         """A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge."""

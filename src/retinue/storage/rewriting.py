@@ -12,7 +12,7 @@ from retinue.platforms import sync_path
 from retinue.storage.copies import begin_copy
 from retinue.storage.directory import STAGING_NAME, DataDirectory, mapped_errors
 from retinue.storage.store import Store
-from retinue.storage.wal import wal_of
+from retinue.storage.wal import has_active_wal
 
 
 class Replacement:
@@ -39,7 +39,7 @@ class Replacement:
         for key, value in meta.items():
             store.set_meta(key, value)
         store.close()
-        if wal_of(store.directory.database).exists():
+        if has_active_wal(store.directory.database):
             raise DiskFull(f"There is no space left for {store.where}: free some.")
         self.sync()
         with mapped_errors(store.where):

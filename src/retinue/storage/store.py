@@ -10,7 +10,8 @@ shell holds a read transaction open. The store runs the checkpoint itself becaus
 a failed sync would go unnoticed, and the only good copy would be overwritten next.
 
 A start writes nothing before it has verified everything, so damaged files stay as they were found. If only the newest
-commits are missing (`losses.py`), the node gets a new id, with no vote until it has caught up.
+commits are missing (`losses.py`), the node gets a new id, with no vote until it has caught up. An only member
+continues without them, if the rest is consistent (`rollback.py`).
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from retinue.storage.directory import (
     Database,
     DataDirectory,
     OpenReport,
+    Rollback,
     configure,
     connect_sqlite,
     damaged,
@@ -57,6 +59,7 @@ from retinue.storage.losses import LOST_COMMITS, Evidence
 from retinue.storage.manifest import RESERVED_META, Position, weigh
 from retinue.storage.migration import update_views
 from retinue.storage.reading import Head, StoredRows, check_structure, clean_marker, read_epochs, read_head
+from retinue.storage.rollback import can_continue_alone, check_rows, skip_missing_versions
 from retinue.storage.rows import (
     FORMAT,
     INSERT_ENTRY,
@@ -66,7 +69,7 @@ from retinue.storage.rows import (
 )
 from retinue.storage.space import STEP_BYTES, Space, enable_vacuum
 from retinue.storage.tables import COMMIT_BYTES, ROW_BYTES, Tables
-from retinue.storage.wal import connect_read_only, kept_wal, size_of, wal_of
+from retinue.storage.wal import connect_read_only, kept_wal, size_of, visible_close, wal_of
 from retinue.storage.watermark import WatermarkWriter, member_count
 
 log = logging.getLogger("retinue.storage")
@@ -84,7 +87,8 @@ class Store:
 
     `synchronous` is FULL, NORMAL or OFF; the last two lose commits at a power cut. `member` is the node's name, if it
     is known at start: the directory of another member is refused. `connect` opens the database; tests pass one that
-    limits its size or loses power. `min_format` is the format of a new database.
+    limits its size or loses power. `min_format` is the format of a new database. `starts_alone` is whether a blank node
+    would bootstrap a cluster without followers: only then may a deleted database be a reset.
 
     Methods are thread-safe. They raise a `StorageError`: `DataDirError` (unusable, locked, foreign), `StoreDamaged`,
     `DiskFull` (rolled back, may be retried) or `SyncFailed` (the node must stop; the store refuses all further writes).
@@ -112,6 +116,7 @@ class Store:
         member: str = "",
         connect: Connect = connect_sqlite,
         min_format: int = FORMAT,
+        starts_alone: bool = False,
     ) -> None:
         if synchronous not in SYNCHRONOUS:
             raise ValueError(f"synchronous is one of {', '.join(SYNCHRONOUS)}, not {synchronous!r}")
@@ -131,9 +136,10 @@ class Store:
         self._watermark = WatermarkWriter(data_dir, synchronous)
         self._has_filled_wal = False  # since the last pass of the scrub
         self._inodes: list[int] = []
+        self._rollback: Rollback | None = None
         with ExitStack() as on_error, self.reading():
             on_error.callback(self.directory.release)
-            evidence = Evidence(self.directory)
+            evidence = Evidence(self.directory, starts_alone=starts_alone)
             self._db = connect(self.where)
             on_error.callback(self._close_connections)
             self._open(evidence, member, min_format)
@@ -154,7 +160,7 @@ class Store:
                 f"{self.where} belongs to the member {head.hard.name}, and this node is {member}: choose the"
                 " directory of this node with the setting data_dir."
             )
-        self._lost_commits = not self._fresh and evidence.has_lost_commits(self._db, head)
+        self._judge(evidence, head)
         self._head, self._clean, self.meta = head, head.clean, dict(head.meta)
         hard = head.hard.after_lost_commits(uuid.uuid4().hex) if self._lost_commits else head.hard
         position = Position(max((each.serial for each in (evidence.mark, head.manifest) if each), default=0))
@@ -165,6 +171,25 @@ class Store:
             self._begin_writing(Tables.create)
         elif self._migrated_from is not None:
             self._migrate()
+        elif self._is_rolled_back:
+            check_structure(self._db, self.where)
+            self._check_clean_marker()
+            check_rows(self._db, head)
+            self._begin_writing()
+            self._clean = None
+
+    def _judge(self, evidence: Evidence, head: Head) -> None:
+        """Decide whether commits are missing, and whether the node continues without them or loses its vote."""
+        self._found_mark = evidence.last_mark
+        self._is_rolled_back, self._lost_commits = evidence.is_reset, False
+        if not self._fresh and evidence.has_lost_commits(self._db, head):
+            is_consistent = evidence.is_consistent(self._db, head)
+            self._is_rolled_back = is_consistent and can_continue_alone(self._db, head, evidence.last_mark)
+            self._lost_commits = not self._is_rolled_back
+
+    def _check_clean_marker(self) -> None:
+        if self._clean is not None and (marker := clean_marker(self._db)) != self._clean:
+            raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
 
     def _configure(self) -> None:
         configure(self._db, self.where, self._synchronous)
@@ -172,16 +197,21 @@ class Store:
         self._space = Space(self._db)
 
     def _begin_writing(self, prepare: Callable[[Tables], None] = lambda tables: None) -> None:
-        """Make the first commit of this process. It saves the new id of a node that has lost commits."""
+        """Make the first commit of this process. If commits are missing, it saves a new id or skips their versions."""
 
         def first_commit(tables: Tables) -> None:
             prepare(tables)
             update_views(self._db)
             tables.position = Position.after(self._db, tables.position.serial)
+            if self._is_rolled_back:
+                self._rollback = skip_missing_versions(tables, self._found_mark)
+                # Logged before the commit, after which no start would find the loss again.
+                log.warning("%s was rolled back. %s", self.where, self._rollback.summary)
             tables.mark_in_use()
 
         keeps_earlier_copy = self._head.hard.lost_commits and has_copy(self.directory.path)  # That may have more.
-        if self._lost_commits and not keeps_earlier_copy:
+        lacks_commits = self._lost_commits or self._is_rolled_back
+        if lacks_commits and not (keeps_earlier_copy or self._fresh):
             self._keep_copy()
         # The next commit then restarts the write-ahead log, so that no frames of a torn transaction remain after it.
         with self.reading():
@@ -190,14 +220,14 @@ class Store:
         self._transact(first_commit)
         self._is_writing = True
         self.directory.forget_last_process()
-        if self._lost_commits or self._head.manifest is None:
+        if lacks_commits or self._head.manifest is None:
             self._checkpoint(truncate=True)  # The new id and the first manifest must not depend on the log.
         self._inodes = self._read_inodes()
 
     def _keep_copy(self) -> None:
         """The first commit overwrites what is left of the lost ones. Only other members can make up for that."""
         try:
-            copy_files(self.directory, LOST_COMMITS)
+            copy_files(self.directory, LOST_COMMITS, blames_disk=self._lost_commits)
         except OSError as error:
             problem = f"{self.where} is damaged ({LOST_COMMITS}), and no copy of it can be kept ({error.strerror})"
             if member_count(self.tables.hard) == 1:
@@ -249,8 +279,8 @@ class Store:
             if (self._clean is None or self._lost_commits) and not (self._fresh or self._loaded):
                 check_structure(self._db, self.where)
             epochs = read_epochs(self._db, self.where)
-            if self._clean is not None and not self._loaded and (marker := clean_marker(self._db)) != self._clean:
-                raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
+            if not self._loaded:
+                self._check_clean_marker()
             rows = StoredRows(self._db, self.tables.hard)
         return Image(
             self.tables.hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered
@@ -277,7 +307,9 @@ class Store:
         self._loaded = True
         duration_ms = (time.perf_counter() - began_s) * 1000
         clean, lost = self._clean is not None, self._lost_commits
-        self.opened = OpenReport(self.where, self._fresh, clean, lost, rows.count, duration_ms, self._migrated_from)
+        self.opened = OpenReport(
+            self.where, self._fresh, clean, lost, rows.count, duration_ms, self._migrated_from, rollback=self._rollback
+        )
 
     def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
         """Read the entries from version `after + 1` to `upto`, stopping at the first gap or at about `max_bytes`.
@@ -515,6 +547,9 @@ class Store:
                 # Without the marker the next start checks more, which is appropriate after an error here.
                 with suppress(StorageError):
                     self._transact(Tables.mark_clean)
+                    position = self.tables.position
+                    self._watermark.describe(position.serial, self.tables.hard, is_closed=True)
+                    self._watermark.write(position.weight, position.last)
             self._close_connections()
             self.directory.release()
 
@@ -528,7 +563,8 @@ class Store:
             # After a failed sync, the WAL may be the only good copy. So leak this connection until the process exits.
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._db))
         elif self._is_writing and not self.damage:
-            self._db.close()
+            with visible_close(self.directory.database):
+                self._db.close()
         else:
             with kept_wal(self.directory.database):
                 self._db.close()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
+import stat
 import struct
 from collections import Counter
 from collections.abc import Iterator
@@ -66,6 +67,33 @@ def kept_wal(database: Path) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def visible_close(database: Path) -> Iterator[None]:
+    """Let a copy program that has copied the open database see all that closing it in this block changes.
+
+    Such a program copies no deletion, and SQLite would apply the old WAL to the new database. So an empty WAL stays.
+    And rsync skips a file of the same size that has changed within the same second, so the second must differ.
+    """
+    before = None
+    with suppress(OSError):
+        before = database.stat()
+    yield
+    if before is None:
+        return
+    with suppress(OSError):
+        wal_of(database).touch(stat.S_IMODE(before.st_mode), exist_ok=False)
+        os.chown(wal_of(database), before.st_uid, before.st_gid, follow_symlinks=False)  # SQLite does that for root.
+    with suppress(OSError):
+        if int(database.stat().st_mtime) == int(before.st_mtime):
+            os.utime(database, (before.st_atime, int(before.st_mtime) + 1))
+
+
+def has_active_wal(database: Path) -> bool:
+    """Whether a WAL has content or may be open, unlike the empty one that a clean stop leaves."""
+    wal = wal_of(database)
+    return size_of(wal) > 0 or (wal.exists() and database.with_name(f"{database.name}-shm").exists())
+
+
 def read_index(database: Path) -> WalIndex | None:
     """Read the WAL index; `None` if it is missing or damaged.
 
@@ -110,6 +138,7 @@ class RecoveredWal:
         self.salts, self.frames = "", 0
         self.has_later_commits = False
         """Whether two commits lie beyond that part. The first of them was synced, so it was not torn."""
+        self.has_bad_header = False
         if is_empty(database) or not size_of(wal_of(database)):
             return
         with closing(connect_read_only(database)) as db:
@@ -121,6 +150,7 @@ class RecoveredWal:
         frame_bytes = FRAME_HEADER_BYTES + page_bytes
         with wal_of(database).open("rb") as file:
             self.salts, self.frames = _salts_of(file.read(HEADER_BYTES)), index.frames
+            self.has_bad_header = not self.salts
             starts = range(HEADER_BYTES + self.frames * frame_bytes, os.fstat(file.fileno()).st_size - 16, frame_bytes)
             heads = (os.pread(file.fileno(), FRAME_HEADER_BYTES, start) for start in starts)
             commits = Counter(head[8:16].hex() for head in heads if any(head[4:8]))

@@ -9,6 +9,7 @@ into one sector, and each has a checksum.
 
 from __future__ import annotations
 
+import logging
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -20,8 +21,10 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import HardState
 from retinue.decoding import decodable
-from retinue.files import sync_directory
+from retinue.files import replace_file, sync_directory
 from retinue.platforms import boot_id, sync_descriptor, sync_path
+
+log = logging.getLogger("retinue.storage")
 
 WATERMARK_NAME = "watermark"
 SYNC_DELAY_S = 0.1
@@ -47,6 +50,8 @@ class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
     weight: int = 0
     last: int = 0
     """The highest version."""
+    is_closed: bool = False
+    """Whether the node has stopped cleanly. Earlier releases neither write nor read this."""
 
 
 def member_count(hard: HardState) -> int:
@@ -66,7 +71,7 @@ def read_watermark(data_dir: Path) -> Watermark | None:
 
 
 class WatermarkWriter:
-    """Keeps the watermark current. Failures are ignored: a stale watermark causes no false alarm."""
+    """Keeps the watermark current. Failures are only logged: a stale watermark causes no false alarm."""
 
     def __init__(self, data_dir: Path, synchronous: str) -> None:
         is_synced, self._syncs_creation = synchronous == "FULL", synchronous != "OFF"
@@ -77,17 +82,18 @@ class WatermarkWriter:
         self._file: int | None = None
         self._first_line = self._content = b""
         self._checksum = 0
+        self._has_warned = False
         self._may_skip_sync = not is_synced  # Also set while a sync is scheduled.
         self._syncer: ThreadPoolExecutor | None = None
         self._is_due = threading.Event()
 
-    def describe(self, serial: int, hard: HardState) -> None:
+    def describe(self, serial: int, hard: HardState, *, is_closed: bool = False) -> None:
         """Take note of a durable manifest, for the next `write`."""
         members = member_count(hard)
         mark = Watermark(
             serial, hard.cluster_id, hard.name, members, hard.promised, hard.trusted, self._boot, hard.lost_commits
         )
-        text = msgspec.json.encode(mark)
+        text = msgspec.json.encode(msgspec.structs.replace(mark, is_closed=is_closed))
         self._checksum = crc32(text)
         self._first_line = (b"%s %d" % (text, self._checksum)).ljust(_FIRST_LINE_BYTES - 1) + b"\n"
 
@@ -99,7 +105,8 @@ class WatermarkWriter:
                 self._create()
                 return
             os.pwrite(self._file, self._content, 0)
-        except OSError:
+        except OSError as error:
+            self._warn(error)
             return
         if not self._may_skip_sync:
             self._may_skip_sync = True
@@ -110,19 +117,36 @@ class WatermarkWriter:
             self._is_due.set()
 
     def _create(self) -> None:
-        self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
+        """Write the file in place, which keeps its owner and needs no space. If that is forbidden, replace it."""
+        try:
+            self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
+        except PermissionError:
+            replace_file(self._path, self._content)
+            self._file = os.open(self._path, os.O_WRONLY)
         os.pwrite(self._file, self._content, 0)
         os.ftruncate(self._file, len(self._content))
         if self._syncs_creation:
             sync_descriptor(self._file)
             sync_directory(self._path.parent)
+        self._has_warned = False
+
+    def _warn(self, error: OSError) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "%s cannot be written (%s), so a loss of the newest commits could go unnoticed: check the file and its"
+                " disk.",
+                *(self._path, error.strerror),
+            )
 
     def _sync_soon(self) -> None:
         self._is_due.wait(SYNC_DELAY_S)
         self._is_due.clear()
         self._may_skip_sync = False
-        with suppress(OSError):
+        try:
             sync_path(self._path)
+        except OSError as error:
+            self._warn(error)
 
     def repair(self) -> bool:
         """Write the file again if it differs from what was written. Returns whether that was needed and has worked."""
@@ -131,10 +155,12 @@ class WatermarkWriter:
             if is_ours and self._path.read_bytes() == self._content:
                 return False
         self.close()
-        with suppress(OSError):
+        try:
             self._create()
-            return True
-        return False
+        except OSError as error:
+            self._warn(error)
+            return False
+        return True
 
     def close(self) -> None:
         """Sync and close the file. The next `write` opens it again."""

@@ -20,8 +20,11 @@ def check_damage(survey: Survey) -> Iterator[Finding]:
             continue
         label, member = survey.label(name), name if name in listed else None
         if damage.state == "healed":
-            check = steps.do(name, "check its disk" + (f", then delete {damage.copy}" if damage.copy else ""))
-            problem = f"{label} had damaged files. {damage.message} A restart ends this warning."
+            what, action = "had damaged files", "check its disk"
+            if damage.first_missing_version is not None:
+                what, action = "may have lost acknowledged writes", "check that you expected this"
+            check = steps.do(name, action + (f", then delete {damage.copy}" if damage.copy else ""))
+            problem = f"{label} {what}. {damage.message} A restart ends this warning."
             yield Finding("warning", "damage", member, problem, [Cure([check, *steps.restart(name), *steps.wait()])])
         else:
             problem = f"{label} has damaged files. {damage.message}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from retinue.core.table import TableReplaced
@@ -16,7 +17,7 @@ from retinue.node.refusals import ACCEPT_LOSS
 from retinue.status import Damage
 from retinue.storage.copies import MAX_HEALINGS, has_copy, is_failing, last_damage
 from retinue.storage.damaged import DamagedStore
-from retinue.storage.directory import COPY_NAME, salvage_advice
+from retinue.storage.directory import COPY_NAME, Rollback, salvage_advice
 from retinue.storage.losses import LOST_COMMITS
 from retinue.storage.store import Store
 
@@ -62,7 +63,7 @@ class Healing:
         self._rewriting: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         opened = driver.store.opened
-        if opened.lost_commits:
+        if opened.lost_commits or opened.rollback is not None:
             self.note(opened.damage or LOST_COMMITS)
         elif driver.replica.lost_commits and (driver.settings.data_dir / COPY_NAME).exists():
             self.note(last_damage(driver.settings.data_dir) or LOST_COMMITS)
@@ -172,7 +173,9 @@ class Healing:
             return None
         driver, store, obstacle = self._driver, self._driver.store, self.obstacle
         data_dir = driver.settings.data_dir.absolute()
-        copy = data_dir / COPY_NAME
+        copy, name = data_dir / COPY_NAME, driver.directory.naming.name(driver.replica.name)
+        if store.opened.rollback is not None and self._found == 1:
+            return _rollback_report(name, data_dir, store.opened.rollback, is_reset=store.opened.fresh)
         if isinstance(store, DamagedStore):
             state = "waiting"
         elif self._rewriting is not None:
@@ -191,7 +194,6 @@ class Healing:
                 outlook += " Before you stop it, save the keys from its memory with `retinue backup FILE --stale`."
         elif is_set_aside:
             outlook += f" It keeps one copy of damaged files, in {copy}."
-        name = driver.directory.naming.name(driver.replica.name)
         return Damage(
             state=state,
             message=f"Node {name} has found its store in {data_dir} damaged ({self._what}). {outlook}",
@@ -201,3 +203,24 @@ class Healing:
             copy=str(copy) if is_set_aside or has_earlier_copy else None,
             found=self._found,
         )
+
+
+def _rollback_report(name: str, data_dir: Path, rollback: Rollback, *, is_reset: bool) -> Damage:
+    copy = data_dir / COPY_NAME
+    if is_reset:
+        finding = f"that its database in {data_dir} was deleted, and has started empty"
+        advice = "If that was not intended, restore a backup."
+    else:
+        finding = f"an earlier state of its store in {data_dir}, and serves that state"
+        advice = (
+            "That is expected if the directory was copied while in use, or if its database was put back. Otherwise "
+            f"check the disk, and {salvage_advice(copy)}."
+        )
+    return Damage(
+        state="healed",
+        message=f"Node {name} has found {finding}. {rollback.summary} New writes get higher versions. {advice}",
+        data_dir=str(data_dir),
+        copy=None if is_reset else str(copy),
+        first_missing_version=rollback.first,
+        last_missing_version=rollback.last,
+    )
