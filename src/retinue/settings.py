@@ -13,6 +13,7 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import ipaddress
+import os
 import re
 import socket
 import tomllib
@@ -79,7 +80,7 @@ RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 
-# Variables that are not node settings: those of the command, the image, the Compose file and the tests.
+# Variables that are not node settings: those of the command, a local cluster, the image, Compose and the tests.
 _OTHER_VARIABLES = (
     "TOKEN",
     "CLIENT_TOKEN_FILE",
@@ -93,6 +94,8 @@ _OTHER_VARIABLES = (
     "CONTAINER_SETUP",
     "IN_IMAGE",
     "ADDRESS_FILE",
+    "LOCAL_MEMBERS",
+    "PRIVATE_DIRECTORY",
 )
 _INJECTED_NAME = re.compile(r"_SERVICE_(HOST|PORT)|_PORT_[0-9]+_(TCP|UDP)|_ENV_|RETINUE_NAME$")
 
@@ -171,6 +174,10 @@ def _setting(
 ) -> Any:
     definition = Setting("", parse, help_text, unit, aliases, default, default_text, derive, ceiling)
     return field(default=default, metadata={"setting": definition})
+
+
+def _local_members() -> dict[str, str]:
+    return dict(re.findall(r"([^,=]+)=([^,]+)", os.environ.get(f"{PREFIX}LOCAL_MEMBERS", "")))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -467,6 +474,8 @@ class Settings:
 
     sources: Mapping[str, str] = field(default_factory=dict)
     """The flag or variable that each explicit setting came from."""
+    local_members: Mapping[str, str] = field(default_factory=_local_members)
+    """In a local cluster, the present URL of each node of the directory, by name. See `node/driver/moves.py`."""
     quorum_rule: str = ""
     """`majority` or `all` if `write_quorum` was given so; it then determines that number. See `quorum_for`."""
     warnings: list[str] = field(default_factory=list, init=False, compare=False)

@@ -121,7 +121,9 @@ class Directory:
         replica.log.names.adopt(replica.trusted_configuration.metadata)
         roster, peers = replica.trusted_configuration.roster, replica.membership.peers()
         self._require_protocol()
-        self.moves.poll()
+        if self.moves.pending:
+            self.moves.narrow(roster or self._given_locations())
+            self.moves.poll()
         if self._synced == (roster, peers, self.given, self.moves.pending):
             return
         self._synced = roster, peers, self.given, self.moves.pending
