@@ -37,6 +37,8 @@ NAMED_FOLLOWERS = {1: {"follower_id": "1"}, 2: {"follower_id": "2"}}
 
 T = TypeVar("T")
 Name = int | str
+Prepare = Callable[[Node], None] | None
+"""Gets a node before it starts."""
 
 
 Reply = Response
@@ -178,14 +180,16 @@ class Host:
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(WAIT_S)
 
-    def start(self, settings: Settings) -> Served:
-        served = self.run(self._start(settings))
+    def start(self, settings: Settings, prepare: Prepare = None) -> Served:
+        served = self.run(self._start(settings, prepare))
         self._served.append(served)
         return served
 
-    async def _start(self, settings: Settings) -> Served:
+    async def _start(self, settings: Settings, prepare: Prepare = None) -> Served:
         secret = b"" if settings.peer_secret_file is None else settings.peer_secret_file.read_bytes().strip()
         server = NodeServer(Node(settings, open_store(settings), secret))
+        if prepare:
+            prepare(server.node)
         try:
             await server.start(self.failures.append)
         except BaseException:
@@ -271,7 +275,7 @@ class Nodes:
     def secret_file(self, name: Name) -> Path:
         return self.directory(name) / "secret"
 
-    def start(self, *names: Name, **changes: Any) -> None:
+    def start(self, *names: Name, prepare: Prepare = None, **changes: Any) -> None:
         for name in names:
             given = {"followers": (self.url(1), self.url(2)), "write_quorum": 1} if name == 0 else {"role": "follower"}
             if self.folder:
@@ -283,7 +287,7 @@ class Nodes:
                     file.touch(0o600)
                     file.write_bytes(self.secret)
             given |= self.settings | self.own.get(name, {}) | changes
-            self.running[name] = self.host.start(Settings(port=self.ports[name], **given))
+            self.running[name] = self.host.start(Settings(port=self.ports[name], **given), prepare)
 
     def stop(self, *names: Name) -> None:
         """Stop these nodes in this order. By default all stop, the newest first."""

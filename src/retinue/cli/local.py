@@ -197,7 +197,8 @@ def _serve(parsed: argparse.Namespace) -> int:
         if parsed.config:
             raise SettingsError(f"--config is not allowed with --home: edit {home.settings_file}.")
         return serving.serve(home, flags)
-    return server.run(load_with_role(flags, os.environ, parsed.config))
+    settings = load_with_role(flags, os.environ, parsed.config)
+    return server.run(settings, prepare=lambda node: node.driver.bootstrap.enable())
 
 
 def _environment_has_settings() -> bool:

@@ -334,6 +334,10 @@ class DiskLow(msgspec.Struct, frozen=True):
     low: bool
 
 
+class ClusterFound(msgspec.Struct, frozen=True):
+    """A node of an existing cluster has called this blank node as a member. This may come before `Started`."""
+
+
 class ForeignMembers(msgspec.Struct, frozen=True):
     """The members that currently have no link to this node because they belong to another cluster."""
 
@@ -381,6 +385,7 @@ Event = (
     | MetadataRequested
     | Injected
     | DiskLow
+    | ClusterFound
     | ForeignMembers
     | ShutOut
     | Renounced

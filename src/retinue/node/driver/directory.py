@@ -142,10 +142,7 @@ class Directory:
         settings, roster = self._driver.settings, self._driver.replica.trusted_configuration.roster
         others = {each.url for name, each in roster.items() if name != self._driver.name}
         if roster and settings.followers and {member.http_url for member in members_of(settings)[1:]} != others:
-            log.warning(
-                "The setting followers is ignored, because the members have changed. Correct it, or start this node "
-                "with role=follower: with an empty data directory it could bootstrap a second cluster."
-            )
+            log.warning("The setting followers is ignored, because the members have changed: see `retinue member`.")
 
     # --- handshakes; each returns a refusal, or "" ---
 

@@ -67,6 +67,7 @@ from retinue.links.network import LinkConditions, Network, NetworkPatch, fixed_d
 from retinue.links.peers import Peers
 from retinue.node.driver.addresses import identity_of, members_at_start
 from retinue.node.driver.announcer import Announcer
+from retinue.node.driver.bootstrap import BootstrapGuard
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.conflicts import ClusterConflicts
 from retinue.node.driver.directory import Directory
@@ -124,6 +125,7 @@ class Driver:
         self.features = Features(self)
         self.conflicts = ClusterConflicts(self)
         self.exclusion = Exclusion(self)
+        self.bootstrap = BootstrapGuard(self)
         self.waiting = Requests()
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms, StepLimits(settings))
         self.executor.pop_receipts.hold_ms = settings.pop_receipt_ms
@@ -183,6 +185,7 @@ class Driver:
         self._commits.start()
         await self.exclusion.start()
         await self._listen()
+        await self.bootstrap.listen()
         self.pace()
         self.post(Started(self.settings.role == "leader", cluster_id, self._wanted_quorum))
         self._run()
@@ -202,6 +205,7 @@ class Driver:
         self.ticker.stop()
         self.tasks.stop()
         await self.exclusion.stop()
+        await self.bootstrap.stop()
         await self._commits.stop()
         await self.peers.stop()
         self.waiting.close()
@@ -543,6 +547,7 @@ class Driver:
         self.leaders.poll()
         self.conflicts.poll()
         self.exclusion.poll()
+        self.bootstrap.poll()
         self.healing.poll()
         self.announcer.tick()
         now_s = clock.node_s()

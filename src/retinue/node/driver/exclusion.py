@@ -184,14 +184,14 @@ class Exclusion:
             return None
         return replica.send_snapshot(caller.name, replica.promised, replica.epochs.get(replica.promised, 0))
 
-    def _has_leader(self) -> bool:
+    def has_leader(self) -> bool:
         """Whether another node leads and is linked to this one, which is therefore the member at its address."""
         leader = self._replica.heard_leader
         return leader is not None and self._driver.peers.is_dialed_by(leader)
 
     def _inquire(self) -> None:
         replica, members = self._replica, self._driver.members
-        if not replica.cluster_id or self.verdict or self._has_leader():
+        if not replica.cluster_id or self.verdict or self.has_leader():
             return
         if replica.leadership is not None:
             missing = replica.leadership.reach.missing
@@ -229,7 +229,7 @@ class Exclusion:
         is_own = is_own or (may_be_own and occupant is None)
         if occupant is not None and (verdict := judge(replica, occupant)):
             self._shut_out(verdict, occupant.authority)
-        elif not is_own and not self._has_leader():
+        elif not is_own and not self.has_leader():
             # Without a link to them, the disk that has replaced this one may be the only one to know.
             is_later = occupant is not None and occupant.configured > other.configured
             other = occupant if occupant is not None and is_later else other
@@ -242,17 +242,20 @@ class Exclusion:
         """Consider an authenticated dialer. Returns a refusal, or ""."""
         self._consider(Standing(hello.name, hello.node_id, hello.cluster_id), "")
         is_ended = self.verdict is not None and self.verdict.ends_cluster
-        return self.message or "" if is_ended and hello.cluster_id in ("", self._replica.cluster_id) else ""
+        if is_ended and hello.cluster_id in ("", self._replica.cluster_id):
+            return self.message or ""
+        return self._driver.bootstrap.on_hello(hello)
 
     def _consider(self, other: Standing, called: str) -> None:
         replica = self._replica
+        self._driver.bootstrap.on_inquiry(other, called)
         if verdict := judge(replica, other, called):
             address = other.original or other.addresses.get(other.name, "")
             self._shut_out(verdict, other.authority, address, other.configured)
         elif other.cluster_id == replica.cluster_id and not self.verdict:
             if was_rolled_back(replica, other):
                 self._renounce()
-            if not self._has_leader() and other.name != replica.name:
+            if not self.has_leader() and other.name != replica.name:
                 self._check_address(other)
 
     def _renounce(self) -> None:
@@ -273,7 +276,7 @@ class Exclusion:
     def _is_readmitted(self, record: VerdictRecord) -> bool:
         replica = self._replica
         is_admitted = replica.may_vote and replica.log.configuration_version > record.configured
-        return is_admitted and record.verdict in (Verdict.CLONE, Verdict.REPLACED) and self._has_leader()
+        return is_admitted and record.verdict in (Verdict.CLONE, Verdict.REPLACED) and self.has_leader()
 
     def _apply(self, record: VerdictRecord | None) -> None:
         self._record, self.verdict = record, None if record is None else record.verdict
