@@ -73,6 +73,16 @@ def test_members_leave_down_to_the_last(machines, monkeypatch) -> None:
     assert Path(leave(machines, "b", "--force")["aside"], "secret").exists()
 
 
+def test_a_cluster_that_goes_on_removes_a_machine_by_the_advice_of_a_forced_leave(machines) -> None:
+    machines.create("a", "init")
+    for name in "bc":
+        machines.create(name, "join", machines.invite("a"))
+    advice = " ".join(machines.run("c", "leave", "--force", "--yes").split())
+    assert "none needs to be if you give up the whole cluster" in advice
+    machines.run("a", *advice.split("`")[1].replace("NAME", "c").split()[1:])
+    assert machines.members("a")[0] == ["a", "b"]
+
+
 def test_a_home_that_cannot_be_renamed_is_emptied_also_after_an_interruption(machines, tmp_path) -> None:
     home, disk = machines.home("a").path, tmp_path / "disk"
     (disk / "lost+found").mkdir(parents=True)

@@ -74,7 +74,10 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
     clean_up = f"Stop the node, and set {home.path} aside?"
     if parsed.force:
         output.confirm(f"No member is removed. {clean_up}", yes=parsed.yes)
-        return False, "No member was removed: if the cluster lists this one, run `retinue member remove` on another."
+        return False, (
+            "No member was removed, and none needs to be if you give up the whole cluster, as for a restore. If the "
+            "cluster goes on and still lists this machine, run `retinue member remove NAME` on another member."
+        )
     name = home.identity().name
     if home.identity().is_joining and not home.data_dir.exists():
         output.confirm(f"{name} has not finished joining. {clean_up}", yes=parsed.yes)
