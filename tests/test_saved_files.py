@@ -136,3 +136,11 @@ def test_three_gigabytes_are_refused_with_one_of_memory(file, case):
         )
     assert done.returncode
     assert reason in " ".join(done.stderr.split())
+
+
+@pytest.mark.parametrize(("encoding", "warnings"), [("utf-8", 0), ("utf-8-sig", 1), ("utf-16", 1)])
+def test_a_byte_order_mark_stays_in_a_peer_secret_with_one_warning(tmp_path, caplog, encoding, warnings):
+    file = tmp_path / "secret"
+    file.write_text("s" * 40, encoding=encoding)
+    assert tokens.read_secret(file) == tokens.read_secret(file) == file.read_bytes()
+    assert caplog.text.count("byte order mark") == warnings

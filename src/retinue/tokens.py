@@ -15,10 +15,11 @@ import os
 import re
 import secrets
 import stat
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 
 from retinue import clock
@@ -200,7 +201,19 @@ def read_secret(file: Path) -> bytes:
         raise SettingsError(f"peer_secret_file={file} cannot be read: {_why_unreadable(error)}.") from None
     if len(secret) < MIN_SECRET_BYTES:
         raise SettingsError(f"peer_secret_file={file} holds fewer than {MIN_SECRET_BYTES} bytes: use a longer secret.")
+    if secret.startswith((BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE)):
+        _warn_once_of_byte_order_mark(file)
     return secret
+
+
+@cache
+def _warn_once_of_byte_order_mark(file: Path) -> None:
+    """The mark stays in the secret, because the operator token and the CA of existing clusters follow from it."""
+    log.warning(
+        "peer_secret_file=%s begins with a byte order mark, which is part of the secret. The same text without the "
+        "mark is another secret, so give all nodes exact copies of one file.",
+        file,
+    )
 
 
 def operator_token(secret: bytes) -> str:
