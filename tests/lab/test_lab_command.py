@@ -239,6 +239,7 @@ def test_without_its_packages_the_lab_explains_how_to_install_them(tmp_path: Pat
     refused = call("lab", "quorum", "--simulated")
     assert (refused.returncode, refused.stdout, refused.stderr.count("\n")) == (2, "", 1)
     assert "pip install '.[lab]'" in refused.stderr
+    assert "run.sh" not in refused.stderr  # A wheel has none.
 
 
 def endless_run(cluster: Cluster, out: Path) -> subprocess.Popen[str]:

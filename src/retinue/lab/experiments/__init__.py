@@ -28,7 +28,7 @@ EXPERIMENTS = {
 """Help text by experiment. The module `quorum` defines the class `Quorum`, and so on."""
 
 PACKAGES = {
-    "lab": ("contourpy", "hiredis", "jinja2", "matplotlib", "numpy", "scipy"),
+    "lab": ("contourpy", "hiredis", "jinja2", "matplotlib", "numpy", "scipy", "yaml"),
     "lab,engines": ("psycopg", "rattler"),
 }
 """The packages installed by each extra."""
@@ -60,7 +60,7 @@ def packages_missing(error: ModuleNotFoundError) -> Exception:
     for extras, packages in PACKAGES.items():
         if package in packages:
             return PackagesMissing(
-                f"The lab needs the package {package}: run it as ./run.sh retinue lab, or install it from the "
-                f"checkout with pip install '.[{extras}]'."
+                f"This subcommand needs the optional package {package}: run pip install '.[{extras}]' in a checkout, "
+                f"or pip install 'WHEEL[{extras}]' with the path of retinue's wheel."
             )
     return error
