@@ -152,6 +152,8 @@ def test_a_trial_restore_does_not_end_the_backups_of_the_home(machines, plain, m
             trial.setenv("DATA_DIR", ".retinue")
             assert "about the local cluster" in plain("put", "k", "v")
         machines.run("retinue", "get", "k", code=3)
+        assert "Stopped leader" in plain("stop")
+        assert "Started leader" in plain("restart")
     finally:
         plain("stop", "--data-dir", ".retinue")
     assert [each["role"] for each in json.loads(plain("nodes", "--json"))["nodes"]] == ["none"]
