@@ -227,6 +227,13 @@ class Misdirected(RetinueError):
     title = "Wrong host"
 
 
+class OtherDirectory(Misdirected):
+    """The `Retinue-Directory` header does not name the directory of this node's local cluster."""
+
+    title = "Node of another directory"
+    outcome = NOT_WRITTEN
+
+
 class RequestIdReused(InvalidValue):
     """The idempotency key was already used for a different request."""
 

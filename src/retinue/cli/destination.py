@@ -15,7 +15,7 @@ from retinue.cli import output, precedence
 from retinue.client.blocking import Client, call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
 from retinue.client.exchange import parse_address
-from retinue.client.trust import CONNECT_TO
+from retinue.client.trust import CONNECT_TO, PROCESS_DIRECTORIES
 from retinue.cluster.lookup import (
     DEFAULT_DATA_DIR,
     DEFAULT_URL,
@@ -83,6 +83,8 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
         if may_stand_in and (others := other_default_members()):
             output.note(f"The node at {DEFAULT_URL} does not respond, so this goes to {others[0]} of the same cluster.")
             return ChosenCluster(others)
+    if cluster is not None:
+        PROCESS_DIRECTORIES.update(cluster.health.directories)
     urls, token = addresses(text, os.environ), tokens.from_environment()
     if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
         return replace(of_home(home, token), urls=urls)
@@ -136,6 +138,7 @@ def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
         yield
     finally:
         CONNECT_TO.clear()
+        PROCESS_DIRECTORIES.clear()
         for name, value in before.items():
             if value is None:
                 del os.environ[name]

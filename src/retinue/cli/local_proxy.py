@@ -21,6 +21,7 @@ import psutil
 
 from retinue.cli import output
 from retinue.cli.destination import ChosenCluster
+from retinue.client.trust import PROCESS_DIRECTORIES
 from retinue.cluster import processes
 from retinue.cluster.holders import is_held
 from retinue.cluster.local import Cluster
@@ -41,6 +42,7 @@ def _run(data_dir: Path, port: int | None = None, parent: int = 0) -> None:
     if port is None and (previous := PROXY.read(data_dir)) and taken_port(HOST, [previous.port]) is None:
         port = previous.port
     log_to_stderr("info")
+    PROCESS_DIRECTORIES.update(cluster.health.directories)
     on_url = partial(_record, data_dir, has_ended)
     # Only a temporary cluster has a parent, and only that is reset.
     run(partial(_access, cluster), HOST, port, on_url, is_insecure=False, outlasts_resets=bool(parent))

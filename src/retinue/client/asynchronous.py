@@ -26,7 +26,7 @@ from retinue.client.locks import DEFAULT_TTL_S, AsyncLock, finish_releases
 from retinue.client.loops import PerLoop
 from retinue.client.pool import AsyncEventStream, Pools
 from retinue.client.router import KeyValue, Listing, Steps, WriteOptions, WriteReceipt
-from retinue.client.trust import Ca, Trust
+from retinue.client.trust import Ca, Directories, Trust
 from retinue.client.wakeup import Wakeup
 from retinue.client.watching import ClientClosed, KeyChange, Watching
 from retinue.errors import SettingsError
@@ -54,8 +54,9 @@ class AsyncClient:
         retry: bool = True,
         db: int = 0,
         max_in_flight: int = DEFAULT_MAX_IN_FLIGHT,
+        _directories: Directories | None = None,
     ) -> None:
-        to = destination(nodes, token, ca)
+        to = destination(nodes, token, ca, _directories)
         token, limit = checked(to.token), whole_number(max_in_flight, "max_in_flight")
         if limit < 1:
             raise SettingsError(f"max_in_flight must be 1 or more, not {limit}.")

@@ -27,7 +27,7 @@ from retinue.client.exchange import (
 from retinue.client.lease import LockStep, LockSteps, Pause, Read
 from retinue.client.locks import DEFAULT_TTL_S, Lock
 from retinue.client.router import DEFAULT_TIMEOUT_S, KeyValue, Listing, WriteOptions, WriteReceipt
-from retinue.client.trust import Ca, Trust
+from retinue.client.trust import Ca, Directories, Trust
 from retinue.client.wakeup import Wakeup
 from retinue.client.watching import ClientClosed, KeyChange, Watching
 
@@ -67,8 +67,9 @@ class Client:
         timeout_s: float = DEFAULT_TIMEOUT_S,
         retry: bool = True,
         db: int = 0,
+        _directories: Directories | None = None,
     ) -> None:
-        to = destination(nodes, token, ca)
+        to = destination(nodes, token, ca, _directories)
         self._router = router_for(db)(
             to.nodes, has_token=bool(to.token), timeout_s=timeout_s, retry=retry, has_cluster_ca=to.has_cluster_ca
         )
@@ -255,6 +256,7 @@ def call(
     token: str = "",
     ca: Ca = None,
     timeout_s: float = DEFAULT_TIMEOUT_S,
+    _directories: Directories | None = None,
 ) -> Response:
     """Send one request to one server, without retries, and return the response, whatever its status.
 
@@ -271,7 +273,7 @@ def call(
         headers={**content_type, **given},
         timeout_s=timeout_s,
     )
-    connections = Connections(token, Trust(ca))
+    connections = Connections(token, Trust(ca, _directories))
     try:
         return connections.send(request)
     except (NotSent, ResponseLost) as failure:

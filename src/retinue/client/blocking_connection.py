@@ -6,7 +6,15 @@ import math
 import select
 import socket
 
-from retinue.client.exchange import CHUNK_BYTES, Request, Response, ResponseLost, reason_of, upload_failure
+from retinue.client.exchange import (
+    CHUNK_BYTES,
+    Request,
+    Response,
+    ResponseLost,
+    check_directory,
+    reason_of,
+    upload_failure,
+)
 from retinue.client.interruptions import is_interruption, reraise_interruption, suppress_own
 from retinue.client.wire import ResponseParser, encode_head
 
@@ -45,6 +53,8 @@ class BlockingConnection:
                     response = parser.feed(data)
                 elif (response := parser.feed_eof()) is None:
                     raise ResponseLost("connection closed without a response")
+            if response.status == 421:
+                check_directory(response)
         except BaseException as error:
             sock.close()
             if isinstance(error, OSError) and not is_interruption(error):

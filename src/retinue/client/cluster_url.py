@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl, quote, unquote
 from retinue import tokens
 from retinue.client.arguments import access_token, addresses
 from retinue.client.exchange import parse_address
-from retinue.client.trust import Ca, Trust
+from retinue.client.trust import Ca, Directories, Trust
 from retinue.errors import SettingsError
 from retinue.parsing import unquoted
 from retinue.tls.identity import parse_hashes
@@ -76,7 +76,9 @@ class Destination:
     """Whether every server that passes verification is a node, and so may get the token."""
 
 
-def destination(nodes: str | Iterable[str] | None, token: object, ca: Ca) -> Destination:
+def destination(
+    nodes: str | Iterable[str] | None, token: object, ca: Ca, directories: Directories | None = None
+) -> Destination:
     """Resolve a client's arguments. They take precedence over the URL, and that over the environment.
 
     Raises `SettingsError`.
@@ -91,7 +93,7 @@ def destination(nodes: str | Iterable[str] | None, token: object, ca: Ca) -> Des
     if isinstance(nodes, str) and is_cluster_url(nodes):
         url = parse_cluster_url(nodes)
         nodes, token, ca = url.nodes, token or url.token, ca or ",".join(url.hashes) or ca
-    named, trust = addresses(nodes), Trust(ca)
+    named, trust = addresses(nodes), Trust(ca, directories)
     if ca and (plain := next((address for address in named if not address.tls), None)):
         raise SettingsError(f"ca is given, but {plain.url} would not be encrypted: write https:// before each address.")
     has_cluster_ca = any(address.tls for address in named) and trust.is_cluster_ca

@@ -12,7 +12,15 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from retinue.client.interruptions import reraise_interruption
-from retinue.errors import BadRequest, QuorumTimeout, RetinueError, SettingsError, Unreachable, from_problem
+from retinue.errors import (
+    BadRequest,
+    OtherDirectory,
+    QuorumTimeout,
+    RetinueError,
+    SettingsError,
+    Unreachable,
+    from_problem,
+)
 from retinue.redaction import redact_url
 
 IDLE_LIMIT_S = 1.0
@@ -25,6 +33,8 @@ UPLOAD_BYTES = 4 << 20
 """A larger body is sent in chunks, until the server responds: it may refuse the request, and close the connection."""
 
 CHUNK_BYTES = 65_536
+
+OTHER_DIRECTORY = "a node of another directory has this port"
 
 JSON = "application/json"
 EVENTS = "text/event-stream"
@@ -175,6 +185,12 @@ class Response(msgspec.Struct, frozen=True):
         if not (self.body.lstrip().startswith(b"{") or self.is_stream):
             raise RetinueError(f"This is not a retinue node: it returned status {self.status} without a JSON object.")
         return self
+
+
+def check_directory(response: Response) -> None:
+    """Raise `NotSent` if a node of another directory has refused the request: the wanted node is down."""
+    if response.json_object.get("type") == OtherDirectory.problem_type():
+        raise NotSent(OTHER_DIRECTORY, "start the cluster of the wanted directory, and use its present addresses")
 
 
 def is_visible(text: str) -> bool:

@@ -27,6 +27,7 @@ from retinue.client.exchange import (
     Request,
     Response,
     ResponseLost,
+    check_directory,
     encoded,
     parse_address,
     reason_of,
@@ -36,7 +37,7 @@ from retinue.client.interruptions import is_interruption, reraise_interruption
 from retinue.client.trust import Trust, dialed_host
 from retinue.client.wakeup import wait_for_event
 from retinue.client.watching import SILENCE_S
-from retinue.client.wire import ResponseParser, encode_head, host_header
+from retinue.client.wire import ResponseParser, encode_head
 from retinue.clock import now_s
 from retinue.tokens import checked
 
@@ -66,7 +67,7 @@ class ServerConnection(asyncio.Protocol):
         self._limit_bytes = limit_bytes or RESPONSE_LIMIT_BYTES
         self._trust = trust or Trust("")
         self.used_s = 0.0
-        self._headers = {**host_header(address), **(headers or {})}
+        self._headers = {**self._trust.headers(address), **(headers or {})}
         self._transport: asyncio.Transport | None = None
         self._response: asyncio.Future[Response] | None = None
         self._parser: ResponseParser
@@ -90,6 +91,8 @@ class ServerConnection(asyncio.Protocol):
         try:
             transport = await self._connect(request.timeout_s)
             response = await self._exchange(transport, request)
+            if response.status == 421:
+                check_directory(response)
             keep = (self._parser.keeps_alive and not request.is_upload) or self._parser.is_streaming
         finally:
             if not keep:

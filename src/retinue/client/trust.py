@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
+from types import MappingProxyType
 
 from retinue.client.blocking_connection import BlockingConnection
 from retinue.client.exchange import Address, NotSent, Request, ResponseLost, reason_of, tls_context
@@ -26,6 +27,12 @@ Ca = str | os.PathLike[str] | None
 CONNECT_TO: dict[tuple[str, int], str] = {}
 """For a host and port, the host that this process connects to instead, like curl's `--connect-to`."""
 
+Directories = Mapping[Address, str]
+"""For each address of a local cluster, the id of the directory to which the node there must belong."""
+
+PROCESS_DIRECTORIES: dict[Address, str] = {}
+"""The `Directories` of all clients in the process of a subcommand or a proxy."""
+
 _NAME_MISMATCH = (62, 64)  # OpenSSL's codes for a wrong host name and a wrong address
 _OUTSIDE_VALIDITY = (9, 10)
 _UNKNOWN_ISSUER = (2, 7, 18, 19, 20, 21)
@@ -39,7 +46,10 @@ class Trust:
     Nothing is loaded before it is needed; then an unusable `ca` raises `SettingsError`.
     """
 
-    def __init__(self, ca: Ca = None) -> None:
+    directories: Directories = MappingProxyType({})  # A client that an earlier release has pickled has none.
+
+    def __init__(self, ca: Ca = None, directories: Directories | None = None) -> None:
+        self.directories = dict(directories or {})
         self._name = "RETINUE_CA" if ca is None else "ca"
         if ca is None:
             ca = unquoted(os.environ.get("RETINUE_CA", ""))
@@ -72,6 +82,11 @@ class Trust:
     def certificates(self) -> str:
         """The PEM text of the CAs, once `context` has loaded them; empty for those of the system."""
         return "".join(self._fetched.values()) if self._hashes else self._source
+
+    def headers(self, address: Address) -> dict[str, str]:
+        """The headers by which a server recognises that it is not the wanted one."""
+        directory = self.directories.get(address) or PROCESS_DIRECTORIES.get(address)
+        return host_header(address) | ({"Retinue-Directory": directory} if directory else {})
 
     def server_name(self, address: Address) -> str:
         """The name that the certificate of this server must have."""
@@ -142,7 +157,7 @@ def connect(address: Address, trust: Trust, timeout_s: float) -> BlockingConnect
     """Open a blocking connection; with TLS, to a verified server. Raises `NotSent`."""
     try:
         context, name = (trust.context(address, timeout_s), trust.server_name(address)) if address.tls else (None, "")
-        return BlockingConnection(_open(address, timeout_s, context, name), host_header(address))
+        return BlockingConnection(_open(address, timeout_s, context, name), trust.headers(address))
     except (OSError, UnicodeError) as error:
         reraise_interruption(error)
         raise trust.failure(error) from None

@@ -11,7 +11,8 @@ import msgspec
 
 from retinue import tokens
 from retinue.client.blocking import call
-from retinue.client.exchange import Response
+from retinue.client.exchange import Response, parse_address
+from retinue.client.trust import Directories
 from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline, blocking_damage
 from retinue.cluster.supervisor import Supervisor
@@ -61,11 +62,18 @@ class Health:
 
     @property
     def credentials(self) -> dict[str, Any]:
-        """The token and the CA for a client of these nodes."""
-        supervisor = self._supervisor
+        """The token, the CA and the directory for a client of these nodes."""
+        supervisor, directories = self._supervisor, {"_directories": self.directories}
         if self.uses_own_credentials:
-            return {"token": supervisor.admin_token, "ca": supervisor.ca_file or ""}
-        return {"token": supervisor.token or tokens.from_environment(), "ca": supervisor.ca_file}
+            return {"token": supervisor.admin_token, "ca": supervisor.ca_file or "", **directories}
+        return {"token": supervisor.token or tokens.from_environment(), "ca": supervisor.ca_file, **directories}
+
+    @property
+    def directories(self) -> Directories:
+        """The directory's id for each address of its nodes. A leader on all addresses advertises the host name."""
+        supervisor = self._supervisor
+        urls = [*map(supervisor.url, supervisor.names), supervisor.leader_settings.advertise_url]
+        return dict.fromkeys(map(parse_address, urls), supervisor.directory_id)
 
     def leader(self) -> str | None:
         """The name of a healthy node that reports the role of leader; `None` if there is none."""

@@ -20,7 +20,7 @@ from retinue.cluster.ports import taken_port
 from retinue.cluster.state import ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, SettingsError
-from retinue.files import make_directory, replace_file
+from retinue.files import directory_id, make_directory, replace_file
 from retinue.parsing import switch
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, join_address, names_of
 from retinue.tls.credentials import Credentials
@@ -96,6 +96,11 @@ class Supervisor:
     def names(self) -> tuple[str, ...]:
         """The names of the nodes."""
         return tuple(self.port_by_name)
+
+    @property
+    def directory_id(self) -> str:
+        """The id of the directory whose nodes these are."""
+        return directory_id(self.data_dir)
 
     def display_name(self, name: str) -> str:
         """The operator's name for a node, or else the cluster's."""

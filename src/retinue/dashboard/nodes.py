@@ -53,6 +53,7 @@ class PolledNodes:
         self._cluster = cluster
         """The nodes' processes, if they run on this machine."""
         self._nodes = [PolledNode(name, url) for name, url in urls.items()]
+        self._follow_members()
 
     def __iter__(self) -> Iterator[PolledNode]:
         return iter(self._nodes)
@@ -104,6 +105,8 @@ class PolledNodes:
         if (cluster := self._cluster) is not None:
             with suppress(ClusterError):
                 cluster.reload()
+            trust = self._pools.trust
+            trust.directories = {**cluster.health.directories, **trust.directories}
             nodes = (PolledNode(name, cluster.url(name)) for name in cluster.names)
             known = {(node.name, node.url): node for node in self}
             self._nodes = [known.get((node.name, node.url), node) for node in nodes]

@@ -7,10 +7,12 @@ checks deny by default.
 from __future__ import annotations
 
 import hmac
+from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from retinue.errors import BadRequest, Forbidden, Misdirected, Unauthorized
+from retinue.errors import BadRequest, Forbidden, Misdirected, OtherDirectory, Unauthorized
+from retinue.files import directory_id
 from retinue.settings import is_ip_address
 from retinue.tls.credentials import Credentials
 from retinue.tokens import Authenticator, Role, read_secret
@@ -32,9 +34,20 @@ class Guard:
         self._credentials = None if secret_file is None else credentials or Credentials(read_secret(secret_file))
         self._tokens = Authenticator(settings.token_file, self._secrets) if settings.needs_token else None
         self._names = _LOOPBACK_NAMES | {name.lower() for name in settings.own_hosts}
+        self._directory = b""
+        with suppress(OSError):  # A node without a disk may run where it can read no directory.
+            self._directory = directory_id(settings.data_dir.absolute().parent).encode()
 
     def _secrets(self) -> tuple[bytes, ...]:
         return () if self._credentials is None else self._credentials.trusted
+
+    def check_directory(self, wanted: bytes) -> None:
+        """Refuse a request for the local cluster of another directory, which may have had this port before."""
+        if wanted.strip() != self._directory:
+            raise OtherDirectory(
+                "This node belongs to another directory than Retinue-Directory names: start the cluster of that "
+                "directory, and use its present addresses."
+            )
 
     def check_host(self, request: NodeRequest) -> None:
         """Refuse a request whose `Host` is not a name of this node (DNS rebinding).

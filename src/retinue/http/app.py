@@ -157,6 +157,8 @@ class HttpApp:
 
     def _admit(self, request: NodeRequest) -> HttpRoute | None:
         """Route and check a request. Return `None` for an `OPTIONS` request that has no handler."""
+        if b"retinue-directory" in request.headers:
+            self.guard.check_directory(request.headers[b"retinue-directory"])
         methods = self._methods.get(request.path_prefix)
         if methods is None:
             raise NotFound("No such path: /openapi.json lists the routes.")

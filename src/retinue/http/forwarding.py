@@ -43,7 +43,14 @@ _OF_ONE_HOP = frozenset(
     {"connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
 )
 # This node has handled these. The leader has another name, so it would take the origin for a foreign one.
-_NOT_IN_REQUEST = _OF_ONE_HOP | {"expect", "host", "origin", "proxy-authorization", "retinue-forward"}
+_NOT_IN_REQUEST = _OF_ONE_HOP | {
+    "expect",
+    "host",
+    "origin",
+    "proxy-authorization",
+    "retinue-forward",
+    "retinue-directory",
+}
 # This node adds its own.
 _NOT_IN_RESPONSE = _OF_ONE_HOP | {"cache-control", "date", "retinue-cluster", "x-content-type-options"}
 

@@ -56,7 +56,7 @@ _STATUS_DESCRIPTIONS = {
     412: "The condition failed; nothing was written",
     413: "Too large; nothing was written",
     415: "Unsupported media type or encoding",
-    421: "The Host header does not name this node",
+    421: "The Host or Retinue-Directory header does not name this node",
     422: "Invalid value; nothing was written",
     429: "Overloaded; nothing was written",
     431: "Headers too large",

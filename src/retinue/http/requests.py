@@ -49,7 +49,7 @@ _QUOTED_STRING = re.compile(r'"((?:[^"\\]|\\["\\])+)"')
 # If one of these came twice, a proxy and this node could each use a different value.
 _SINGLE_HEADERS = frozenset(
     b"host origin authorization content-type content-length content-encoding idempotency-key if-match "
-    b"sec-fetch-site retinue-cluster".split()
+    b"sec-fetch-site retinue-cluster retinue-directory".split()
 )
 
 

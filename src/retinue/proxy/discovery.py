@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from retinue import clock
 from retinue.client.asynchronous import AsyncClient
-from retinue.client.exchange import NotSent, parse_address
+from retinue.client.exchange import OTHER_DIRECTORY, NotSent, parse_address
 from retinue.client.trust import Trust, dialed_host
 from retinue.errors import RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.settings import START_GRACE_S
@@ -79,7 +79,7 @@ class _Node:
 class Discovery:
     """Follows the leader and the members. `on_leader` is called for each new leadership.
 
-    `find_access` is called again when a node refuses the token, which may have been replaced in its file. With
+    `find_access` is called again when a node refuses the token or the directory, which may have been replaced. With
     `needs_tokens`, a leader that serves clients without a token is a `SettingsError`.
     """
 
@@ -168,7 +168,7 @@ class Discovery:
             self._heard_s = 0.0
         if not self._may_be_alias(url, node):
             self._log_failure(url, node, error)
-        if is_refused and clock.node_s() > self._access_found_s + IDLE_POLL_S:
+        if (is_refused or OTHER_DIRECTORY in str(error)) and clock.node_s() > self._access_found_s + IDLE_POLL_S:
             self._access_found_s = clock.node_s()
             with suppress(RetinueError):
                 self._access = self._find_access()
