@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import AbstractContextManager
+from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -100,6 +101,12 @@ async def streamed(request: NodeRequest, chunks: AsyncIterator[bytes], media_typ
         request.hold(len(chunk))
         buffered.append(chunk)
     return Response(b"".join(buffered), media_type=media_type)
+
+
+def last_response(error: RetinueError) -> bytes:
+    """The complete response that refuses a connection."""
+    response, first = problem(error), f"HTTP/1.1 {error.status} {HTTPStatus(error.status).phrase}".encode()
+    return b"\r\n".join((first, *map(b": ".join, response.raw_headers), b"connection: close", b"", response.body))
 
 
 def problem(error: RetinueError, write: Mapping[str, object] | None = None) -> Response:

@@ -9,15 +9,17 @@ import os
 import socket
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import uvicorn
 
-from retinue.errors import SettingsError
+from retinue.errors import NOT_WRITTEN, Forbidden, SettingsError
 from retinue.http.app import HttpApp
 from retinue.http.connection import HttpConnection
+from retinue.http.responses import last_response
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.http.tls import plain_text_refusal
+from retinue.local_users import REFUSAL, guarded
 from retinue.settings import join_address
 from retinue.tls.layer import TlsPort
 
@@ -163,14 +165,8 @@ class HttpServer:
 
 def _protocol_factory(credentials: Credentials) -> Callable[..., asyncio.Protocol]:
     """What creates the protocol of a connection, in uvicorn's accept loop and in ours."""
-    if not credentials.tls:
-        return HttpConnection
-    port = TlsPort(credentials.for_clients, plain_text_refusal())
-
-    def encrypted(*arguments: Any, **options: Any) -> asyncio.Protocol:
-        return port.accept(HttpConnection(*arguments, **options))
-
-    return encrypted
+    tls = TlsPort(credentials.for_clients, plain_text_refusal()).accept if credentials.tls else None
+    return guarded(HttpConnection, last_response(Forbidden(REFUSAL, outcome=NOT_WRITTEN)), tls)
 
 
 def _listen(hosts: tuple[str, ...], port: int) -> list[socket.socket]:

@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 from starlette.responses import Response
 
 from retinue.errors import BadRequest, NotFound
-from retinue.http.responses import problem
+from retinue.http.responses import last_response
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -30,9 +30,7 @@ async def ca_certificates(request: NodeRequest) -> Response:
 
 def plain_text_refusal() -> bytes:
     """The complete response to a request without TLS."""
-    response = problem(BadRequest("This port uses TLS: write https:// in place of http://."))
-    headers = [*map(b": ".join, response.raw_headers), b"connection: close"]
-    return b"\r\n".join((b"HTTP/1.1 400 Bad Request", *headers, b"", response.body))
+    return last_response(BadRequest("This port uses TLS: write https:// in place of http://."))
 
 
 class CertificateGauge(Collector):

@@ -74,6 +74,7 @@ from retinue.links.inquiry import Inquiries
 from retinue.links.link import Link
 from retinue.links.network import Network, NetworkPatch
 from retinue.links.refused import REFUSAL_TTL_S, RefusedCallers
+from retinue.local_users import guarded
 from retinue.status import LinkStatus
 from retinue.tls.credentials import Credentials
 
@@ -227,7 +228,7 @@ class Peers:
         self._delayed = DelayedEntries(self._loop, self.network)
         try:
             self._server = await self._loop.create_server(
-                lambda: self.encryption.accept(Link(self)), self._host, self.port
+                guarded(lambda: Link(self), b"", self.encryption.accept), self._host, self.port
             )
         except OSError:
             self._delayed.close()

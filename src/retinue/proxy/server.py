@@ -14,11 +14,12 @@ import uvloop
 from retinue import clock
 from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
+from retinue.local_users import guarded
 from retinue.node.memory import usable_bytes
 from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
 from retinue.proxy.relay import Relay
-from retinue.resp.server import BACKLOG, detect_dead_clients
+from retinue.resp.server import BACKLOG, NOT_ADMITTED, detect_dead_clients
 from retinue.settings import is_loopback, join_address
 
 log = logging.getLogger("retinue.proxy")
@@ -58,7 +59,8 @@ class ProxyServer:
         """Listen, and return the port: by default `DEFAULT_PORT`, or a free one. Raises `SettingsError`."""
         try:
             wanted = DEFAULT_PORT if port is None else port
-            self._listener = await self._loop.create_server(lambda: Relay(self), host, wanted, backlog=BACKLOG)
+            factory = guarded(lambda: Relay(self), NOT_ADMITTED)
+            self._listener = await self._loop.create_server(factory, host, wanted, backlog=BACKLOG)
         except OSError as failed:
             if port is None:
                 return await self.listen(host, 0)

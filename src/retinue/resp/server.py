@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from retinue import clock
 from retinue.errors import NotServing, SettingsError
+from retinue.local_users import REFUSAL, guarded
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connections.circuits import CircuitConnection
@@ -56,6 +57,7 @@ _TCP_OPTIONS = {
     "TCP_USER_TIMEOUT": USER_TIMEOUT_MS,
 }
 
+NOT_ADMITTED = error(f"NOAUTH {REFUSAL}")  # Clients ignore other errors in the replies to their first commands.
 NEEDS_TLS = "ERR this port uses TLS: connect with rediss://, or with redis-cli --tls"
 WRONG_TOKEN = "WRONGPASS invalid username-password pair or user is disabled."  # noqa: S105
 REVOKED = "NOAUTH The token of this connection was revoked: connect again with another one."
@@ -120,8 +122,9 @@ class RespServer:
         """Listen; false if the default port is taken. Raises `SettingsError`."""
         self.loop = asyncio.get_running_loop()
         host, hosts, port = self.settings.host, self.settings.listening_hosts, self.settings.resp_port
+        factory = guarded(self.new_connection, NOT_ADMITTED, self._tls.accept if self._tls else None)
         try:
-            self._server = await self.loop.create_server(self._connection, hosts, port, backlog=BACKLOG)
+            self._server = await self.loop.create_server(factory, hosts, port, backlog=BACKLOG)
         except OSError as failed:
             message = f"resp_port={port} on {host} cannot be used: {failed.strerror}"
             if "resp_port" in self.settings.explicit or "resp" in self.settings.explicit:
@@ -170,10 +173,6 @@ class RespServer:
     def new_connection(self) -> RespConnection:
         """A connection that has no socket yet."""
         return RespConnection(self, next(self._ids))
-
-    def _connection(self) -> asyncio.Protocol:
-        connection = self.new_connection()
-        return connection if self._tls is None else self._tls.accept(connection)
 
     def admit(self, connection: RespConnection) -> bool:
         """Register a new connection; false at `max_connections`."""
