@@ -109,6 +109,22 @@ def test_reads_of_a_loading_node_are_refused_and_never_empty(host):
         cluster.stop()
 
 
+def test_a_node_with_a_small_data_limit_ticks_while_it_loads(host):
+    async def tick_while_loading(driver):
+        log = driver.replica.log
+        rows, log.rows, driver.is_loading = log.rows, LoadingTable(), True
+        try:
+            driver.executor.tick()
+        finally:
+            log.rows, driver.is_loading = rows, False
+
+    cluster = Cluster(host, max_data_bytes=15 << 20)
+    try:
+        host.run(tick_while_loading(cluster.followers[0].node.driver))
+    finally:
+        cluster.stop()
+
+
 def test_a_page_of_a_list_skips_a_bounded_number_of_expired_keys(host):
     served = lone_leader(host)
     try:

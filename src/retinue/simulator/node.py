@@ -435,6 +435,8 @@ class _Timer:
 class SimulatedHost:
     """The executor's host on a simulated node. The wall clock is the virtual one."""
 
+    is_loading = False
+
     commits_are_slow = False
 
     def __init__(self, node: SimulatedNode) -> None:

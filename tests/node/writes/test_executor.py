@@ -67,6 +67,8 @@ def one_element():
 class Harness:
     """An executor on one node of a cluster, and its host."""
 
+    is_loading = False
+
     separates_writes = commits_are_slow = False
     speaks = True
 

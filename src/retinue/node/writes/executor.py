@@ -106,7 +106,8 @@ class Executor:
             self.waiters.tick()
         if self.circuits.attached or self.replica.log.rows.internal_strings:
             self.circuits.tick()
-        self.admission.refresh()
+        if not self.host.is_loading:
+            self.admission.refresh()
         self.admission.saved_jobs.tick()
         if self.queue.pending:
             self.queue.confirmations.tick()

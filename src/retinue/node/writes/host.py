@@ -15,6 +15,10 @@ class Host(Protocol):
     """Clocks, timers, and the observer's hooks."""
 
     @property
+    def is_loading(self) -> bool:
+        """Whether a snapshot is being loaded, so that the table cannot be read."""
+
+    @property
     def now_ms(self) -> float:
         """The clock of all deadlines."""
 
