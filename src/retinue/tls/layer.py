@@ -74,7 +74,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._error: Exception | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._has_input = self._is_established = self._is_closing = self._is_paused = False
-        self._got_eof = self._reported_eof = self._sent_eof = False
+        self._got_eof = self._reported_eof = self._sent_eof = self._is_lost = False
 
     # --- as the protocol of the socket ---
 
@@ -113,13 +113,15 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the protocol, and break the reference cycle with it."""
+        """Notify the protocol, and free OpenSSL's memory, because a reference cycle may keep this layer for long."""
         self._cancel_timer()
         self._is_closing = True
         if self._port is not None:
             self._port.lingering.discard(self)
         protocol, self._protocol = self._protocol, asyncio.Protocol()
         protocol.connection_lost(self._error or exc)
+        self._is_lost = self._sent_eof = self._got_eof = True
+        del self._tls, self._incoming, self._outgoing
 
     def pause_writing(self) -> None:
         """Pass backpressure on."""
@@ -291,10 +293,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._socket.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """The socket's information, `sslcontext` and `ssl_object`."""
-        if name == "ssl_object":
-            return self._tls
-        return self._tls.context if name == "sslcontext" else self._socket.get_extra_info(name, default)
+        """The socket's information and, until the connection is lost, `sslcontext` and `ssl_object`."""
+        if self._is_lost or name not in ("ssl_object", "sslcontext"):
+            return self._socket.get_extra_info(name, default)
+        return self._tls if name == "ssl_object" else self._tls.context
 
 
 def _chunks(data: bytes | bytearray | memoryview) -> list[memoryview]:
