@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from retinue import tokens
+from retinue.core.names import SCRIPTS_PREFIX
 from retinue.resp.execution.scripts import CACHE_BYTES
 from tests.resp.serving import encoded, in_threads
 from tests.resp.test_flush import fill
@@ -159,6 +160,19 @@ def test_the_cache_drops_the_least_recently_used_script(start_leader, connect):
         assert conn("EVALSHA", shas[0], 0) == b":0"
     assert conn("SCRIPT", "EXISTS", *shas[:3]) == b"*3\r\n:1\r\n:0\r\n:1"
     assert conn("EVALSHA", shas[1], 0).startswith(b"-NOSCRIPT")
+
+
+def test_one_off_scripts_leave_the_cache_and_the_state_before_those_that_are_called_by_name(start_leader, connect):
+    conn = connect(served := start_leader())
+    sources = [f"{SET} --{number} {'x' * 120_000}" for number in range(CACHE_BYTES // 120_000 + 3)]
+    shas = [hashlib.sha1(source.encode()).hexdigest() for source in sources]
+    conn("SCRIPT", "LOAD", sources[0])
+    assert conn("EVAL", sources[1], 1, "k") == conn("EVALSHA", shas[1], 1, "k") == b"+OK"
+    for source in sources[2:]:
+        assert conn("EVAL", source, 1, "k") == b"+OK"
+    cached = [sha for sha in shas if conn("SCRIPT", "EXISTS", sha).endswith(b":1")]
+    assert cached == shas[:2] + shas[5:]
+    wait_until(lambda: served.node.replica.log.rows.internal_strings == {SCRIPTS_PREFIX + sha for sha in cached})
 
 
 def test_keys_in_a_script_sees_its_own_writes(start_leader, connect):

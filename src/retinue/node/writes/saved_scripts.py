@@ -8,6 +8,7 @@ load or that `EVALSHA` runs, evictions, and what a flush has deleted.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from retinue.core.entries import Content
 from retinue.core.events import Outcome, Result
@@ -41,8 +42,10 @@ class SavedScripts:
     """The scripts in the state of one node."""
 
     def __init__(self, queue: WriteQueue) -> None:
-        self._is_outdated = False
-        """The cache has lost scripts since the last comparison."""
+        self._offered: set[str] = set()
+        """The scripts of the cache for which a write may be in flight."""
+        self._dropped: set[str] = set()
+        """The scripts that have left the cache, and may still be saved."""
         self._wanted: set[str] = set()
         self._queue, self._replica, self._log = queue, queue.replica, queue.replica.log
         self._epoch = 0
@@ -75,6 +78,7 @@ class SavedScripts:
         name = SCRIPTS_PREFIX + sha.decode()
         if name in self._log.rows.internal_strings or len(source) > SCRIPT_BYTES or not self.can_save:
             return ()
+        self._offered.add(name)
         return [(name, internal_content(source))]
 
     def want(self, sha: bytes) -> None:
@@ -83,30 +87,34 @@ class SavedScripts:
 
     def drop(self, sha: bytes) -> None:
         """A script has left the cache."""
-        self._wanted.discard(SCRIPTS_PREFIX + sha.decode())
-        self._is_outdated = True
+        name = SCRIPTS_PREFIX + sha.decode()
+        if self._replica.serving and (name in self._offered or name in self._log.rows.internal_strings):
+            self._dropped.add(name)
+        self._wanted.discard(name)
+        self._offered.discard(name)
 
     def follow(self, sources: Mapping[bytes, bytes]) -> None:
         """Begin to save the wanted scripts that the state lacks, and to delete those that the cache lacks."""
-        if self._is_submitted or not (self._wanted or self._is_outdated) or not self.can_save:
+        if self._is_submitted or not (self._wanted or self._dropped) or not self.can_save:
             return
-        if self._is_outdated or not self._wanted <= self._log.rows.internal_strings:
-            self._is_submitted = True
-            command = SaveScripts(lambda: self._difference(sources), self._finish)
+        if self._dropped or not self._wanted <= self._log.rows.internal_strings:
+            dropped, self._dropped, self._is_submitted = self._dropped, set(), True
+            command = SaveScripts(partial(self._difference, sources, dropped), partial(self._finish, dropped))
             self._queue.submit(Lane(is_internal=True), command, is_limited=False)
 
-    def _difference(self, sources: Mapping[bytes, bytes]) -> Writes:
-        saved, self._is_outdated, size_bytes = self._log.rows.internal_rows(SCRIPTS_PREFIX), False, 0
-        writes: list[tuple[str, Content]] = [(name, None) for name in saved if _sha_in(name) not in sources]
-        for sha in map(_sha_in, self._wanted - saved.keys()):
+    def _difference(self, sources: Mapping[bytes, bytes], dropped: set[str]) -> Writes:
+        writes: list[tuple[str, Content]] = [(name, None) for name in dropped if _sha_in(name) not in sources]
+        size_bytes = 0
+        for sha in map(_sha_in, self._wanted - self._log.rows.internal_strings):
             if size_bytes < PIPELINE_BYTES:
                 writes += self.writes_for(sha, sources[sha])
                 size_bytes += len(sources[sha])
         return writes
 
-    def _finish(self, result: Result) -> None:
+    def _finish(self, dropped: set[str], result: Result) -> None:
         self._is_submitted = False
-        self._is_outdated |= result.outcome is not Outcome.COMMITTED
+        if result.outcome is not Outcome.COMMITTED:
+            self._dropped |= dropped
 
 
 def _sha_in(name: str) -> bytes:

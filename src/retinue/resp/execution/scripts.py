@@ -6,6 +6,7 @@ A script runs on a draft (`draft.py`), so only its writes are replicated. `node/
 from __future__ import annotations
 
 import hashlib
+from collections import OrderedDict
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
+ONE_OFF_BYTES = 1 << 20
+"""One-off scripts keep this much of a full cache, because some clients load a script with `EVAL`."""
 
 BUILT_ARGUMENT_BYTES = 4 << 20
 """A script may build an argument of this size, even if `value_limit_bytes` is lower."""
@@ -33,13 +36,17 @@ NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 
 
 class Scripts:
-    """The scripts that clients have sent. Beyond `CACHE_BYTES`, the least recently used are dropped."""
+    """The scripts that clients have sent. Beyond `CACHE_BYTES`, the least recently used are dropped.
+
+    *One-off* scripts, which only `EVAL` has used, go first: their clients send the source each time.
+    """
 
     def __init__(self, look_up: Callable[[list[bytes]], CommandSpec], node: Node) -> None:
         self._look_up, self._node, self._limits = look_up, node, node.limits
         self._saved = node.saved_scripts
         self._sources: dict[bytes, bytes] = {}
-        self._size_bytes = 0
+        self._one_offs: OrderedDict[bytes, int] = OrderedDict()  # with their sizes
+        self._size_bytes = self._one_off_bytes = 0
 
     @cached_property
     def _sandbox(self) -> Sandbox:
@@ -55,7 +62,7 @@ class Scripts:
 
     def load(self, source: bytes, draft: Draft) -> bytes:
         """Add a script for `EVALSHA`, and return its SHA-1. Raises `CommandError` and `Aborted`."""
-        self._saved.want(sha := self._compile(source, draft))
+        self._keep(sha := self._compile(source, draft))
         return sha
 
     def _compile(self, source: bytes, draft: Draft) -> bytes:
@@ -75,12 +82,22 @@ class Scripts:
         return sha
 
     def _add(self, sha: bytes, source: bytes) -> None:
-        self._sources[sha] = source
-        self._size_bytes += len(source) + SCRIPT_OVERHEAD_BYTES
-        while self._size_bytes > CACHE_BYTES and len(self._sources) > 1:
-            self._drop(next(iter(self._sources)))
+        """Make room for a script, and add it as a one-off script."""
+        size_bytes = len(source) + SCRIPT_OVERHEAD_BYTES
+        while self._sources and self._size_bytes + size_bytes > CACHE_BYTES:
+            has_many_one_offs = self._one_offs and self._one_off_bytes + size_bytes > ONE_OFF_BYTES
+            self._drop(next(iter(self._one_offs if has_many_one_offs else self._sources)))
+        self._sources[sha], self._one_offs[sha] = source, size_bytes
+        self._size_bytes += size_bytes
+        self._one_off_bytes += size_bytes
+
+    def _keep(self, sha: bytes) -> None:
+        """Note that a client may call this script by its SHA-1."""
+        self._one_off_bytes -= self._one_offs.pop(sha, 0)
+        self._saved.want(sha)
 
     def _drop(self, sha: bytes) -> None:
+        self._one_off_bytes -= self._one_offs.pop(sha, 0)
         self._size_bytes -= len(self._sources.pop(sha)) + SCRIPT_OVERHEAD_BYTES
         self._saved.drop(sha)
 
@@ -91,8 +108,9 @@ class Scripts:
     def load_and_save(self, client: ClientState, source: bytes) -> bytes | None:
         """`SCRIPT LOAD` outside a transaction. If the script can be replicated, the reply waits for that."""
         reply, _ = Draft(client).run(lambda draft: bulk(self.load(source, draft)))
-        writes = self._saved.writes_for(_sha_of(source), source)
-        if not writes or reply.startswith(b"-") or client.role < Role.WRITE:
+        may_save = not reply.startswith(b"-") and client.role >= Role.WRITE
+        writes = self._saved.writes_for(_sha_of(source), source) if may_save else ()
+        if not writes:
             return reply
         slot = client.defer_reply()
         self._node.submit(
@@ -105,7 +123,7 @@ class Scripts:
         for sha, source in self._saved.inherit().items():
             if sha not in self._sources:
                 self._add(sha, source)
-            self._saved.want(sha)
+            self._keep(sha)
         self._saved.follow(self._sources)
 
     def flush(self) -> None:
@@ -125,7 +143,9 @@ class Scripts:
         if sha in self._sources:
             source = self._sources[sha] = self._sources.pop(sha)
             if is_sha:
-                self._saved.want(sha)
+                self._keep(sha)
+            elif sha in self._one_offs:
+                self._one_offs.move_to_end(sha)
         elif (saved := self._find_saved(sha)) is None:
             raise CommandError(NO_SCRIPT)
         else:
