@@ -104,6 +104,39 @@ def test_the_scrub_heals_under_load_until_the_disk_counts_as_failing(start_clust
     check_restart(cluster)
 
 
+def test_a_healing_leaves_the_space_for_writes_unless_the_node_stops(start_cluster):
+    cluster = start_cluster(0, write_quorum=0)
+    fill(cluster)
+    cluster.stop()
+    settings = {"write_quorum": "0", "scrub_interval_s": "0.05", "min_free_bytes": str(1 << 40)}
+    tight = Cluster(cluster.data_dir, cluster.ports, settings)
+    try:
+        tight.launch()
+        wait_until(lambda: not read_watermark(tight.node_dir("leader")).is_closed)
+        spoil_row(tight, "leader")
+        wait_for_damage(tight, "leader", state="rewriting", obstacle="no_space")
+    finally:
+        tight.stop()
+    cluster.start()
+    assert status(cluster, "leader")["damage"] is None
+
+
+def test_a_waiting_node_serves_when_its_files_can_be_read_again(start_cluster):
+    cluster = start_cluster(0, write_quorum=0)
+    fill(cluster)
+    before = dump(cluster, "leader")
+    cluster.stop()
+    database = cluster.node_dir("leader") / "retinue.db"
+    content = database.read_bytes()
+    database.write_bytes(content[:4096])
+    cluster.launch()
+    wait_for_damage(cluster, "leader", state="waiting", obstacle="last_copy")
+    with database.open("ab") as file:
+        file.write(content[4096:])
+    wait_for_damage(cluster, "leader", state="healed", copy=None)
+    assert dump(cluster, led(cluster)) == before
+
+
 def test_a_commit_that_meets_damage_is_acknowledged_by_the_fresh_store(start_cluster):
     cluster = start_cluster(0, write_quorum=0, scrub_interval_s=0)
     fill(cluster)

@@ -4,6 +4,8 @@ Meanwhile the node accepts no link, so it counts as absent. It asks the members 
 that it still knows or that callers bring, and takes the first of the ways of `storage/damaged.py` that is safe.
 
 If no intact member can help, damaged ones offer each other the state before their first bad entry.
+
+The node also checks its files again after growing pauses, because the damage may have been a passing read error.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from retinue.errors import DiskFull, StorageError
 from retinue.links.handshake import Hello
 from retinue.links.inquiry import Inquiries
 from retinue.node.driver.driver import Driver
-from retinue.node.driver.healing import MAX_RETRY_S
+from retinue.node.driver.healing import MAX_RETRY_S, MIN_RETRY_S
 from retinue.storage.copies import is_failing
 from retinue.storage.damaged import DamagedStore
 from retinue.storage.directory import free_bytes
@@ -37,11 +39,14 @@ ASK_EVERY_S = 0.3
 CALLERS_WAIT_S = 2.0
 """The other members call at least this often, so the node waits this long before it reports `no_source`."""
 
+RECHECK_SHARE = 0.1
+"""The checks of a large store take at most this share of the time."""
+
 
 class Rescue:
-    """The attempts of one node. Create it before the node starts."""
+    """The attempts of one node. Create it before the node starts. It continues the pauses of an `earlier` one."""
 
-    def __init__(self, driver: Driver, store: DamagedStore) -> None:
+    def __init__(self, driver: Driver, store: DamagedStore, earlier: Rescue | None = None) -> None:
         self._driver, self._store = driver, store
         self._addresses = {member.name: member.peer_address for member in driver.members}
         self._has_tried_alone = False
@@ -49,6 +54,10 @@ class Rescue:
         self._began_s = clock.node_s()
         self._standing = Standing(driver.name, store.hard.node_id, store.cluster_id, intact=0)
         self._has_offered = False
+        self._recheck_pause_s: float = MIN_RETRY_S if earlier is None else earlier._recheck_pause_s
+        self._recheck_at_s = self._began_s + self._recheck_pause_s
+        self.has_replaced = False
+        """Whether the damaged files were set aside."""
         self._inquiries = driver.peers.inquiries = Inquiries(driver.peers, lambda: self._standing, self._on_inquiry)
         driver.peers.on_hello = self._on_hello
 
@@ -67,11 +76,12 @@ class Rescue:
     async def run(self) -> None:
         """Return when the directory has a whole store again."""
         healing, retry_s = self._driver.healing, ASK_EVERY_S
-        while True:
+        while not await self._recheck():
             try:
                 if is_failing(self._store.directory.path):
                     healing.obstacle = "failing_disk"
                 elif await self._attempt():
+                    self.has_replaced = True
                     return
                 else:
                     healing.obstacle, retry_s = self._missing_source(), ASK_EVERY_S
@@ -80,6 +90,15 @@ class Rescue:
                 healing.obstacle = "no_space" if isinstance(error, DiskFull) else "failing_disk"
                 retry_s = min(4 * retry_s, MAX_RETRY_S)
             await asyncio.sleep(retry_s)
+
+    async def _recheck(self) -> bool:
+        """Check the files again if that is due, and return whether they can be opened."""
+        if (began_s := clock.node_s()) < self._recheck_at_s:
+            return False
+        can_open = await _in_thread(self._store.can_open)
+        self._recheck_pause_s = min(2 * self._recheck_pause_s, MAX_RETRY_S)
+        self._recheck_at_s = began_s + max(self._recheck_pause_s, (clock.node_s() - began_s) / RECHECK_SHARE)
+        return can_open
 
     def _missing_source(self) -> str | None:
         if max(self._store.member_count, len(self._addresses)) == 1:
@@ -126,13 +145,8 @@ class Rescue:
         )
 
     async def _replace(self, work: Callable[[], bool]) -> bool:
-        """Run a method of the store in a thread. A stop waits for it, because it writes to the locked directory."""
         self._driver.healing.obstacle = None
-        working = asyncio.ensure_future(asyncio.to_thread(work))
-        try:
-            return await asyncio.shield(working)
-        finally:
-            await asyncio.wait([working])
+        return await _in_thread(work)
 
     async def _ask_members(self) -> list[Standing]:
         """The standings of this cluster's nodes that are damaged too, or that count this node as a member."""
@@ -173,3 +187,12 @@ class Rescue:
             return True
         needed = [promises_needed(len(each.addresses), each.configuration.write_quorum) for each in voters]
         return bool(voters) and len(voters) >= max(needed)
+
+
+async def _in_thread(work: Callable[[], bool]) -> bool:
+    """Run a method of the store in a thread. A stop waits for it, because it uses the locked directory."""
+    working = asyncio.ensure_future(asyncio.to_thread(work))
+    try:
+        return await asyncio.shield(working)
+    finally:
+        await asyncio.wait([working])

@@ -20,13 +20,13 @@ from retinue.core.entries import HardState, Image, Slice
 from retinue.core.events import SaveEntries, SaveSlice
 from retinue.core.log import Log
 from retinue.core.messages import Snapshot
-from retinue.errors import StoreDamaged
+from retinue.errors import StorageError, StoreDamaged
 from retinue.storage.copies import make_way_for_copy
 from retinue.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
 from retinue.storage.losses import Evidence
 from retinue.storage.manifest import HIGHEST, LOWEST, weigh
 from retinue.storage.memory import MemoryStore
-from retinue.storage.reading import Head, check_structure, clean_marker, read_head
+from retinue.storage.reading import Head, check_database, check_structure, clean_marker, read_head
 from retinue.storage.rewriting import Replacement
 from retinue.storage.rows import (
     FORMAT,
@@ -107,6 +107,19 @@ class DamagedStore(MemoryStore):
                 if entry.version != self.needed:
                     return
                 self.needed -= 1
+
+    def can_open(self) -> bool:
+        """Whether the files pass the checks of a start by now. SQLite reports a passing read error as damage too."""
+        with suppress(StorageError), mapped_errors(self.where):
+            if is_empty(self.directory.database):
+                return False
+            evidence = Evidence(self.directory)
+            with self._reading() as db:
+                head = read_head(db, self.where)
+                evidence.has_lost_commits(db, head)  # It raises if the rest cannot be used.
+                check_database(db, self.where, head)
+            return True
+        return False
 
     def intact_prefix(self) -> Log | None:
         """The state before the first bad entry, for a member whose bad rows are all older. Raises `StorageError`.

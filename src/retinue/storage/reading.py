@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import chain
 
 import msgspec
 
@@ -125,6 +126,22 @@ def check_structure(db: Database, where: str) -> None:
     problem = query_value(db, "PRAGMA quick_check(1)")
     if problem != "ok":
         raise damaged(where, " ".join(problem.split()))
+
+
+def check_clean_marker(db: Database, where: str, clean: str | None) -> None:
+    """Compare the rows with the marker of a clean shutdown, if there is one. Raises `DataDirError`."""
+    if clean is not None and (marker := clean_marker(db)) != clean:
+        raise damaged(where, f"it has {marker}, and was closed with {clean}")
+
+
+def check_database(db: Database, where: str, head: Head) -> None:
+    """Verify every page and every row, without keeping any. Raises `DataDirError`."""
+    check_structure(db, where)
+    check_clean_marker(db, where, head.clean)
+    rows = StoredRows(db, head.hard)
+    for _ in chain(rows.slices(), rows.entries()):
+        pass
+    head.check_trusted_weight(weigh(db, last=head.hard.trusted))
 
 
 def clean_marker(db: Database, trusted: int | None = None) -> str:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 import uuid
-from itertools import chain
 
 from msgspec.structs import replace
 
@@ -18,7 +17,7 @@ from retinue.core.log import Log, decode_configuration
 from retinue.core.origin import BASE_STEP, restored_cluster_id
 from retinue.core.quorum import next_epoch
 from retinue.storage.directory import Database, Rollback
-from retinue.storage.manifest import HIGHEST, weigh
+from retinue.storage.manifest import HIGHEST
 from retinue.storage.reading import Head, StoredRows
 from retinue.storage.rows import FORMAT, SELECT_ENTRIES, entries_of
 from retinue.storage.tables import Tables
@@ -37,14 +36,6 @@ def can_continue_alone(db: Database, head: Head, mark: Watermark | None) -> bool
         entry.version == version and (entry.kind != Kind.CONFIG or len(decode_configuration(entry).roster) <= 1)
         for version, entry in enumerate(entries_of(rows), hard.trusted + 1)
     )
-
-
-def check_rows(db: Database, head: Head) -> None:
-    """Verify all rows, without keeping them."""
-    rows = StoredRows(db, head.hard)
-    for _ in chain(rows.slices(), rows.entries()):
-        pass
-    head.check_trusted_weight(weigh(db, last=head.hard.trusted))
 
 
 def skip_missing_versions(tables: Tables, mark: Watermark | None) -> Rollback:

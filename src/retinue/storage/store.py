@@ -58,8 +58,16 @@ from retinue.storage.formats import (
 from retinue.storage.losses import LOST_COMMITS, Evidence
 from retinue.storage.manifest import RESERVED_META, Position, weigh
 from retinue.storage.migration import update_views
-from retinue.storage.reading import Head, StoredRows, check_structure, clean_marker, read_epochs, read_head
-from retinue.storage.rollback import can_continue_alone, check_rows, skip_missing_versions
+from retinue.storage.reading import (
+    Head,
+    StoredRows,
+    check_clean_marker,
+    check_database,
+    check_structure,
+    read_epochs,
+    read_head,
+)
+from retinue.storage.rollback import can_continue_alone, skip_missing_versions
 from retinue.storage.rows import (
     FORMAT,
     INSERT_ENTRY,
@@ -172,9 +180,7 @@ class Store:
         elif self._migrated_from is not None:
             self._migrate()
         elif self._is_rolled_back:
-            check_structure(self._db, self.where)
-            self._check_clean_marker()
-            check_rows(self._db, head)
+            check_database(self._db, self.where, head)
             self._begin_writing()
             self._clean = None
 
@@ -186,10 +192,6 @@ class Store:
             is_consistent = evidence.is_consistent(self._db, head)
             self._is_rolled_back = is_consistent and can_continue_alone(self._db, head, evidence.last_mark)
             self._lost_commits = not self._is_rolled_back
-
-    def _check_clean_marker(self) -> None:
-        if self._clean is not None and (marker := clean_marker(self._db)) != self._clean:
-            raise damaged(self.where, f"it has {marker}, and was closed with {self._clean}")
 
     def _configure(self) -> None:
         configure(self._db, self.where, self._synchronous)
@@ -280,7 +282,7 @@ class Store:
                 check_structure(self._db, self.where)
             epochs = read_epochs(self._db, self.where)
             if not self._loaded:
-                self._check_clean_marker()
+                check_clean_marker(self._db, self.where, self._clean)
             rows = StoredRows(self._db, self.tables.hard)
         return Image(
             self.tables.hard, epochs, self._stream_entries(rows, began_s), self._stream_slices(rows), rows.covered

@@ -16,6 +16,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager
+from typing import TypeVar
 
 from retinue import clock
 from retinue.core.events import Install, Save
@@ -33,9 +34,14 @@ WEIGHT = 0.1
 REST_AFTER_S, REST_S = 0.003, 0.001
 """During a commit in the thread, the event loop rests this long after each `REST_AFTER_S` of its own CPU time."""
 
+BLOCKING_S = 0.01
+"""The event loop blocks this long for work that holds up commits, which ends sooner if it has the GIL to itself."""
+
 DISK_RETRY_S = 0.2
 RECLAIM_PAUSE_S = 0.025
 STOP_TIMEOUT_S = 5.0
+
+_T = TypeVar("_T")
 
 
 class GroupCommit:
@@ -103,6 +109,19 @@ class GroupCommit:
             self.pauses -= 1
             self._on_resume()
 
+    async def run_between(self, work: Callable[[], _T]) -> _T:
+        """Run `work` in the thread, between two transactions. A cancellation waits for it, as it uses the store."""
+        async with self.paused():
+            working = self._executor.submit(work)
+            if not wait([working], BLOCKING_S).done:
+                self._share_gil(working, time.thread_time())
+                ended = asyncio.wrap_future(working)
+                try:
+                    await asyncio.shield(ended)
+                finally:
+                    await asyncio.wait([ended])
+            return working.result()
+
     def complete_stalled(self) -> None:
         """Go on after a fresh store has made all saves durable, also those that met damage or a full disk."""
         if self._waiting is not None:
@@ -148,7 +167,7 @@ class GroupCommit:
         ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
         self._share_gil(work, time.thread_time())
 
-    def _share_gil(self, work: Future[Exception | None], cpu_at_rest_s: float) -> None:
+    def _share_gil(self, work: Future[_T], cpu_at_rest_s: float) -> None:
         """Keep a loop that never sleeps, as in a long task or a dump, from starving the thread.
 
         Such a loop releases the GIL for microseconds, too short for a thread on another core to wake. And each release

@@ -571,7 +571,7 @@ class Driver:
         self.replica.compaction.store_is_behind = self.store.is_behind
         self.announcer.before_reclaiming(has_work=self.store.can_reclaim)
         self._commits.reclaim(partial(self._committed, []))
-        if self._commits.busy or self.is_loading:
+        if self._commits.busy or self._commits.pauses or self.is_loading:
             self.waiting.expire(self.due_ms - TIMEOUT_GRACE_S * 1000)
         if not self.disk_full and not any(isinstance(event, Tick) for event in self._inbox[:8]):
             self._inbox.append(Tick())

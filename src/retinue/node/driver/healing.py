@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from retinue.core.table import TableReplaced
-from retinue.errors import DiskFull, StorageError
+from retinue.errors import DiskFull, StorageError, StoreDamaged
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.rewriting import Rewrite
 from retinue.node.driver.scrubbing import scrub
@@ -30,8 +30,11 @@ MIN_RETRY_S, MAX_RETRY_S = 0.5, 30.0
 
 _STATES = {
     "rewriting": "It serves from memory until it has written a fresh store from there.",
-    "waiting": "It serves no data until it has healed, and has left the files unchanged.",
-    "catching_up": "It has no vote until a leader has given it what it lacks, and has admitted it.",
+    "waiting": "It serves no data until it has healed. It has left the files unchanged, and keeps checking them.",
+    "catching_up": (
+        "It has no vote until a leader has given it what it lacks, and has admitted it. If no node leads, "
+        "`retinue doctor` names the cure."
+    ),
     "healed": "Its store is intact again.",
 }
 _OBSTACLES = {
@@ -44,7 +47,10 @@ _OBSTACLES = {
         f"Its disk fails, or was damaged {MAX_HEALINGS} times within an hour, so it does not heal now: replace the "
         "disk. To let it heal once more, delete {copy}."
     ),
-    "no_space": "Its disk has no space for a second copy of the data: free some, and it heals without a restart.",
+    "no_space": (
+        "Its disk has no space for a second copy of the data, beside min_free_bytes: free some, and it heals "
+        "without a restart."
+    ),
 }
 
 
@@ -58,6 +64,7 @@ class Healing:
         self.obstacle: str | None = None
         self._driver, self._commits = driver, commits
         self._what, self._found = "", 0
+        self._has_copy = False
         self._logged = ""
         self._scrubbing: asyncio.Task[None] | None = None
         self._rewriting: asyncio.Task[None] | None = None
@@ -70,11 +77,12 @@ class Healing:
 
     def note(self, what: str) -> None:
         """Count damage that was found."""
-        self._what = what
+        self._what, self._has_copy = what, True
         self._found += 1
 
-    def note_replaced(self, what: str) -> None:
-        """Record the damage for which this process has replaced the store before it loaded the node."""
+    def note_rescued(self, what: str, *, has_replaced: bool) -> None:
+        """Record the damage that this process has found before it could load the node."""
+        self._has_copy |= has_replaced
         self._what, self._found = what, 1
 
     def poll(self) -> None:
@@ -153,12 +161,20 @@ class Healing:
         self.rewrite = Rewrite(self._driver, store, self._commits)
         try:
             with suppress(TableReplaced):
-                await self.rewrite.run()
+                await self.rewrite.run(is_urgent=self._is_urgent(store))
         except DiskFull:
             return "no_space"
         finally:
             self.rewrite = None
         return None
+
+    def _is_urgent(self, store: Store) -> bool:
+        """Whether the node stops, or can take no writes without a fresh store."""
+        try:
+            store.check_files()
+        except StoreDamaged:
+            return True
+        return self._stopping.is_set() or self._commits.is_stalled
 
     # --- for operators ---
 
@@ -182,7 +198,7 @@ class Healing:
             state = "rewriting"
         else:
             state = "catching_up" if driver.replica.lost_commits else "healed"
-        is_set_aside = state in ("catching_up", "healed")
+        is_set_aside = self._has_copy and state in ("catching_up", "healed")
         has_earlier_copy = isinstance(store, DamagedStore) and store.had_lost_commits and has_copy(data_dir)
         outlook = _STATES[state]
         if state == "catching_up" and self._is_alone:

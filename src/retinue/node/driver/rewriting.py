@@ -41,15 +41,20 @@ class Rewrite:
         self._compaction = driver.replica.compaction
         self.backlog: deque[Save] = deque(SaveEntries([log.above[version]], []) for version in sorted(log.above))
 
-    async def run(self) -> None:
-        """Raises `StorageError`, and `TableReplaced` if the node installs a snapshot meanwhile."""
+    async def run(self, *, is_urgent: bool) -> None:
+        """Raises `StorageError`, and `TableReplaced` if the node installs a snapshot meanwhile.
+
+        It leaves the space that writes need, unless it `is_urgent`: the node stops, or its store takes no writes.
+        """
         store, tasks = self._store, self._driver.tasks
         self._compaction.is_paused = True
         try:
             lost_commits = self._driver.replica.lost_commits
             with mapped_errors(store.where):
                 await asyncio.to_thread(make_way_for_copy, store.directory.path, lost_commits=lost_commits)
-            if free_bytes(store.directory.path) < self._driver.replica.log.rows.size_bytes:
+            rows, reserve_bytes = self._driver.replica.log.rows, self._driver.settings.min_free_bytes
+            needed_bytes = rows.size_bytes if is_urgent else max(rows.size_bytes, rows.data_bytes) + reserve_bytes
+            if free_bytes(store.directory.path) < needed_bytes:
                 raise DiskFull("The disk has no space for a second copy of the data.")
             with closing(Replacement(store.directory, store.format)) as fresh:
                 await tasks.run(self._save_state(fresh.store))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 
 from retinue.errors import StorageError
@@ -22,17 +22,29 @@ BYTES_PER_S = 4 << 20
 
 async def scrub(store: Store, commits: GroupCommit, announce: Callable[[], None]) -> bool:
     """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
-    with closing(Scrub(store, announce).steps()) as steps:
-        while True:
-            async with commits.paused():
-                began_s = time.thread_time()
-                try:
-                    read_bytes = next(steps, None)
-                    if read_bytes is None:
-                        await asyncio.to_thread(store.renew_side_files)
-                        return True
-                except StorageError as error:
-                    if not store.damage:
-                        log.warning("The scrub ends early: %s", error.detail)
-                    return False
-            await asyncio.sleep(max((time.thread_time() - began_s) / CPU_SHARE, read_bytes / BYTES_PER_S))
+    loop = asyncio.get_running_loop()
+
+    def announce_in_loop() -> None:
+        loop.call_soon_threadsafe(announce)
+
+    try:
+        with closing(Scrub(store, announce_in_loop).steps()) as steps:
+            while True:
+                pause_s = await commits.run_between(lambda: _take_step(steps))
+                if pause_s is None:
+                    break
+                await asyncio.sleep(pause_s)
+        await commits.run_between(store.renew_side_files)
+    except StorageError as error:
+        if not store.damage:
+            log.warning("The scrub ends early: %s", error.detail)
+        return False
+    return True
+
+
+def _take_step(steps: Iterator[int]) -> float | None:
+    """Return the pause after the next step, or `None` at the end. This runs in a thread, because a disk may stall."""
+    began_s = time.thread_time()
+    if (read_bytes := next(steps, None)) is None:
+        return None
+    return max((time.thread_time() - began_s) / CPU_SHARE, read_bytes / BYTES_PER_S)

@@ -1,0 +1,41 @@
+"""The scrub on a disk that stalls."""
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import closing
+
+import pytest
+
+from retinue.node.driver.commits import GroupCommit
+from retinue.node.driver.scrubbing import scrub
+from retinue.storage.store import Store
+from tests.serving import WAIT_S
+
+
+def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_it(tmp_path, monkeypatch):
+    has_stalled, may_continue, connect = threading.Event(), threading.Event(), sqlite3.connect
+
+    def connect_after_a_stall(*arguments, **options):
+        has_stalled.set()
+        assert may_continue.wait(WAIT_S)
+        return connect(*arguments, **options)
+
+    async def cancel_a_stalled_scrub(store):
+        commits = GroupCommit(store, pytest.fail)
+        commits.start()
+        scrubbing = asyncio.create_task(scrub(store, commits, lambda: None))
+        await asyncio.to_thread(has_stalled.wait, WAIT_S)
+        scrubbing.cancel()
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert not scrubbing.done()
+        may_continue.set()
+        await asyncio.wait([scrubbing])
+        assert (scrubbing.cancelled(), commits.pauses) == (True, 0)
+        await commits.stop()
+
+    with closing(Store(tmp_path)) as store:
+        store.load()
+        monkeypatch.setattr(sqlite3, "connect", connect_after_a_stall)
+        asyncio.run(cancel_a_stalled_scrub(store))
