@@ -15,7 +15,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot be scraped, so it is down or damaged: run `retinue doctor` there."
+          summary: "{{ $labels.instance }} cannot be scraped, so it is probably down: run `retinue doctor` there."
 
       - alert: RetinueNoFailureSurvivable
         expr: max by (job) (retinue_failures_survivable and retinue_members > 1) == 0

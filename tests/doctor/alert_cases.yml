@@ -40,7 +40,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: retinue, instance: a, severity: warning}
             exp_annotations:
-              summary: "a cannot be scraped, so it is down or damaged: run `retinue doctor` there."
+              summary: "a cannot be scraped, so it is probably down: run `retinue doctor` there."
 
   - interval: 1m
     input_series:

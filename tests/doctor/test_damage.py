@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import shutil
+from functools import partial
 
 import msgspec
 import pytest
@@ -12,8 +13,10 @@ from retinue import Client, LocalCluster
 from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
+from retinue.client.blocking import call
 from retinue.errors import ClusterError
-from tests.disks.damages import flip_bit_in
+from retinue.home.process import own_url
+from tests.disks.damages import flip_bit_in, read_files, roll_back
 from tests.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
 from tests.home.test_leaving import three
 from tests.home.test_repairs import findings
@@ -63,6 +66,38 @@ def test_a_waiting_node_is_its_member_and_heals_when_the_others_are_back(start_c
     assert code == 0
     assert "warn   follower1 had damaged files" in text
     assert {"retinue_damaged 0.0", "retinue_damage_found_total 1.0"} <= {*metrics(damaged).splitlines()}
+
+
+def test_the_advice_for_a_copy_of_a_running_cluster_promotes_its_last_voter(start_cluster, finds):
+    cluster = start_cluster(2, write_quorum=1, scrub_interval_s=0)
+    cluster.stop(["follower1"])
+    with Client(cluster.url("leader")) as client:
+        client.put("color", "kept")
+        copies = {folder: read_files(folder) for folder in map(cluster.node_dir, ["leader", "follower2"])}
+        client.put("color", "missing")
+    cluster.stop()
+    for folder, files in copies.items():
+        roll_back(folder, files | {"watermark": (folder / "watermark").read_bytes()})
+    cluster.launch()
+    url = cluster.url("follower1")
+    found = finds(url, ("majority", None), ("damage", "leader"), ("damage", "follower2"))
+    assert f"promote --accept-loss --url {url}" in found["majority", None]
+    cluster.request("follower1", "POST", "/promote?timeout_ms=1000", {"accept_loss": True}).checked()
+    with Client(url) as client:
+        client.put("later", "1")
+        assert client.get("color").value == "kept"
+
+
+def test_a_node_that_has_lost_its_tokens_shows_a_scrape_only_that_it_is_damaged(machines):
+    machines.create("a", "init")
+    token = json.loads(machines.run("a", "token", "create", "--role", "read", "--name", "r", "--json"))["token"]
+    machines.run("a", "stop")
+    wreck((home := machines.home("a")).data_dir)
+    machines.run("a", "start", code=1)
+    get = partial(call, own_url(home), "GET", ca=home.ca_file)
+    lines = get("/metrics", token=token).body.decode().splitlines()
+    assert [line for line in lines if not line.startswith("#")] == ["retinue_damaged 1.0"]
+    assert (get("/metrics").status, get("/status", token=token).status) == (401, 503)
 
 
 def test_a_local_cluster_names_the_cure_for_its_last_copy(tmp_path):

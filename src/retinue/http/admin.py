@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from prometheus_client.exposition import generate_latest
+from prometheus_client.registry import Collector
 from starlette.responses import Response
 
 from retinue.errors import Forbidden, InvalidValue, NotServing, Unauthorized, UnsupportedMediaType
@@ -157,7 +158,12 @@ async def read_document(request: NodeRequest) -> dict[str, object]:
 
 async def metrics(request: NodeRequest) -> Response:
     """Get counters, gauges and histograms in the Prometheus text format."""
-    return Response(generate_latest(request.app.registry), media_type="text/plain; version=0.0.4")
+    return metrics_response(request.app.registry)
+
+
+def metrics_response(collector: Collector) -> Response:
+    """The response to a scrape."""
+    return Response(generate_latest(collector), media_type="text/plain; version=0.0.4")
 
 
 async def description(request: NodeRequest) -> Response:

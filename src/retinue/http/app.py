@@ -17,10 +17,11 @@ from starlette.responses import Response
 from retinue.core.events import Reason
 from retinue.errors import Conflict, MethodNotAllowed, NotFound, NotLeader, Overloaded, RetinueError
 from retinue.http.access import Guard
+from retinue.http.admin import metrics_response
 from retinue.http.connection import ConnectionLimits, HttpConnection
 from retinue.http.fast_path import explained
 from retinue.http.forwarding import Forwarder
-from retinue.http.metrics import ConnectionGauges, RequestMetrics, node_registry
+from retinue.http.metrics import ConnectionGauges, DamageOnly, RequestMetrics, node_registry
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import PAGE_ROUTES
@@ -214,6 +215,8 @@ def _check_database(request: NodeRequest) -> None:
 
 def _error_response(request: NodeRequest, error: RetinueError) -> Response:
     """Build an error response; for a write it includes whether anything was written."""
+    if error.fields.get("damaged") and request.path_prefix == "/metrics":  # Prometheus would report the node as down.
+        return metrics_response(DamageOnly())
     if isinstance(error, NotLeader) and request.node.cluster.leader_is_busy:
         error.fields["leader_is_busy"] = True
     if request.route is None or not request.route.writes:

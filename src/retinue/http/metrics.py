@@ -120,12 +120,22 @@ class NodeGauges(Collector):
         yield missing
 
 
+class DamageOnly(Collector):
+    """What a node exposes if its damaged store cannot check a token. Its refusal of that token shows as much."""
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the one gauge."""
+        yield _damaged_gauge(is_damaged=True)
+
+
+def _damaged_gauge(*, is_damaged: bool) -> Metric:
+    help_text = "1 from when damage is found in the files until it is healed"
+    return GaugeMetricFamily("retinue_damaged", help_text, is_damaged)
+
+
 def _damage(status: Status) -> Iterator[Metric]:
     damage = status.damage
-    is_damaged = damage is not None and damage.state != "healed"
-    yield GaugeMetricFamily(
-        "retinue_damaged", "1 from when damage is found in the files until it is healed", is_damaged
-    )
+    yield _damaged_gauge(is_damaged=damage is not None and damage.state != "healed")
     found = 0 if damage is None else damage.found
     yield CounterMetricFamily("retinue_damage_found", "How often this node has found damage in its files", found)
     yield CounterMetricFamily("retinue_scrubs", "Complete checks of the store in the background", status.scrubs)

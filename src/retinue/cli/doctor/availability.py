@@ -290,7 +290,9 @@ def _accept_loss(survey: Survey, survivor: str) -> list[Step]:
     is_damage = any(each.status.damage and not each.status.voter for each in survey.reports.values())
     if survey.has_homes and (survivors.absent(survey) or not is_damage):
         return [steps.send(survivor, "recover --yes")]
-    return [steps.send(survivor, "promote --accept-loss")]
+    # While a voter responds, only a voter may lead. Its promotion fetches the survivor's data.
+    voters = [name for name in survivors.voters(survey) if not survey.nodes[name].status.quarantined]
+    return [steps.send(survivors.most_advanced(survey, voters), "promote --accept-loss")]
 
 
 def _links(survey: Survey) -> Iterator[Finding]:
