@@ -80,8 +80,8 @@ def test_a_directory_keeps_the_data_and_its_protections(tmp_path):
         cluster.client().put("b", 2)
     with pytest.raises(SettingsError, match=r"has the data of 3\. Leave out nodes"):
         LocalCluster(1, directory=tmp_path).start()
-    with pytest.raises(SettingsError, match="require_token=True: pass that again, or require_token=False"):
-        LocalCluster(directory=tmp_path).start()
+    with LocalCluster(directory=tmp_path) as cluster, pytest.raises(Unauthorized):
+        cluster.client(token="").get("a")
     with LocalCluster(directory=tmp_path, write_quorum=2, require_token=False) as cluster:
         assert [[each.value for each in node.client().scan()] for node in cluster.nodes] == [[1, 2]] * 3
         assert cluster.client().status()["write_quorum"] == 2

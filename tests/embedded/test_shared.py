@@ -1,12 +1,11 @@
 """The store in a directory, which several programs hold open."""
 
-import os
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -22,45 +21,8 @@ from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.errors import ClusterError, RetinueError, SettingsError
+from tests.embedded.programs import HOLDER, crash, processes_of, program, run_subcommand
 from tests.waiting import wait_until
-
-HOLDER = """
-import sys, retinue
-store = retinue.LocalCluster(directory=sys.argv[1]).start()
-print(store.redis_url, flush=True)
-sys.stdin.read()
-"""
-
-
-def processes_of(directory):
-    """The nodes, the supervisor and the proxy, which have the directory as an argument."""
-    found = psutil.process_iter(["cmdline"])
-    return [each for each in found if {"-Pm", str(directory)} <= {*(each.info["cmdline"] or ())}]
-
-
-@contextmanager
-def program(directory, code=HOLDER):
-    """It ends when its input is closed."""
-    options = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    with subprocess.Popen([sys.executable, "-c", code, directory], **options) as started:
-        yield started
-
-
-def run_subcommand(directory, *arguments):
-    environment = os.environ | {"DATA_DIR": str(directory)}
-    subprocess.run([*processes.RETINUE, *arguments], env=environment, check=True, capture_output=True)
-
-
-def crash(node):
-    """Kill a node from outside, and wait until the supervisor has spawned its next process."""
-    os.kill(pid := node.pid, signal.SIGKILL)
-    wait_until(lambda: node.pid not in (None, pid), f"{node.name} runs again")
-
-
-@pytest.fixture
-def directory(tmp_path):
-    yield tmp_path / "data"
-    wait_until(lambda: not processes_of(tmp_path / "data"), "no process is left")
 
 
 @pytest.mark.long(unless=["2"])
@@ -127,7 +89,10 @@ def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(direct
         assert get(node, "/kv/a?read=local").status == 200
         store.isolate(node)
         crash(node)
-        wait_until(lambda: faults(node) == (2, 2, False), "it is isolated again")
+        store.client().put("b", 2)
+        wait_until(lambda: faults(node), "it listens again")
+        assert faults(node) == (2, 2, False), "it is isolated from its start"
+        assert get(node, "/kv/b?read=local").status != 200
         with LocalCluster(directory=directory) as second:
             second.configure(max_delay_ms=2)
         assert faults(node) == (2, 2, False), "another holder leaves the partition alone"

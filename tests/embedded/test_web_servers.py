@@ -20,7 +20,7 @@ from hatchling.builders.wheel import WheelBuilder
 
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
-from tests.embedded.test_shared import processes_of
+from tests.embedded.programs import processes_of
 from tests.platforms.test_installing import ROOT, run
 from tests.waiting import wait_until
 
@@ -72,6 +72,7 @@ SERVERS = {
     "uvicorn": "uvicorn asgi_app:app --workers 2 --port PORT",
     "gunicorn": "gunicorn -w 2 -b 127.0.0.1:PORT flask_app:app",
     "gunicorn-preload": "gunicorn -w 2 --preload -b 127.0.0.1:PORT flask_app:app",
+    "uwsgi": "uwsgi --master --processes 2 --http-socket 127.0.0.1:PORT --module flask_app:app",
 }
 
 
@@ -80,7 +81,7 @@ def programs(tmp_path_factory):
     folder = tmp_path_factory.mktemp("application")
     (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
     run(sys.executable, "-m", "venv", folder / "venv")
-    run(folder / "venv/bin/pip", "install", "--quiet", wheel, "django", "flask", "gunicorn", "rq")
+    run(folder / "venv/bin/pip", "install", "--quiet", wheel, "django", "flask", "gunicorn", "rq", "uwsgi")
     return folder / "venv/bin"
 
 
@@ -150,7 +151,7 @@ def test_no_job_is_lost_and_no_process_is_left(programs, tmp_path, server):
             connection = stack.enter_context(redis.from_url(*customer.urls))
             wait_until(lambda: connection.llen("done"), "the worker works", 60)
 
-            has_workers = server.startswith(("gunicorn", "uvicorn"))
+            has_workers = server.startswith(("gunicorn", "uvicorn", "uwsgi"))
             if has_workers and first.pid != web.pid:  # One of them has started the store.
                 first.kill()
                 wait_until(lambda: not first.is_running(), "the server has noticed")

@@ -14,6 +14,7 @@ import resource
 import runpy
 import select
 import signal
+import socket
 import sys
 import threading
 import time
@@ -26,6 +27,7 @@ PRELOADED = (
     "retinue.home.serving",
     "retinue.tls.certificates",
     "retinue.cli.role",
+    "retinue.embedded.addresses",
     "retinue.proxy.server",
     "retinue.dashboard.server",
 )
@@ -76,9 +78,11 @@ def take_on(request):
         os.close(opened)
 
 
-def fork_orphan():
+def fork_orphan(inherited):
     """Fork twice, so that the tests adopt the new process. Returns true in that process, once they have."""
     if child := os.fork():
+        for descriptor in inherited:
+            os.close(descriptor)
         assert os.waitpid(child, 0)[1] == 0
         return False
     parent = os.getpid()
@@ -91,10 +95,11 @@ def fork_orphan():
 
 def serve():
     """Serve until the input ends. This returns only in a new process, which has responded with its pid."""
-    with os.fdopen(os.dup(0), "rb") as requests, os.fdopen(os.dup(1), "wb") as responses:
+    channel = socket.socket(fileno=int(sys.argv[1]))
+    with channel, os.fdopen(os.dup(0), "rb") as requests, os.fdopen(os.dup(1), "wb") as responses:
         while requests.peek(1):
             request = pickle.load(requests)
-            if fork_orphan():
+            if fork_orphan(socket.recv_fds(channel, 1, 250)[1]):
                 try:
                     take_on(request)
                 except Exception:  # The real `posix_spawn` will start the program, or report the error.

@@ -11,13 +11,14 @@ import pickle
 import re
 import resource
 import signal
+import socket
 import subprocess
 import sys
 import threading
 from collections import deque
 from pathlib import Path
 
-from retinue.cluster.processes import _with_import_path
+from retinue.cluster.interpreter import real_python, with_import_path
 
 SERVER = Path(__file__).with_name("server.py")
 SERVERS = 3
@@ -49,7 +50,7 @@ class ForkServers:
     """The fork servers of one pytest process."""
 
     def __init__(self):
-        self._environment = _with_import_path(os.environ)
+        self._environment = with_import_path(os.environ)
         self._conditions = start_conditions(self._environment)
         self._servers = deque(self._start_server() for _ in range(SERVERS))
         self._lock = threading.Lock()
@@ -58,7 +59,7 @@ class ForkServers:
     def posix_spawn(self, path, arguments, environment, **options):
         """Like `os.posix_spawn`, which it calls unless a fork gives the same process."""
         pid = None
-        is_retinue = path == sys.executable and " ".join(arguments[1:3]).startswith("-Pm retinue")
+        is_retinue = path == real_python() and " ".join(arguments[1:3]).startswith("-Pm retinue")
         if is_retinue and options.get("setsid") and start_conditions(environment) == self._conditions:
             request = {
                 "arguments": arguments,
@@ -68,19 +69,22 @@ class ForkServers:
                 "umask": int(re.search(r"Umask:\s+(\d+)", Path("/proc/self/status").read_text())[1], 8),
                 "limits": {number: resource.getrlimit(number) for number in LIMITS},
             }
+            inherited = [action[1] for action in options["file_actions"] if action[0] == os.POSIX_SPAWN_DUP2]
             with self._lock:
-                pid = self._fork(request)
+                pid = self._fork(request, inherited)
         return pid or real_posix_spawn(path, arguments, environment, **options)
 
-    def _fork(self, request):
+    def _fork(self, request, inherited):
         server = self._servers.popleft()
         libc.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         try:
+            socket.send_fds(server.channel, [b"."], inherited)
             pickle.dump(request, server.stdin)
             server.stdin.flush()
             pid, has_started = pickle.load(server.stdout)
         except BaseException:  # After Ctrl-C, nothing else would know the new process.
             self._servers.append(self._start_server())
+            server.channel.close()
             if response := server.communicate(timeout=20)[0]:
                 os.kill(pickle.loads(response)[0], signal.SIGKILL)
             raise
@@ -95,9 +99,17 @@ class ForkServers:
 
     def _start_server(self):
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        return subprocess.Popen([sys.executable, "-P", SERVER], env=self._environment, start_new_session=True, **pipes)
+        channel, remote = socket.socketpair()
+        with remote:
+            command = [sys.executable, "-P", SERVER, str(remote.fileno())]
+            server = subprocess.Popen(
+                command, env=self._environment, start_new_session=True, pass_fds=[remote.fileno()], **pipes
+            )
+        server.channel = channel  # for the descriptors that a new process inherits
+        return server
 
     def close(self):
         for server in self._servers:
+            server.channel.close()
             server.kill()
             server.communicate()

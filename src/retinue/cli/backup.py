@@ -25,6 +25,7 @@ from retinue.cli.progress import key_progress, spinner
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.local import Cluster
 from retinue.cluster.processes import interruptible
+from retinue.cluster.state import Application
 from retinue.errors import (
     BadRequest,
     ClusterError,
@@ -142,7 +143,7 @@ def _restore(parsed: argparse.Namespace) -> int:
     if parsed.home is not None or has_node_option or (named_home() and not names_local_cluster(parsed)):
         return _restore_home(parsed)
     options = local.read_options(parsed, os.environ)
-    cluster = options.cluster()
+    cluster = _cluster_to_restore(options)
     if is_url(parsed.file):
         restored, document = _import(parsed, cluster.leader_settings, len(cluster.names), cluster.restore)
     else:
@@ -154,7 +155,7 @@ def _restore(parsed: argparse.Namespace) -> int:
         ):
             if options.followers is None and reader.header.nodes == 1:
                 with suppress(SettingsError):  # The settings need followers.
-                    cluster = replace(options, followers=0).cluster()
+                    cluster = _cluster_to_restore(replace(options, followers=0))
             restored, document = cluster.restore(reader, stage("restoring")), {}
     if default_home().exists():
         place = shlex.quote(str(cluster.data_dir))
@@ -167,6 +168,14 @@ def _restore(parsed: argparse.Namespace) -> int:
     with spinner(f"starting {len(cluster.names)} nodes"), waiting_for("every node to have the data"):
         started = _start(cluster, restored.version, timeout_s)
     return local.show_started(parsed, cluster, started, document)
+
+
+def _cluster_to_restore(options: local.ClusterOptions) -> Cluster:
+    """An application that opens the directory later must not get the default port, on which web servers listen."""
+    cluster = options.cluster_on_new_ports(Cluster.load(options.data_dir))
+    if options.port is None and cluster.new_application is None:
+        cluster.new_application = Application(ports={})
+    return cluster
 
 
 def _import(

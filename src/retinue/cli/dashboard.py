@@ -12,9 +12,9 @@ from retinue import tokens
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
+from retinue.cluster.held import HeldCluster, temporary_directory
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_FOLLOWERS, addresses
-from retinue.cluster.owned import OwnedCluster, temporary_directory
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError
 from retinue.parsing import switch
@@ -105,7 +105,7 @@ def _show_new_cluster(port: int | None) -> None:
     signals = [number for number in processes.TERMINATION_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]
     for number in signals:
         signal.signal(number, signal.default_int_handler)
-    cluster = OwnedCluster(temporary_directory(), free_ports(DEFAULT_FOLLOWERS + 1))
+    cluster = HeldCluster(temporary_directory(), free_ports(DEFAULT_FOLLOWERS + 1), is_temporary=True)
     try:
         cluster.launch()
         run(DashboardOptions(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)

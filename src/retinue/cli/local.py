@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
+
 from retinue.cli import output, precedence
 from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
@@ -30,16 +32,18 @@ from retinue.cli.options import (
 )
 from retinue.cli.progress import spinner
 from retinue.client.cluster_url import DEFAULT_PORT
+from retinue.cluster import holders
+from retinue.cluster import state as cluster_state
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS, data_dir_from
 from retinue.cluster.proxy import PROXY, start_proxy
-from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import STATE_FILE
 from retinue.cluster.supervisor import PER_NODE
 from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard
+from retinue.embedded.addresses import settle_closed_store
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.home import process, systemd
 from retinue.home.files import Home, default_home, image_home, named_home
@@ -125,6 +129,15 @@ class ClusterOptions:
                 f"{different} cannot change, because the members of the cluster in {self.data_dir} have: use "
                 "`retinue member`, or another DATA_DIR."
             )
+        return cluster
+
+    def cluster_on_new_ports(self, before: Cluster | None) -> Cluster:
+        """The cluster on the given or default ports. An application's store keeps its settings and its own ports."""
+        state = cluster_state.read(self.data_dir)
+        if state is None or before is None or not before.is_embedded:
+            return self.cluster()
+        cluster = replace(self, settings=self._kept(state.settings) | self.settings).cluster()
+        cluster.new_application = msgspec.structs.replace(state.application, ports=state.own_ports)
         return cluster
 
     def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
@@ -236,9 +249,9 @@ def _start(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
         return start_home(parsed, home, lambda: started_with_summary(home))
     options = read_options(parsed, os.environ)
-    before = Cluster.load(options.data_dir)
+    before = load_for_start(options.data_dir)
     # The programs that hold a stopped store open still expect its ports and settings.
-    if before is not None and (not before.stopped or SUPERVISOR.running(options.data_dir)):
+    if before is not None and (not before.stopped or holders.is_held(options.data_dir)):
         different = options.difference(before)
         if different:
             raise SettingsError(
@@ -270,11 +283,19 @@ def _start_nodes(parsed: argparse.Namespace, cluster: Cluster, options: ClusterO
     return started
 
 
+def load_for_start(data_dir: Path) -> Cluster | None:
+    """The cluster that was last started in the directory, for a subcommand that may start it again."""
+    before = Cluster.load(data_dir)
+    if before is not None and before.is_embedded:
+        settle_closed_store(before)
+    return Cluster.load(data_dir)
+
+
 def new_cluster(options: ClusterOptions, before: Cluster | None) -> Cluster:
     """The cluster to start if none is running. If there is data, the number of nodes must match `before`."""
     if options.followers is None:
         options = replace(options, followers=_followers_of_data(before))
-    cluster = options.cluster()
+    cluster = options.cluster_on_new_ports(before)
     _check_data(before, cluster)
     return cluster
 
@@ -304,7 +325,7 @@ def _restart(parsed: argparse.Namespace) -> int:
     if (home := _home(parsed)) is not None:
         return _restart_home(parsed, home)
     options = read_options(parsed, os.environ)
-    before = Cluster.load(options.data_dir)
+    before = load_for_start(options.data_dir)
     cluster = options.cluster(before)
     _check_data(before, cluster)
     if parsed.node and before is not None and options.difference(before):

@@ -15,7 +15,7 @@ from types import FrameType
 import msgspec
 
 from retinue.cli import output
-from retinue.cli.local import add_cluster_options, new_cluster, read_options
+from retinue.cli.local import add_cluster_options, load_for_start, new_cluster, read_options
 from retinue.cli.local_output import json_role
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
@@ -35,7 +35,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 def _up(parsed: argparse.Namespace) -> int:
     options = read_options(parsed, os.environ)
-    before = Cluster.load(options.data_dir)
+    before = load_for_start(options.data_dir)
     if before is not None and any(before.running(name) for name in before.names):
         raise ClusterError(f"A cluster is already running in {options.data_dir}: stop it, or use another --data-dir.")
     cluster = new_cluster(options, before)

@@ -9,9 +9,8 @@ from pathlib import Path
 
 import psutil
 
-from retinue.cluster import processes
+from retinue.cluster import holders, processes
 from retinue.cluster.health import Health
-from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
 from retinue.errors import ClusterError
 from retinue.files import move
@@ -28,7 +27,7 @@ class FaultInjection:
         """Kill a node with SIGKILL. It stays down until it is started."""
         supervisor = self._supervisor
         # The supervising program of a shared directory restarts a node unless its record is cleared.
-        is_supervised = SUPERVISOR.read(supervisor.data_dir) is not None
+        is_supervised = holders.is_held(supervisor.data_dir) and not holders.is_temporary(supervisor.data_dir)
         with supervisor.locked() if is_supervised else nullcontext():
             process = supervisor.process(name)
             process.kill()

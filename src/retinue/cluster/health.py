@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -20,7 +21,15 @@ from retinue.errors import ClusterError, RetinueError
 
 START_TIMEOUT_S = 30.0
 HEALTH_TIMEOUT_S = 2.0
-_POLL_S = 0.03
+_MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
+
+
+def poll(why_not: Callable[[], str], timeout_s: float) -> str:
+    """Call `why_not`, at first often, until it returns "". After `timeout_s`, returns its last reason."""
+    started_s = now_s()
+    while (reason := why_not()) and (waited_s := now_s() - started_s) < timeout_s:
+        time.sleep(min(max(waited_s / 8, _MIN_POLL_S), _MAX_POLL_S))
+    return reason
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
@@ -105,21 +114,22 @@ class Health:
         """
         deadline = now_s() + timeout_s
         called_s = now_s()
+
+        def why_not_unless_gone(name: str) -> str:
+            nonlocal called_s
+            reason = why_not(name) if name in self._supervisor.names else ""
+            # Check even without a reason: another program may respond on the port of a node that has exited.
+            for node in names:
+                if node in self._supervisor.names and not self._supervisor.running(node):
+                    raise NodeGone(f"{node} has exited: {self._supervisor.last_words(node)}")
+            if reason and now_and_then is not None and now_s() >= called_s + HEALTH_TIMEOUT_S:
+                now_and_then()
+                called_s = now_s()
+            return reason
+
         for name in names:
-            while name in self._supervisor.names:
-                reason = why_not(name)
-                # Check even without a reason: another program may respond on the port of a node that has exited.
-                for node in names:
-                    if node in self._supervisor.names and not self._supervisor.running(node):
-                        raise NodeGone(f"{node} has exited: {self._supervisor.last_words(node)}")
-                if not reason:
-                    break
-                if now_s() >= deadline:
-                    raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
-                if now_and_then is not None and now_s() >= called_s + HEALTH_TIMEOUT_S:
-                    now_and_then()
-                    called_s = now_s()
-                time.sleep(_POLL_S)
+            if reason := poll(partial(why_not_unless_gone, name), deadline - now_s()):
+                raise ClusterError(f"{name} is running but did not become healthy within {timeout_s:g} s: {reason}")
 
     def why_not_healthy(self, name: str, path: str = "/health") -> str:
         """Why a node fails the health check at `path`; empty if it passes."""

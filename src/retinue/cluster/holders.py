@@ -1,11 +1,13 @@
 """The holders of a directory: the programs that have opened it with `LocalCluster`.
 
 Each locks a file of its own. The system releases that lock however the program ends, and a forked child shares it.
+The hold on a temporary directory also ends with the process that has taken it.
 """
 
 from __future__ import annotations
 
-import fcntl
+import ctypes
+import mmap
 import os
 import secrets
 from collections.abc import Iterator
@@ -14,12 +16,14 @@ from pathlib import Path
 
 import psutil
 
+from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
 from retinue.errors import ClusterError
-from retinue.files import PRIVATE
+from retinue.files import PRIVATE, PRIVATE_DIRECTORY
 
 FOLDER = "holders"
 LOCK_FILE = "holders.lock"
+_TEMPORARY = "temporary"
 
 
 def locked(data_dir: Path) -> AbstractContextManager[None]:
@@ -30,36 +34,51 @@ def locked(data_dir: Path) -> AbstractContextManager[None]:
 class Hold:
     """This program's hold on a directory. Take it under `locked`. Raises `ClusterError`."""
 
-    def __init__(self, data_dir: Path) -> None:
-        self.file = data_dir / FOLDER / f"{os.getpid()}-{_namespaces()}-{secrets.token_hex(4)}"
-        try:
-            self.file.parent.mkdir(exist_ok=True)
-            self._descriptor = os.open(self.file, os.O_RDWR | os.O_CREAT, PRIVATE)
-        except OSError as error:
-            raise ClusterError(f"{self.file.parent} cannot be written: {error.strerror}.") from None
-        fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+    def __init__(self, data_dir: Path, *, is_temporary: bool) -> None:
+        import fcntl  # not at the top, because the command imports this module on Windows too
 
-    def sharing_children(self) -> Iterator[int]:
-        """The process ids of the children that have inherited this hold, or that cannot be inspected."""
-        for child in psutil.Process().children():
-            try:
-                if any(Path(opened.path).name == self.file.name for opened in child.open_files()):
-                    yield child.pid
-            except psutil.AccessDenied:
-                yield child.pid
-            except psutil.NoSuchProcess:
-                continue
+        suffix = f"{_TEMPORARY}{processes.started_s(psutil.Process())}" if is_temporary else secrets.token_hex(4)
+        self._file = data_dir / FOLDER / f"{os.getpid()}-{_namespaces()}-{suffix}"
+        try:
+            self._file.parent.mkdir(PRIVATE_DIRECTORY, exist_ok=True)
+            self._descriptor = os.open(self._file, os.O_RDWR | os.O_CREAT, PRIVATE)
+        except OSError as error:
+            raise ClusterError(f"{self._file.parent} cannot be written: {error.strerror}.") from None
+        fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+        self._inode = os.fstat(self._descriptor)
+        # A daemon closes all descriptors, and a mapping keeps the lock. Python's `mmap` would later close a descriptor
+        # that the daemon uses for something else by then.
+        self._libc = ctypes.CDLL(None)
+        self._libc.mmap.restype = ctypes.c_void_p
+        self._address = self._libc.mmap(
+            None, ctypes.c_size_t(1), mmap.PROT_READ, mmap.MAP_PRIVATE, self._descriptor, ctypes.c_long(0)
+        )
+
+    def exists(self) -> bool:
+        """Whether its file is still at its path, and is no copy. Raises `OSError` if that cannot be read."""
+        with suppress(FileNotFoundError, NotADirectoryError):
+            return os.path.samestat(self._file.stat(), self._inode)
+        return False
 
     def release(self, *, with_children: bool) -> None:
         """End this program's hold. Forked children keep theirs, unless it ends `with_children`."""
         if with_children:
-            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
-        os.close(self._descriptor)
+            with suppress(OSError):
+                self._file.unlink()
+        self._libc.munmap(ctypes.c_void_p(self._address), ctypes.c_size_t(1))
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(self._descriptor), self._inode):
+                os.close(self._descriptor)
 
 
 def is_held(data_dir: Path) -> bool:
     """Whether any program holds the directory."""
-    return any(map(_is_locked, _files(data_dir)))
+    return any(map(_holds, _files(data_dir)))
+
+
+def is_temporary(data_dir: Path) -> bool:
+    """Whether the directory is that of a temporary cluster that runs."""
+    return any(_TEMPORARY in file.name and _holds(file) for file in _files(data_dir))
 
 
 def remaining(data_dir: Path) -> list[int]:
@@ -70,7 +89,7 @@ def remaining(data_dir: Path) -> list[int]:
     pids = set()
     for file in _files(data_dir):
         pid, namespaces, _ = file.name.split("-")
-        if not _is_locked(file):
+        if not _holds(file):
             file.unlink(missing_ok=True)
         elif namespaces == _namespaces():
             pids.add(int(pid))
@@ -90,7 +109,22 @@ def _files(data_dir: Path) -> Iterator[Path]:
                 yield file
 
 
-def _is_locked(file: Path) -> bool:
+def _holds(file: Path) -> bool:
+    if not is_locked(file):
+        return False
+    pid, _, suffix = file.name.split("-")
+    if not suffix.startswith(_TEMPORARY):
+        return True
+    process = processes.find(int(pid), float(suffix.removeprefix(_TEMPORARY)))
+    with suppress(psutil.NoSuchProcess):
+        return process is not None and process.status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+def is_locked(file: Path) -> bool:
+    """Whether any program has the exclusive lock of this file."""
+    import fcntl
+
     try:
         with file.open("rb") as opened:
             fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)

@@ -14,6 +14,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from msgspec.structs import replace
+
 from retinue.client.exchange import Response
 from retinue.cluster import state as cluster_state
 from retinue.cluster.faults import FaultInjection
@@ -48,12 +50,6 @@ class Cluster(Supervisor):
         self.health = Health(self)
         self._faults = FaultInjection(self, self.health)
         self._members = Members(self, self.health)
-
-    @classmethod
-    def load(cls, data_dir: Path) -> Self | None:
-        """Load the cluster last started in this directory, running or not; `None` if there is none."""
-        state = cluster_state.read(data_dir.absolute())
-        return cls(data_dir, [record.port for record in state.nodes], state.settings) if state else None
 
     def start(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> list[str]:
         """Start these nodes (default: all) unless running, wait until they are healthy, and return those started.
@@ -114,6 +110,8 @@ class Cluster(Supervisor):
                 self._check_ports_free(name)
             place = self.node_dir("leader")
             is_new, earlier = not place.exists(), cluster_state.read(self.data_dir)
+            if cluster_state.is_new_and_private(self.data_dir):
+                self.new_application = replace(self.application, is_private=True)
             try:
                 self.write_state(dict.fromkeys(self.names), stopped=True)  # first: the data needs this many nodes
                 restored = restore_into(

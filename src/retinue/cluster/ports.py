@@ -1,7 +1,8 @@
-"""Port allocation: find free TCP ports, and reserve them for this process."""
+"""Port allocation: find free TCP ports, reserve them for this process, and claim them for a directory."""
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import socket
@@ -11,6 +12,7 @@ from contextlib import closing, suppress
 from functools import cache
 
 from retinue.errors import ClusterError
+from retinue.platforms import IS_MACOS, IS_WINDOWS
 from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, RESP_PORT_OFFSET
 
 FREE_FROM, FREE_UPTO = 10_000, 31_700
@@ -37,27 +39,80 @@ def taken_port(host: str, ports: Sequence[int]) -> int | None:
     return None
 
 
+class PortClaims:
+    """Claims on HTTP ports, which keep other directories from taking them before a node listens, or while it is down.
+
+    A claim is a bound datagram socket. So it is atomic, and lasts until each process that has inherited it has ended.
+    """
+
+    def __init__(self) -> None:
+        self._sockets: dict[int, socket.socket] = {}
+
+    def take(self, host: str, ports: Sequence[int]) -> int | None:
+        """Claim those of these ports that nobody has. Returns the first that another process has claimed, if any."""
+        refused = None
+        for port in ports:
+            if port not in self._sockets:
+                try:
+                    self._sockets[port] = _claim(host, port)
+                except OSError as error:
+                    if error.errno == errno.EADDRINUSE:  # A sandbox may forbid such sockets altogether.
+                        refused = refused or port
+        return refused
+
+    @property
+    def descriptors(self) -> list[int]:
+        """What a child must inherit to keep the claims."""
+        return [each.fileno() for each in self._sockets.values()]
+
+    def close(self) -> None:
+        """Give up this process's share of the claims."""
+        while self._sockets:
+            self._sockets.popitem()[1].close()
+
+
+def _claim(host: str, port: int) -> socket.socket:
+    """Linux has abstract names, which leave the UDP port to other programs."""
+    host = "127.0.0.1" if host in ("0.0.0.0", "::", "localhost") else host  # noqa: S104 - compared, not bound
+    uses_udp = IS_MACOS or IS_WINDOWS
+    claim = socket.socket(socket.AF_INET if uses_udp else socket.AF_UNIX, socket.SOCK_DGRAM)
+    try:
+        claim.bind((host, port) if uses_udp else f"\0retinue {host} {port}")
+    except OSError:
+        claim.close()
+        raise
+    return claim
+
+
 def are_free(host: str, ports: Sequence[int]) -> bool:
-    """Whether these HTTP ports are free now, with their Redis and peer ports."""
-    return all(
-        taken_port(host, (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)) is None for port in ports
-    )
+    """Whether these HTTP ports are unclaimed and free now, with their Redis and peer ports."""
+    with closing(PortClaims()) as claims:
+        return claims.take(host, ports) is None and all(_is_unused(host, port) for port in ports)
+
+
+def _is_unused(host: str, port: int) -> bool:
+    return taken_port(host, (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)) is None
 
 
 def next_free_port(host: str, after: int) -> int:
     """The first HTTP port above `after` that is free, with its Redis and peer ports. Raises `ClusterError`."""
     for port in range(after + 1, min(after + BLOCK, HTTP_PORT_MAX + 1)):
-        if are_free(host, [port]):
+        if _is_unused(host, port):  # The cluster itself may still claim the port of a removed member.
             return port
     raise ClusterError(f"There is no free port for another node above {after}: stop other programs.")
 
 
-def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
+def free_ports(count: int, host: str = "127.0.0.1", *, at_random: bool = False) -> list[int]:
     """Return free HTTP ports whose Redis and peer ports are free too.
 
     While this process lives, no other gets them from this module, even before a node listens there. This process gets
     a port again only after all its others. Raises `ClusterError` if there are not enough.
+
+    `at_random` is for ports that outlast this process: they begin anywhere in its block, so that few stores share them.
     """
+    if at_random and not (unreserved := _unreserved(os.getpid())):
+        unreserved.extend(_claim_block())
+        unreserved.rotate(random.SystemRandom().randrange(BLOCK))
     found = reserve_ports(count, host)
     release_ports(found)
     return found

@@ -12,7 +12,6 @@ import select
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -22,6 +21,8 @@ from pathlib import Path
 import psutil
 
 from retinue.clock import now_s
+from retinue.cluster.interpreter import PYTHON, real_python
+from retinue.cluster.interpreter import with_import_path as _with_import_path  # The tests of old releases import it.
 from retinue.platforms import IS_MACOS
 
 _POLL_S = 0.003
@@ -34,7 +35,7 @@ def _signals(*names: str) -> tuple[signal.Signals, ...]:
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
-RETINUE = (sys.executable, "-Pm", "retinue")
+RETINUE = (PYTHON, "-Pm", "retinue")
 """The command that runs this program. -P keeps the current directory, where others may write, off `sys.path`."""
 
 TERMINATION_SIGNALS = _signals("SIGINT", "SIGTERM", "SIGHUP")
@@ -43,42 +44,40 @@ TERMINATION_SIGNALS = _signals("SIGINT", "SIGTERM", "SIGHUP")
 OPEN_FILES = 8192
 
 
-def _with_import_path(environment: Mapping[str, str]) -> dict[str, str]:
-    """Let a Python child find retinue and its dependencies where this program has found them.
-
-    The other entries of `sys.path` are left out: a module of the application must not hide one that a node needs.
-    """
-    roots = {Path(__file__).parents[2], Path(psutil.__file__).parents[1], Path(os.__file__).parent}
-    folders = [Path(entry).absolute() for entry in sys.path if entry]
-    libraries = [folder for folder in folders if folder in roots or _has_distributions(folder)]
-    entries = [*environment.get("PYTHONPATH", "").split(os.pathsep), *map(str, [*libraries, *sorted(roots)])]
-    return {**environment, "PYTHONPATH": os.pathsep.join(dict.fromkeys(filter(None, entries)))}
+_children: dict[psutil.Process, Path] = {}
+"""The processes that `spawn` has started, each with the directory of its log."""
 
 
-def _has_distributions(folder: Path) -> bool:
-    """Whether packages are installed in a folder. Others may be able to write to the current directory."""
-    with suppress(OSError):
-        return any(folder.glob("*.dist-info")) and not folder.samefile(os.curdir)
-    return False
-
-
-def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Path) -> psutil.Process:
+def spawn(
+    arguments: Sequence[str],
+    environment: Mapping[str, str],
+    log_file: Path,
+    *,
+    descriptors: Sequence[int] = (),
+    user: int | None = None,
+) -> psutil.Process:
     """Start a process in a new session, without input, with its standard error appended to `log_file`.
 
-    Standard output is discarded: it may contain secrets, such as the dashboard's token. The process inherits no other
-    file: it may outlive a web server, whose listening socket it would keep open.
+    Standard output is discarded: it may contain secrets, such as the dashboard's token. The process inherits no files
+    but the `descriptors`: it may outlive a web server, whose listening socket it would keep open.
     """
     appending = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    if arguments[0] == PYTHON:
+        arguments, environment = [real_python(), *arguments[1:]], _with_import_path(environment)
+    if user is not None:
+        arguments, appending = as_user(user, arguments), appending | os.O_NOFOLLOW
+    first_unused = max([2, *descriptors]) + 1
     start = functools.partial(
         os.posix_spawn,
         arguments[0],
         list(arguments),
-        _with_import_path(environment) if arguments[0] == sys.executable else dict(environment),
+        dict(environment),
         file_actions=[
+            *((os.POSIX_SPAWN_CLOSE, descriptor) for descriptor in _inheritable_descriptors()),
+            *((os.POSIX_SPAWN_DUP2, each, number) for number, each in enumerate(descriptors, first_unused)),
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
             (os.POSIX_SPAWN_OPEN, 2, str(log_file), appending, 0o600),
-            *((os.POSIX_SPAWN_CLOSE, descriptor) for descriptor in _inheritable_descriptors()),
         ],
         setsigmask=(),
         setsigdef=(signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTERM, signal.SIGHUP, signal.SIGCHLD),
@@ -87,7 +86,17 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], log_file: Pa
         pid = start(setsid=True)
     except NotImplementedError:  # a Python built for macOS before 10.15; a process group also keeps Ctrl-C away
         pid = start(setpgroup=0)
-    return psutil.Process(pid)
+    for child in _children.copy():
+        if not child.is_running():
+            _children.pop(child, None)
+    process = psutil.Process(pid)
+    _children[process] = log_file.parent
+    return process
+
+
+def reap_children(directory: Path) -> int:
+    """Reap the exited processes whose logs are in this directory, and return the number of the others."""
+    return sum(alive(child) for child, place in _children.copy().items() if place == directory and child.is_running())
 
 
 def _inheritable_descriptors() -> Iterator[int]:
@@ -100,18 +109,28 @@ def _inheritable_descriptors() -> Iterator[int]:
 
 _AS_USER = """
 import os, pwd, sys
-user = pwd.getpwnam(sys.argv[1])
+try:
+    uid, gid = (pwd.getpwuid(int(sys.argv[1])) if sys.argv[1].isdecimal() else pwd.getpwnam(sys.argv[1]))[2:4]
+except KeyError:  # The user of a container may have only a number.
+    uid = gid = int(sys.argv[1])
 os.setgroups([])
-os.setgid(user.pw_gid)
-os.setuid(user.pw_uid)
+os.setgid(gid)
+os.setuid(uid)
 os.chdir("/")
 os.execv(sys.argv[2], sys.argv[2:])
 """
 
 
-def as_user(user: str, command: Sequence[str]) -> list[str]:
+def as_user(user: str | int, command: Sequence[str]) -> list[str]:
     """Wrap `command` to run as another user, which requires root. An empty `user` leaves it unchanged."""
-    return [sys.executable, "-ISc", _AS_USER, user, *command] if user else [*command]
+    return [PYTHON, "-ISc", _AS_USER, str(user), *command] if user else [*command]
+
+
+def runs_as_root(process: psutil.Process) -> bool:
+    """Whether a process exists, and has the privileges of root."""
+    with suppress(psutil.NoSuchProcess):
+        return process.uids().effective == 0
+    return False
 
 
 def started_s(process: psutil.Process) -> float:
@@ -130,20 +149,33 @@ def started_s(process: psutil.Process) -> float:
 def find(pid: int, started: float) -> psutil.Process | None:
     """The process with this pid and start time; `None` if it no longer exists."""
     with suppress(psutil.NoSuchProcess):
-        process = psutil.Process(pid)
-        if started_s(process) == started:
+        if pid > 0 and started_s(process := psutil.Process(pid)) == started:
             return process
     return None
+
+
+def find_recorded(pid: int, started: float, word: str) -> psutil.Process | None:
+    """The running process of a record, which must have `word` as an argument.
+
+    A record is untrusted, because it may be part of a download, and could name any process.
+    """
+    process = find(pid, started)
+    # Only the object that `spawn` has returned keeps the exit code for its caller.
+    own = next((child for child in _children.copy() if child == process), None)
+    if own is not None:
+        return own if alive(own) else None
+    return process if process and has_argument(process, word) and alive(process) else None
 
 
 def has_argument(process: psutil.Process, word: str) -> bool:
     """Whether `word` is in the command line of a process. True if the process is gone; see `alive`."""
     try:
-        return word in process.cmdline()
+        arguments = process.cmdline()
     except psutil.NoSuchProcess:
         return True
     except psutil.AccessDenied:  # macOS hides the command lines of other users
         return False
+    return word in arguments or not arguments  # A process has none while its program is being loaded.
 
 
 def alive(process: psutil.Process) -> bool:
@@ -232,7 +264,7 @@ def raise_open_file_limit(wanted: int = OPEN_FILES) -> int:
 
 
 class Keeper:
-    """A watchdog that stops processes and removes their `folder`, if any, on `end` or when this program is killed.
+    """A watchdog that stops foreign servers and removes their `folder`, on `end` or when this program is killed.
 
     A separate process reads a pipe, on which each line lists all processes. It acts when the pipe closes or has the
     line "end", or when it gets another parent: a forked child may keep the pipe open. It then sends `signal_name` to
@@ -244,7 +276,7 @@ class Keeper:
     def __init__(self, folder: Path | None, signal_name: str = "KILL") -> None:
         self._processes: dict[psutil.Process, float] = {}
         self._watchdog = subprocess.Popen(
-            [sys.executable, "-Pc", self._PROGRAM, signal_name, str(folder or ""), str(os.getpid())],
+            [PYTHON, "-Pc", self._PROGRAM, signal_name, str(folder or ""), str(os.getpid())],
             env=_with_import_path(os.environ),
             bufsize=0,
             stdin=subprocess.PIPE,

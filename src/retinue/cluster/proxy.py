@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import sys
-from collections.abc import Callable
-
 import msgspec
-import psutil
 
-from retinue.cluster import state as cluster_state
+from retinue.cluster.interpreter import PYTHON
 from retinue.cluster.sidecars import Sidecar
 from retinue.cluster.supervisor import Supervisor
 
@@ -32,20 +27,13 @@ class ProxyRecord(msgspec.Struct, frozen=True):
 PROXY = Sidecar("proxy", ProxyRecord)
 
 
-def start_proxy(
-    cluster: Supervisor,
-    *,
-    port: int | None = None,
-    is_child: bool = False,
-    on_spawn: Callable[[psutil.Process], None] | None = None,
-) -> ProxyRecord:
+def start_proxy(cluster: Supervisor, *, port: int | None = None) -> ProxyRecord:
     """Start the cluster's proxy unless it is running. Raises `ClusterError`.
 
-    By default it takes its previous port if that is free, and ends when the cluster is stopped. With `port` it takes
-    that port or fails, and ends with this program if it `is_child`, or else after the last holder of the directory.
+    By default it takes its previous port if that is free. With `port` it takes that port or fails.
     """
-    command = [sys.executable, "-Pm", "retinue.cli.local_proxy", PROXY.name, str(cluster.data_dir)]
+    command = [PYTHON, "-Pm", "retinue.cli.local_proxy", PROXY.name, str(cluster.data_dir)]
     if port is not None:
-        command += [str(port), str(os.getpid() if is_child else 0)]
-    with cluster_state.locked(cluster.data_dir):
-        return PROXY.start(cluster.data_dir, command, on_spawn)
+        command.append(str(port))
+    with cluster.locked():
+        return PROXY.start(cluster.data_dir, command, cluster.shared_environment())

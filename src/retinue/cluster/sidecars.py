@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,11 +19,13 @@ import msgspec
 import psutil
 
 from retinue.clock import now_s
-from retinue.cluster import processes
+from retinue.cluster import owner, processes
+from retinue.cluster import state as cluster_state
+from retinue.cluster.identity import Place, identify
 from retinue.cluster.logs import read_end
 from retinue.decoding import decodable
 from retinue.errors import ClusterError
-from retinue.files import replace_file
+from retinue.files import delete_file
 
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
@@ -41,6 +43,12 @@ class _Record(Protocol):
 R = TypeVar("R", bound=_Record)
 
 
+class _Placed(msgspec.Struct):
+    """The field that every record has beside its own."""
+
+    place: Place | None = None
+
+
 @dataclass(frozen=True)
 class Sidecar(Generic[R]):
     """Starts, finds and stops one kind of sidecar, for the cluster in a given directory."""
@@ -54,39 +62,54 @@ class Sidecar(Generic[R]):
         """The name of the file with its standard error."""
         return f"{self.name}.log"
 
+    def file(self, data_dir: Path) -> Path:
+        """The file of the record."""
+        return data_dir / f"{self.name}.json"
+
     def read(self, data_dir: Path) -> R | None:
-        """Read the record; `None` if it is missing or unreadable."""
+        """What the directory owns of the record; `None` if that is nothing, or it is missing or unreadable."""
         try:
-            return msgspec.json.decode((data_dir / f"{self.name}.json").read_bytes(), type=decodable(self.record_type))
+            content = self.file(data_dir).read_bytes()
+            record = msgspec.json.decode(content, type=decodable(self.record_type))
+            place = msgspec.json.decode(content, type=decodable(_Placed)).place
         except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
             return None
+        identity = identify(data_dir, place, [(record.pid, record.started_s)])
+        if identity.owns_processes:
+            return record
+        return self._without_process(record) if identity.owns_ports else None
 
     def write(self, data_dir: Path, record: R) -> None:
         """Replace the record atomically. Raises `ClusterError`."""
-        file = data_dir / f"{self.name}.json"
         try:
-            replace_file(file, msgspec.json.encode(record) + b"\n")
+            fields = msgspec.to_builtins(record) | {"place": Place.of(data_dir)}
+            owner.write_record(self.file(data_dir), msgspec.json.encode(fields) + b"\n")
         except OSError as error:
-            raise ClusterError(f"{file} cannot be written: {error.strerror}.") from None
+            raise ClusterError(f"{self.file(data_dir)} cannot be written: {error.strerror}.") from None
+
+    def forget(self, data_dir: Path) -> None:
+        """Delete the record of a stopped sidecar, so that the next one takes a new port."""
+        with suppress(OSError):
+            delete_file(self.file(data_dir))
 
     def running(self, data_dir: Path) -> R | None:
         """The record of the process that runs; `None` if none does."""
         record = self.read(data_dir)
         return record if self._process(record) else None
 
-    def start(
-        self, data_dir: Path, command: Sequence[str], on_spawn: Callable[[psutil.Process], None] | None = None
-    ) -> R:
+    def process(self, data_dir: Path) -> psutil.Process | None:
+        """The process that runs; `None` if none does."""
+        return self._process(self.read(data_dir))
+
+    def start(self, data_dir: Path, command: Sequence[str], environment: Mapping[str, str] = os.environ) -> R:
         """Run `command` unless the sidecar is running, and wait for its record. Raises `ClusterError`."""
         if (found := self.running(data_dir)) is not None:
             return found
-        log = data_dir / self.log_name
+        log, state = data_dir / self.log_name, cluster_state.read(data_dir)
         try:
-            process = processes.spawn(command, os.environ, log)
+            process = owner.spawn(command, environment, log, state.settings if state else {})
         except OSError as error:
             raise ClusterError(f"The {self.name} cannot be started: {error.strerror}.") from None
-        if on_spawn is not None:
-            on_spawn(process)
         deadline = now_s() + START_TIMEOUT_S
         try:
             while (found := self.running(data_dir)) is None:
@@ -100,7 +123,7 @@ class Sidecar(Generic[R]):
 
     def stop(self, data_dir: Path) -> bool:
         """Stop the sidecar. Return whether it was running."""
-        process = self._process(self.read(data_dir))
+        process = self.process(data_dir)
         self.clear(data_dir)
         if process is not None:
             processes.terminate([process], STOP_TIMEOUT_S)
@@ -108,7 +131,7 @@ class Sidecar(Generic[R]):
 
     def kill(self, data_dir: Path) -> None:
         """Crash the sidecar if it is running, and wait until it is gone."""
-        process = self._process(self.read(data_dir))
+        process = self.process(data_dir)
         self.clear(data_dir)
         if process is not None:
             processes.send([process], signal.SIGKILL)
@@ -118,13 +141,13 @@ class Sidecar(Generic[R]):
         """Take the process out of the record, so that its end does not look like a crash."""
         if (record := self.read(data_dir)) is not None and record.pid:
             with suppress(ClusterError):  # A full disk must not prevent a stop.
-                fields = msgspec.to_builtins(record) | {"pid": 0}
-                self.write(data_dir, msgspec.convert(fields, decodable(self.record_type)))
+                self.write(data_dir, self._without_process(record))
+
+    def _without_process(self, record: R) -> R:
+        return msgspec.convert(msgspec.to_builtins(record) | {"pid": 0}, decodable(self.record_type))
 
     def _process(self, record: R | None) -> psutil.Process | None:
-        """The record is untrusted, like the state file, and could name any process."""
-        process = processes.find(record.pid, record.started_s) if record is not None and record.pid > 0 else None
-        return process if process and processes.alive(process) and processes.has_argument(process, self.name) else None
+        return processes.find_recorded(record.pid, record.started_s, self.name) if record else None
 
 
 class ProcessRecord(msgspec.Struct, frozen=True):
@@ -135,7 +158,7 @@ class ProcessRecord(msgspec.Struct, frozen=True):
 
 
 SUPERVISOR = Sidecar("supervisor", ProcessRecord)
-"""Only the directory of a `LocalCluster` has one; `embedded/supervisor.py` is its program."""
+"""Only a held directory has one; `embedded/supervisor.py` is its program."""
 
 
 def _last_words(log: Path) -> str:

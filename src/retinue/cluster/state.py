@@ -11,14 +11,18 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
+import psutil
+from msgspec.structs import replace
 
+from retinue.cluster import owner, processes
+from retinue.cluster.identity import STATE_FILE as STATE_FILE
+from retinue.cluster.identity import Place, identify
 from retinue.decoding import decodable
 from retinue.errors import ClusterError, SettingsError
-from retinue.files import PRIVATE, make_directory, replace_file
+from retinue.files import PRIVATE, make_directory
 
 log = logging.getLogger("retinue")
 
-STATE_FILE = "cluster.json"
 LOCK_FILE = "cluster.lock"
 _LOCK_POLL_S, _QUIET_POLLS = 0.01, 3000
 
@@ -42,6 +46,21 @@ class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
         ticks = self.started.rpartition("/")[2]
         return round(int(ticks) / os.sysconf("SC_CLK_TCK"), 2) if ticks.isdecimal() else self.started_s
 
+    def process(self) -> psutil.Process | None:
+        """The process; `None` if it is not running."""
+        return processes.find_recorded(self.pid, self.start_time_s, "retinue")
+
+
+class Application(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the directory keeps for the programs that open it with `LocalCluster`."""
+
+    ports: dict[str, int] | None = None
+    """Their HTTP ports by node, unless they are those of the nodes' records. Empty if none have been chosen."""
+    arguments: frozenset[str] = frozenset()
+    """The keywords that they have given since the store started."""
+    is_private: bool = False
+    """Whether the store was created in a private directory."""
+
 
 class ClusterState(msgspec.Struct, frozen=True):
     """The content of the state file."""
@@ -57,6 +76,14 @@ class ClusterState(msgspec.Struct, frozen=True):
     """The node of an unfinished `member add`, which may or may not become a member."""
     labels: dict[str, str] = {}
     """The operator's names of nodes, where they have one."""
+    application: Application = Application()
+    place: Place | None = None
+
+    @property
+    def own_ports(self) -> dict[str, int]:
+        """The HTTP ports that `LocalCluster` takes, by node. A subcommand may have put the nodes on others."""
+        ports = self.application.ports
+        return {node.name: node.port for node in self.nodes} if ports is None else ports
 
     def record(self, name: str) -> NodeRecord | None:
         """The record of a node."""
@@ -67,19 +94,41 @@ def read(data_dir: Path) -> ClusterState | None:
     """The state of the cluster in this directory; `None` if there is none. Raises `ClusterError` for a damaged file."""
     file = data_dir / STATE_FILE
     try:
-        return msgspec.json.decode(file.read_bytes(), type=decodable(ClusterState))
+        state = msgspec.json.decode(file.read_bytes(), type=decodable(ClusterState))
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ClusterError(
             f"{file} cannot be read ({error}): remove it once no node of this cluster is running."
         ) from None
+    identity = identify(data_dir, state.place, ((node.pid, node.start_time_s) for node in state.nodes))
+    if not identity.owns_processes:
+        state = replace(state, nodes=[NodeRecord(node.name, node.port) for node in state.nodes])
+    if not identity.owns_ports:
+        state = replace(state, application=replace(state.application, ports={}))
+    return replace(state, settings=_with_own_files(data_dir, state))
+
+
+def _with_own_files(data_dir: Path, state: ClusterState) -> dict[str, str]:
+    """The settings. A file that was in the directory, such as that of the tokens, was moved or copied with it."""
+    settings = dict(state.settings)
+    for name, text in state.settings.items():
+        if name.endswith("_file") and state.place and Path(text).is_relative_to(state.place.directory):
+            settings[name] = str(data_dir.resolve() / Path(text).relative_to(state.place.directory))
+    return settings
+
+
+def is_new_and_private(data_dir: Path) -> bool:
+    """Whether the directory has never had a cluster, and only its owner may open it."""
+    is_new = not (data_dir / STATE_FILE).exists() and not any(data_dir.glob("*/retinue.db"))
+    return is_new and not data_dir.stat().st_mode & 0o077
 
 
 def write(data_dir: Path, state: ClusterState) -> None:
     """Replace the state file atomically. Raises `ClusterError`."""
     try:
-        replace_file(data_dir / STATE_FILE, msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
+        encoded = msgspec.json.encode(replace(state, place=Place.of(data_dir)))
+        owner.write_record(data_dir / STATE_FILE, msgspec.json.format(encoded, indent=2) + b"\n")
     except OSError as error:
         raise ClusterError(f"{data_dir / STATE_FILE} cannot be written: {error.strerror}.") from None
 
@@ -96,6 +145,7 @@ def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
     except OSError as error:
         message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"
         raise SettingsError(f"{message}: choose a writable directory.") from None
+    owner.hand_over_files(data_dir)
     with lock:
         for polls in itertools.count():  # Blocking would stop all greenlets of gevent, also the one that has the lock.
             with suppress(BlockingIOError):
@@ -109,4 +159,5 @@ def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
         try:
             yield
         finally:
+            owner.hand_over_files(data_dir)
             fcntl.flock(lock, fcntl.LOCK_UN)  # Another thread may have forked a child, which shares the lock.

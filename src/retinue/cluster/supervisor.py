@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 import psutil
 
 from retinue import tokens
-from retinue.cluster import processes
+from retinue.clock import now_s
+from retinue.cluster import holders, owner, processes
 from retinue.cluster import state as cluster_state
+from retinue.cluster.interpreter import PYTHON
 from retinue.cluster.logs import read_end
-from retinue.cluster.ports import taken_port
-from retinue.cluster.state import ClusterState, NodeRecord
+from retinue.cluster.ports import PortClaims, taken_port
+from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
+from retinue.cluster.state import Application, ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import directory_id, make_directory, replace_file
@@ -33,7 +37,12 @@ PER_NODE = frozenset(
 )
 """Settings that differ from node to node. The cluster sets them itself."""
 
+NODE_PROGRAM, _SUPERVISOR_PROGRAM = "retinue.embedded.program", "retinue.embedded.supervisor"
+"""The modules that run in a held directory."""
+
 STOP_TIMEOUT_S = 10.0
+_CLAIM_TIMEOUT_S, _CLAIM_POLL_S = 1.0, 0.02
+"""A supervisor gives up its ports within this time after its last holder has ended."""
 _NOT_FOR_NODES = {name for definition in DEFINITIONS for name in definition.environment}
 
 
@@ -48,22 +57,28 @@ class Supervisor:
         sources: Mapping[str, str] | None = None,
     ) -> None:
         self.data_dir = data_dir.absolute()
-        self.settings = dict(settings or {})
         self.port_by_name = dict(zip(names_of(len(ports) - 1), ports, strict=True))
         self.members_changed = False
         self.labels: dict[str, str] = {}
         self.token = ""
         self.joining = ""
         """The node that was started to become a member, and may not be one yet."""
-        self.command = [*processes.RETINUE, "serve"]
-        """The program of each node."""
-        self.requires_redis_ports = False
-        """Whether a node refuses to start if another program has its Redis port."""
+        self.new_application: Application | None = None
+        """What the next write of the state file records in place of the present `application`."""
         self.last_spawned: dict[str, psutil.Process] = {}
         """The process that this object has last started for each node, even if it has exited."""
-        self.children: dict[tuple[int, float], psutil.Process] = {}
-        """The processes that this object has started, by their pid and start time."""
         self.reload()
+        self.change_settings(settings or {}, sources)
+
+    @classmethod
+    def load(cls, data_dir: Path) -> Self | None:
+        """Load the cluster last started in this directory, running or not; `None` if there is none."""
+        state = cluster_state.read(data_dir.absolute())
+        return cls(data_dir, [record.port for record in state.nodes], state.settings) if state else None
+
+    def change_settings(self, settings: Mapping[str, str], sources: Mapping[str, str] | None = None) -> None:
+        """Set the settings of the nodes that are started from now on. Raises `SettingsError`."""
+        self.settings = dict(settings)
         ports = self.ports
         shared: dict[str, Any] = self.settings | self._generated_secret()
         if "distances_ms" in shared and self._has_recorded_distances():
@@ -111,6 +126,24 @@ class Supervisor:
         """Whether the whole cluster was stopped, or never started. False if its processes crashed."""
         state = cluster_state.read(self.data_dir)
         return state is None or state.stopped
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether a program has ever opened the directory with `LocalCluster`."""
+        return SUPERVISOR.file(self.data_dir).exists()
+
+    @property
+    def application(self) -> Application:
+        """What the directory keeps for such programs."""
+        state = cluster_state.read(self.data_dir)
+        return self.new_application or (state.application if state else Application())
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the ports admit only the directory's users. An address or tokens show that others are expected."""
+        application = self.application
+        expects_others = "host" in self.settings or application.arguments & {"host", "port"}
+        return application.is_private and self.is_embedded and not (expects_others or self.leader_settings.needs_token)
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -213,38 +246,62 @@ class Supervisor:
         """The process of a node; `None` if it is not running."""
         state = cluster_state.read(self.data_dir)
         record = state.record(self._check_name(name)) if state else None
-        if record is None or not record.pid:
-            return None
-        # Only the object that started a process can get its exit code.
-        process = self.children.get((record.pid, record.started_s))
-        if process is None:
-            process = processes.find(record.pid, record.start_time_s)
-            # The state file is untrusted (it may be part of a download) and could name any process.
-            if process is None or not processes.has_argument(process, "retinue"):
-                return None
-        return process if processes.alive(process) else None
+        return record.process() if record else None
 
     def spawn_missing(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
         """Start those of these nodes that do not run, and return their processes. Call this inside `locked`."""
         missing = [name for name in self.chosen(names) if not self.running(name)]
-        for name in missing:
-            self._check_ports_free(name)
-        for file in self._generated_secret().values():
-            tokens.create_secret(Path(file))
-        self._write_ca()
-        # An interrupt between spawning a process and recording it would orphan the process.
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, processes.TERMINATION_SIGNALS)
-        started: dict[str, psutil.Process] = {}
-        try:
+        with closing(self._claim_ports()) as claims:
             for name in missing:
-                started[name] = self._spawn(name)
-            self.write_state(started, stopped=False)
-        except ClusterError:
-            self.terminate(started)
-            raise
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+                self._check_ports_free(name)
+            for file in self._generated_secret().values():
+                tokens.create_secret(Path(file))
+            self._write_ca()
+            # An interrupt between spawning a process and recording it would orphan the process.
+            blocked = signal.pthread_sigmask(signal.SIG_BLOCK, processes.TERMINATION_SIGNALS)
+            started: dict[str, psutil.Process] = {}
+            try:
+                if is_held := self._is_held():
+                    self.start_supervisor(claims)
+                for name in missing:
+                    started[name] = self._spawn(name, claims, is_held=is_held)
+                self.write_state(started, stopped=False)
+            except BaseException:
+                self.terminate(started)
+                raise
+            finally:
+                signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
         return started
+
+    def _is_held(self) -> bool:
+        """A supervisor's nodes end with the holders, even if the last one has just ended."""
+        return holders.is_held(self.data_dir) or SUPERVISOR.running(self.data_dir) is not None
+
+    def _claim_ports(self) -> PortClaims:
+        """Claim all ports. Those that are claimed while no process of this directory runs belong to another."""
+        claims, deadline = PortClaims(), now_s() + _CLAIM_TIMEOUT_S
+        has_processes = any(map(self.running, self.names)) or SUPERVISOR.running(self.data_dir)
+        while (taken := claims.take(self.host, self.ports)) and not has_processes:
+            claims.close()
+            if now_s() >= deadline:
+                raise self._port_in_use(taken, self.names[self.ports.index(taken)])
+            time.sleep(_CLAIM_POLL_S)
+        return claims
+
+    def start_supervisor(self, claims: PortClaims) -> None:
+        """Start the supervisor unless it runs, and leave the claims to it. Call this inside `locked`."""
+        with closing(claims):
+            if SUPERVISOR.running(self.data_dir):
+                return
+            claims.take(self.host, self.ports)
+            option = "delete" if holders.is_temporary(self.data_dir) else "restart"
+            command = [PYTHON, "-Pm", _SUPERVISOR_PROGRAM, SUPERVISOR.name, str(self.data_dir.resolve()), option]
+            log_file = self.data_dir / SUPERVISOR.log_name
+            try:
+                process = owner.spawn(command, self.shared_environment(), log_file, self.settings, claims.descriptors)
+            except OSError as error:
+                raise ClusterError(f"The supervisor cannot be started: {error.strerror}.") from None
+            SUPERVISOR.write(self.data_dir, ProcessRecord(process.pid, processes.started_s(process)))
 
     def _write_ca(self) -> None:
         """With TLS, write the CA's certificate for clients. Others may be reading the file, so it is replaced."""
@@ -260,20 +317,28 @@ class Supervisor:
         except OSError as error:
             raise ClusterError(f"{self.ca_file} cannot be written: {error.strerror}.") from None
 
-    def _spawn(self, name: str) -> psutil.Process:
+    def _spawn(self, name: str, claims: PortClaims, *, is_held: bool) -> psutil.Process:
+        command, environment = [*processes.RETINUE, "serve"], self._environment(name)
+        if is_held:
+            command = [PYTHON, "-Pm", NODE_PROGRAM, "retinue", str(self.data_dir.resolve())]
+            # A port that is given is required. The holders would otherwise write to another program that has it.
+            if redis_port := self.redis_port(name):
+                environment[f"{PREFIX}RESP_PORT"] = str(redis_port)
         try:
             make_directory(self.node_dir(name))
-            process = processes.spawn(self.command, self._environment(name), self.log_file(name))
+            process = owner.spawn(command, environment, self.log_file(name), self.settings, claims.descriptors)
         except OSError as error:
             message = f"{name} cannot be started ({error.strerror})"
             raise ClusterError(f"{message}: it needs {self.node_dir(name)} and {self.log_file(name)}.") from None
-        self.adopt(process)
         self.last_spawned[name] = process
         return process
 
-    def adopt(self, process: psutil.Process) -> None:
-        """Remember a child process of this program."""
-        self.children[process.pid, processes.started_s(process)] = process
+    def shared_environment(self) -> dict[str, str]:
+        """The environment of the cluster's processes: that of this program, without its settings."""
+        inherited = {
+            key: text for key, text in os.environ.items() if not key.startswith(PREFIX) and key not in _NOT_FOR_NODES
+        }
+        return inherited | ({f"{PREFIX}PRIVATE_DIRECTORY": str(self.data_dir)} if self.is_private else {})
 
     def _environment(self, name: str) -> dict[str, str]:
         """The environment of a node process: the shared settings and its own, under canonical names only."""
@@ -283,15 +348,11 @@ class Supervisor:
             own |= {"role": "leader", "followers": ",".join(map(self.url, founders))}
         else:
             own |= {"role": "follower", "follower_id": "" if name == "leader" else name}
-        if self.requires_redis_ports and (redis_port := self.redis_port(name)):
-            own["resp_port"] = str(redis_port)
+        own["local_members"] = ",".join(f"{each}={self.url(each)}" for each in self.names)
         given = {
             PREFIX + setting.upper(): text for setting, text in (self.settings | self._generated_secret() | own).items()
         }
-        inherited = {
-            key: text for key, text in os.environ.items() if not key.startswith(PREFIX) and key not in _NOT_FOR_NODES
-        }
-        return inherited | given
+        return self.shared_environment() | given
 
     def terminate(self, running: Mapping[str, psutil.Process], timeout_s: float = STOP_TIMEOUT_S) -> None:
         """End these processes, and leave their records as they are. Raises `ClusterError` if one remains."""
@@ -306,11 +367,14 @@ class Supervisor:
         if taken is not None:
             if taken_port(self.host, (0,)) is not None:
                 raise SettingsError(f"{PREFIX}HOST={self.host} is not an address of this machine. Try 127.0.0.1.")
-            raise SettingsError(
-                f"PORT={self.ports[0]} cannot be used: port {taken}, which {name} needs, is in use; "
-                "stop the program that uses it, or set PORT to another number.",
-                taken_port=taken,
-            )
+            raise self._port_in_use(taken, name)
+
+    def _port_in_use(self, port: int, name: str) -> SettingsError:
+        return SettingsError(
+            f"PORT={self.ports[0]} cannot be used: port {port}, which {name} needs, is in use; "
+            "stop the program that uses it, or set PORT to another number.",
+            taken_port=port,
+        )
 
     def write_state(self, changed: Mapping[str, psutil.Process | None], *, stopped: bool) -> None:
         """Record these processes (`None`: stopped) in the state file, and keep the other records."""
@@ -326,5 +390,8 @@ class Supervisor:
                 records.append(NodeRecord(name, self.port_by_name[name]))
         cluster_state.write(
             self.data_dir,
-            ClusterState(self.settings, records, stopped, self.members_changed, self.joining, self.labels),
+            ClusterState(
+                self.settings, records, stopped, self.members_changed, self.joining, self.labels, self.application
+            ),
         )
+        self.new_application = None

@@ -21,6 +21,7 @@ from retinue import tokens
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster import processes
+from retinue.cluster.lifetime import Lifetime
 from retinue.cluster.local import Cluster
 from retinue.dashboard import process
 from retinue.dashboard.access import HEADERS
@@ -40,7 +41,6 @@ log = logging.getLogger(__name__)
 
 PORT = 7900
 NEXT_PORTS = 20
-CHECK_S = 0.5
 STOP_GRACE_S = 2
 RESTART_DELAY_S = 2
 IMAGE_VOLUME = Path("/data")
@@ -156,7 +156,7 @@ async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: sock
     async with asyncio.TaskGroup() as group:
         loops = [lambda: nodes.watch(watched), lambda: load.run(watched), lambda: restorer.run(watched), events.run]
         if (cluster := plan.cluster) is not None:
-            loops.append(lambda: _stop_with_cluster(cluster, record, stop))
+            Lifetime(cluster.data_dir, process.DASHBOARD, needs_holders=False).end_when_unwanted()
         tasks = [group.create_task(_supervise(loop)) for loop in loops]
         await server.serve([listener])
         for task in tasks:
@@ -183,15 +183,3 @@ async def _supervise(loop: Callable[[], Awaitable[None]]) -> None:
         except Exception:
             log.exception("A background task of the dashboard failed; restarting it.")
             await asyncio.sleep(RESTART_DELAY_S)
-
-
-async def _stop_with_cluster(cluster: Cluster, record: DashboardRecord, stop: Callable[[], None]) -> None:
-    """Stop when the cluster has stopped, or another dashboard has replaced this one.
-
-    Two consecutive polls must agree, because the only running node may be briefly down while it is wiped.
-    """
-    over = 0
-    while over < 2:
-        await asyncio.sleep(CHECK_S)
-        over = over + 1 if cluster.stopped or process.read(cluster.data_dir) != record else 0
-    stop()

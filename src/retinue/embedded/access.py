@@ -10,7 +10,7 @@ from weakref import WeakSet
 
 from retinue.client.blocking import Client
 from retinue.client.exchange import Request, Response
-from retinue.cluster.local import Cluster
+from retinue.cluster.held import HeldCluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.errors import ClusterError
@@ -37,19 +37,12 @@ class _ClusterClient(Client):
 
 
 class EmbeddedCluster(ABC):
-    """Access to the `nodes` of a `LocalCluster`, which `command` starts. Raises `SettingsError` and `ClusterError`."""
+    """Access to the `nodes` of a `LocalCluster`. Raises `SettingsError` and `ClusterError`."""
 
-    def __init__(self, nodes: Cluster, command: list[str]) -> None:
+    def __init__(self, nodes: HeldCluster) -> None:
         self.nodes = nodes
-        nodes.command = command
-        nodes.requires_redis_ports = True  # Tests would otherwise write to the program that has the port.
         nodes.health.uses_own_credentials = True  # Those in the environment belong to another cluster.
         self._clients: WeakSet[_ClusterClient] = WeakSet()
-
-    @property
-    @abstractmethod
-    def has_ended(self) -> bool:
-        """Whether this program has stopped using the nodes."""
 
     def client(self, names: Sequence[str], options: Mapping[str, Any]) -> Client:
         """A new client of these nodes."""
@@ -69,6 +62,7 @@ class EmbeddedCluster(ABC):
         """The URL of the proxy, which is started unless it runs."""
         if not self.nodes.leader_settings.resp:
             raise ClusterError("A proxy needs nodes that serve the Redis protocol: pass resp=True to LocalCluster.")
+        self.nodes.check_held()
         return (PROXY.running(self.nodes.data_dir) or self._start_proxy()).url(self.nodes.admin_token)
 
     @abstractmethod
@@ -84,6 +78,7 @@ class EmbeddedCluster(ABC):
 
     def kill_proxy(self) -> None:
         """Crash the proxy, if it runs."""
+        self.nodes.check_held()
         PROXY.kill(self.nodes.data_dir)
 
     def failure(self, message: str, names: Sequence[str]) -> ClusterError:

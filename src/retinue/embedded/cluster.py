@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import atexit
 import os
 import threading
 from contextlib import ExitStack
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 from retinue.cluster.health import START_TIMEOUT_S
+from retinue.embedded.exiting import AfterExitHandlers
 from retinue.embedded.node import LocalNode
 from retinue.embedded.options import cluster_arguments, runtime_changes
 from retinue.errors import ClusterError
@@ -68,8 +68,7 @@ class LocalCluster:
             if self._cluster is None:
                 with ExitStack() as cleanup:
                     cluster = self._open(cleanup)
-                    atexit.register(self._exit)
-                    cleanup.callback(atexit.unregister, self._exit)
+                    cleanup.callback(AfterExitHandlers(self._exit).cancel)
                     self._owner, self._cluster, self._cleanup = os.getpid(), cluster, cleanup.pop_all()
         return self
 
@@ -83,7 +82,8 @@ class LocalCluster:
             self._temporary.open()
             return self._temporary
         shared = SharedCluster.open(self._options.directory, self._options)
-        cleanup.callback(lambda: shared.end(is_exiting=self._is_exiting))
+        cleanup.callback(lambda: shared.nodes.end(with_children=not self._is_exiting))
+        cleanup.callback(shared.close_clients)
         return shared
 
     def stop(self) -> None:
@@ -204,7 +204,8 @@ class LocalCluster:
     @property
     def directory(self) -> Path:
         """The directory with the nodes' data and logs."""
-        return self._running().nodes.data_dir
+        data_dir = self._running().nodes.data_dir
+        return self._options.directory or data_dir
 
     @property
     def token(self) -> str:

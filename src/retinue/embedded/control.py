@@ -1,12 +1,7 @@
-"""The faults of a `LocalCluster`, and waits that end when a fault or its cure has taken effect.
-
-A node forgets the simulated network when it stops, and takes no request while it is paused. So it is recorded here,
-and sent to each node that comes back.
-"""
+"""The faults of a `LocalCluster`, and waits that end when a fault or its cure has taken effect."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -14,67 +9,71 @@ from typing import Any
 import msgspec
 import psutil
 
-from retinue.clock import now_s
+from retinue.cluster import processes
 from retinue.cluster.healing import HealingDeadline
-from retinue.cluster.health import START_TIMEOUT_S
-from retinue.cluster.local import Cluster
+from retinue.cluster.health import START_TIMEOUT_S, poll
+from retinue.cluster.held import HeldCluster
 from retinue.decoding import decodable
+from retinue.embedded import network
 from retinue.embedded.access import EmbeddedCluster
+from retinue.embedded.network import SimulatedNetwork
 from retinue.errors import ClusterError, RetinueError
 from retinue.status import Status
-
-_MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
 
 
 class ControlledCluster(EmbeddedCluster):
     """Operations on nodes by name. Each raises `ClusterError`, with the logs, if its effect does not come."""
 
-    def __init__(self, nodes: Cluster, command: list[str]) -> None:
-        super().__init__(nodes, command)
-        self.forget_faults()
-        self._network_settings: set[str] = set()
-        """The settings of the simulated network that this program has changed.
+    def __init__(self, nodes: HeldCluster) -> None:
+        super().__init__(nodes)
+        self._held_back: dict[str, psutil.Process] = {}
+        self._released_while_paused: set[str] = set()
 
-        It sends no others, because another program may have set them, and a node with `insecure` would refuse them.
-        """
+    @property
+    def held_back(self) -> set[str]:
+        """The followers that this program holds back. That ends with their process."""
+        return {name for name, process in self._held_back.copy().items() if processes.alive(process)}
+
+    @property
+    def _network(self) -> SimulatedNetwork:
+        return network.read(self.nodes.data_dir)
 
     # --- the whole cluster ---
 
     def forget_faults(self) -> None:
-        """Note that all nodes are new."""
-        self.held_back: set[str] = set()
-        self._partitions: list[Collection[str]] = []
-        self._network: dict[str, object] = {}
-        self._informed: dict[str, psutil.Process | None] = {}
-        """The process of each node that was last sent the simulated network."""
+        """Note that all nodes are about to be new."""
+        self._held_back.clear()
+        network.write(self.nodes.data_dir, SimulatedNetwork())
 
     def wait_until_started(self) -> None:
         """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
         self._wait_for_ports(self.nodes.names)
-        # A node that led last keeps its stored quorum.
+        self.apply_write_quorum()
+        self._wait_for_all()
+
+    def apply_write_quorum(self) -> None:
+        """Put the setting into effect: a node that led last keeps its stored write quorum."""
         quorum = self.nodes.leader_settings.write_quorum
         if self.wait_for_leader().write_quorum != quorum:
             self.configure({"write_quorum": quorum})
-        self._wait_for_all()
 
     def configure(self, changes: Mapping[str, Any]) -> None:
         """Change the write quorum and the simulated network. Raises a node's refusal; then nothing has changed."""
-        for name in [self.leading()] if "write_quorum" in changes else self._awake()[:1]:
+        for name in [self.leading()] if "write_quorum" in changes else self._listening(self.nodes.names)[:1]:
             self._patch(name, changes)
-        if network := {name: value for name, value in changes.items() if name != "write_quorum"}:
-            self._network = self._network | network
-            self._network_settings.update(network)
-            self._send_network(self._awake())
-        if 0 in (network.get("max_delay_ms"), network.get("loss")):
+        if settings := {name: value for name, value in changes.items() if name != "write_quorum"}:
+            self._change_network(lambda old: SimulatedNetwork(old.settings | settings, old.partitions))
+        if 0 in (settings.get("max_delay_ms"), settings.get("loss")):
             self._catch_up()
 
     def partition(self, names: Collection[str]) -> None:
         """Cut the links between these nodes and all others."""
-        self._change_partitions([*self._partitions, names])
+        self._change_network(lambda old: SimulatedNetwork(old.settings, [*(old.partitions or ()), sorted(names)]))
 
     def end_partitions(self) -> None:
         """Restore all links, and wait until the nodes have caught up."""
-        self._change_partitions([])
+        if self._network.partitions:
+            self._change_network(lambda old: SimulatedNetwork(old.settings, []))
         self._catch_up()
 
     # --- one node ---
@@ -83,16 +82,12 @@ class ControlledCluster(EmbeddedCluster):
         """Start a node unless it runs, and wait until it has caught up."""
         if self.nodes.launch([name]) or self._may_be_starting(name):
             self._wait_for_ports([name])
-            self._send_network([name])
             self._catch_up()
 
     def _may_be_starting(self, name: str) -> bool:
         """Whether another program, such as the supervisor, has launched a node that is not ready yet."""
-        process = self.nodes.find_process(name)
-        if process in self.nodes.children.copy().values() or self.nodes.paused(name):
+        if self.nodes.find_process(name) == self.nodes.last_spawned.get(name) or self.nodes.paused(name):
             return False
-        if self._network_settings and self._informed.get(name) != process:
-            return True
         status = self._statuses().get(name)
         return status is None or not (status.serving if status.role == "leader" else status.caught_up)
 
@@ -104,26 +99,31 @@ class ControlledCluster(EmbeddedCluster):
     def resume_node(self, name: str) -> None:
         """Resume a node, and wait until it has caught up."""
         self.nodes.resume(name)
-        self._send_network([name])
+        with self.nodes.locked():  # A paused node takes no request, so it has missed the changes.
+            self._send_network([name])
+        if name in self._released_while_paused:
+            self._released_while_paused.remove(name)
+            self._patch(name, {"held_back": False})
         self._catch_up()
 
     def hold_back(self, name: str) -> None:
         """Let a follower catch up, and then get no more."""
-        self.nodes.process(name)
+        process = self.nodes.process(name)
         if self.nodes.paused(name) or name not in self._linked_with(self.leading()):
             raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
         self._catch_up()
         self._patch(name, {"held_back": True})  # If the node refuses, no hold is recorded.
-        self._informed.pop(name, None)  # An earlier restart does not end this hold.
-        self.held_back.add(name)
-        self._network_settings.add("held_back")
-        self._send_network([name])  # This records the process, with which the hold ends.
+        self._held_back[name] = process
+        self._released_while_paused.discard(name)
 
     def release(self, name: str) -> None:
         """Undo `hold_back`, and wait until the follower has caught up."""
         if name in self.held_back:
-            self.held_back.remove(name)
-            self._send_network([each for each in self._awake() if each == name])
+            del self._held_back[name]
+            if self.nodes.paused(name):
+                self._released_while_paused.add(name)
+            else:
+                self._patch(name, {"held_back": False})
             self._catch_up()
 
     # --- waits ---
@@ -207,11 +207,11 @@ class ControlledCluster(EmbeddedCluster):
     def _catch_up(self) -> None:
         """Wait for replication if it can be expected: all nodes can vote, or one leads and has a quorum of voters."""
         voters = {name: status for name, status in self._statuses().items() if status.voter}
-        is_expected = len(voters) == len(self.nodes.names) and not self._partitions and not self.held_back
+        is_expected = len(voters) == len(self.nodes.names) and not self._network.partitions and not self.held_back
         for leader in _leaders(voters)[:1]:
             linked = [voters[name] for name in self._linked_with(leader.node) if name in voters]
             is_expected |= self._can_commit(leader, linked)
-        if is_expected and self._network.get("loss") != 1:
+        if is_expected and self._network.settings.get("loss") != 1:
             self.wait_for_replication()
 
     def _wait_for_all(self) -> None:
@@ -234,20 +234,20 @@ class ControlledCluster(EmbeddedCluster):
         self._wait(why_not, names)
 
     def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
-        """Poll until `why_not` returns "", at first often. The error has its last reason, and these nodes' logs.
+        """Poll until `why_not` returns "". The error has its last reason, and these nodes' logs.
 
         A crash of one of them may be why it waits, so each crash ends one wait. A later one can wait for the others.
         """
-        started_s = now_s()
-        while reason := why_not():
-            waited_s = now_s() - started_s
-            if self.has_ended:
-                raise ClusterError("The LocalCluster was stopped meanwhile.")
-            if crashed := [name for name in self.unreported_crashes() if name in names]:
-                raise self.exit_failure(crashed)
-            if waited_s >= timeout_s:
-                raise self.failure(f"After {timeout_s:g} s: {reason}", names)
-            time.sleep(min(max(waited_s / 8, _MIN_POLL_S), _MAX_POLL_S))
+
+        def why_not_unless_failed() -> str:
+            if reason := why_not():
+                self.nodes.check_held()
+                if crashed := [name for name in self.unreported_crashes() if name in names]:
+                    raise self.exit_failure(crashed)
+            return reason
+
+        if reason := poll(why_not_unless_failed, timeout_s):
+            raise self.failure(f"After {timeout_s:g} s: {reason}", names)
 
     # --- requests ---
 
@@ -265,26 +265,27 @@ class ControlledCluster(EmbeddedCluster):
 
     def _linked_with(self, name: str) -> list[str]:
         """The other nodes on the same side of every partition."""
-        same_side = [
-            other for other in self.nodes.names if all((name in side) == (other in side) for side in self._partitions)
-        ]
-        return [other for other in same_side if other != name]
+        simulated = self._network
+        return [other for other in self.nodes.names if other != name and not simulated.is_cut(name, other)]
 
-    def _change_partitions(self, partitions: list[Collection[str]]) -> None:
-        if partitions != self._partitions:
-            self._partitions = partitions
-            self._network_settings.add("cut")
-            self._send_network(self._awake())
+    def _listening(self, names: Sequence[str]) -> list[str]:
+        """Those of these nodes that are awake, after a wait for those that are restarting."""
+
+        def awake() -> list[str]:
+            return [name for name in self._awake() if name in names]
+
+        self._wait(lambda: next(filter(None, map(self.nodes.health.why_not_listening, awake())), ""), names)
+        return awake()
+
+    def _change_network(self, change: Callable[[SimulatedNetwork], SimulatedNetwork]) -> None:
+        with self.nodes.locked():
+            network.write(self.nodes.data_dir, change(self._network))
+            self._send_network(self.nodes.names)
 
     def _send_network(self, names: Sequence[str]) -> None:
-        for name in names if self._network_settings else ():
-            process = self.nodes.find_process(name)
-            if self._informed.get(name, process) != process:
-                self.held_back.discard(name)
-            cut = sorted({*self.nodes.names} - {name, *self._linked_with(name)})
-            network = self._network | {"cut": cut, "held_back": name in self.held_back}
-            self._patch(name, {key: value for key, value in network.items() if key in self._network_settings})
-            self._informed[name] = process
+        if (simulated := self._network) != SimulatedNetwork():
+            for name in self._listening(names):
+                self._patch(name, simulated.patch(name, self.nodes.names))
 
     def _patch(self, name: str, changes: Mapping[str, object]) -> None:
         self.nodes.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()

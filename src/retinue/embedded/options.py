@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from retinue.cluster import state as cluster_state
-from retinue.cluster.local import Cluster
-from retinue.cluster.supervisor import PER_NODE
+from retinue.cluster.state import ClusterState
+from retinue.cluster.supervisor import PER_NODE, Supervisor
 from retinue.errors import SettingsError
 from retinue.parsing import path
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, RANDOM_DELAYS, suggestion_for
@@ -23,7 +23,12 @@ MAX_NODES = 32
 RUNTIME_SETTINGS = ("write_quorum", *RANDOM_DELAYS, "loss", "in_order_delivery", "seed")
 
 _DEFINITIONS = {definition.name: definition for definition in DEFINITIONS}
-_PROTECTIONS = {"tls": False, "require_token": False, "token_file": None}
+_PROTECTIONS = {
+    "tls": ("peer_secret_file", "tls_cert_file", "tls_key_file"),
+    "require_token": ("peer_secret_file",),
+    "token_file": ("peer_secret_file",),
+}
+"""The settings that a directory keeps until a program gives another value, each with those that it needs."""
 _INSTEAD = {"data_dir": "directory", "followers": "nodes"}
 
 # A majority survives the most failures, and the leadership moves only when the program moves it.
@@ -43,6 +48,8 @@ class ClusterArguments:
     settings: dict[str, str]
     given: frozenset[str]
     """The keywords, also those that were `None`."""
+    chosen: frozenset[str]
+    """The keywords that have a value."""
 
     @property
     def host(self) -> str:
@@ -53,45 +60,70 @@ class ClusterArguments:
         """The HTTP ports from `port` on."""
         return list(range(self.port, self.port + count))
 
-    def check_agreement(self, running: Cluster, holders: Sequence[int]) -> None:
-        """Raise `SettingsError` if an argument differs from the store that runs. One that is left out agrees."""
+    @property
+    def names_address(self) -> bool:
+        """Whether `host` or `port` was given."""
+        return bool(self.chosen & {"host", "port"})
+
+    def check_agreement(self, running: Supervisor, holders: Sequence[int]) -> None:
+        """Raise `SettingsError` if an argument conflicts with the store that runs."""
         shown = ", ".join("this one" if pid == os.getpid() else str(pid) for pid in holders)
-        for name, value, actual in self._differences(running):
+        for name, value, actual in self._conflicts(running):
             raise SettingsError(
                 f"{name}={value} is not allowed: the store in {running.data_dir} is running with {name}={actual}. Pass "
                 "that or leave it out. To change it, first stop each LocalCluster of the directory, or end the "
                 f"processes that have one, with their forked children: {shown}."
             )
 
-    def _differences(self, running: Cluster) -> Iterator[tuple[str, object, object]]:
-        """Each argument that differs, with its value and that of the running store."""
+    def changes(self, running: Supervisor) -> dict[str, str]:
+        """The given settings that differ from those of the running store. Raises `SettingsError`."""
+        given = {name: text for name, text in self.settings.items() if name in self.chosen}
+        wanted, actual = _changed(running, given).leader_settings, running.leader_settings
+        return {name: text for name, text in given.items() if getattr(wanted, name) != getattr(actual, name)}
+
+    def _conflicts(self, running: Supervisor) -> Iterator[tuple[str, object, object]]:
+        """Each argument that would change another holder's argument, URL or credentials, with both values."""
         if self.nodes not in (None, len(running.names)):
             yield "nodes", self.nodes, len(running.names)
         if self.port not in (0, running.ports[0]):
             yield "port", self.port, running.ports[0]
-        given = {name: text for name, text in self.settings.items() if name in self.given}
-        wanted = Cluster(running.data_dir, running.ports, running.settings | given).leader_settings
-        for name, text in given.items():
-            if getattr(wanted, name) != (actual := getattr(running.leader_settings, name)):
-                yield name, text, running.settings.get(name, actual)
+        changes = self.changes(running)
+        fixed = {*running.application.arguments, *_PROTECTIONS, *_PROTECTIONS["tls"], "resp"}
+        if _changed(running, changes).url(running.names[0]) != running.url(running.names[0]):
+            fixed.add("host")
+        for name, text in changes.items():
+            # A subcommand, or a release before 0.16, records a setting without noting it as an argument.
+            if name in fixed or running.settings.get(name) not in (None, str(_DEFAULTS.get(name))):
+                yield name, text, running.settings.get(name, getattr(running.leader_settings, name))
+
+    def with_protections(self) -> dict[str, str]:
+        """The settings, with the directory's TLS and tokens unless the arguments name them."""
+        state, kept = self._state_of_data(), set[str]()
+        recorded = state.settings if state else {}
+        for name, needed in _PROTECTIONS.items():
+            if name not in self.given and (text := recorded.get(name)) and _DEFINITIONS[name].read(name, text):
+                kept |= {name, *needed} - self.given
+        return self.settings | {name: text for name, text in recorded.items() if name in kept}
+
+    def _state_of_data(self) -> ClusterState | None:
+        if self.directory is None or not any(self.directory.glob("*/*.db")):
+            return None
+        return cluster_state.read(self.directory)
 
     def checked_node_count(self) -> int:
         """The number of nodes. Raises `SettingsError` if the arguments do not suit the data in the directory."""
-        state = cluster_state.read(self.directory) if self.directory else None
-        if self.directory is None or state is None or not any(self.directory.glob("*/*.db")):
+        if (state := self._state_of_data()) is None:
             return self.nodes or 1
         if self.nodes not in (None, len(state.nodes)):
             raise SettingsError(
                 f"nodes={self.nodes} is not allowed: {self.directory} has the data of {len(state.nodes)}. Leave out "
                 "nodes, or choose another directory."
             )
-        for name in _PROTECTIONS:
-            if name not in self.given and (text := state.settings.get(name)) and _DEFINITIONS[name].read(name, text):
-                raise SettingsError(
-                    f"The data in {self.directory} was served with {name}={text}: pass that again, or "
-                    f"{name}={_PROTECTIONS[name]!r} to do without."
-                )
         return len(state.nodes)
+
+
+def _changed(running: Supervisor, changes: Mapping[str, str]) -> Supervisor:
+    return Supervisor(running.data_dir, running.ports, {**running.settings, **changes})
 
 
 @contextmanager
@@ -122,9 +154,9 @@ def cluster_arguments(nodes: object, directory: object, keywords: Mapping[str, o
         raise SettingsError(f"{name} differs from node to node, so LocalCluster sets it: {cure}.")
     if place and values.get("memory"):
         raise SettingsError("memory=True would keep nothing in the directory: leave out one of the two.")
-    return ClusterArguments(
-        nodes, place, port, {name: _as_text(value) for name, value in values.items()}, frozenset(keywords)
-    )
+    settings = {name: _as_text(value) for name, value in values.items()}
+    chosen = frozenset(name for name, value in keywords.items() if value is not None and (name != "port" or port))
+    return ClusterArguments(nodes, place, port, settings, frozenset(keywords), chosen)
 
 
 def runtime_changes(keywords: Mapping[str, object]) -> dict[str, Any]:

@@ -1,239 +1,144 @@
 """The store in a directory, which any number of programs hold open at once.
 
-The first holder starts the nodes, and the last one stops them. If that one is killed, `supervisor.py` does. Each holder
-has a thread that replaces a supervisor which has died, so the store recovers even if all its processes are killed.
-That thread also sends the holder's simulated network to the nodes that the supervisor has restarted.
+The first holder starts the nodes, and the last one stops them. Each holder has a thread that replaces a supervisor
+which has died, so the store recovers even if all its processes are killed.
 """
 
 from __future__ import annotations
 
-import logging
-import multiprocessing
-import sys
+import os
 import threading
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Self
 
-import psutil
+from msgspec.structs import replace
 
-from retinue.cluster import holders, processes
+from retinue.cluster import holders, lifetime, processes
 from retinue.cluster import state as cluster_state
-from retinue.cluster.local import Cluster
-from retinue.cluster.ports import are_free, free_ports, taken_port
-from retinue.cluster.proxy import HOST, PROXY, ProxyRecord, start_proxy
-from retinue.cluster.sidecars import SUPERVISOR
-from retinue.embedded import shared_node
+from retinue.cluster.held import HeldCluster
+from retinue.cluster.proxy import PROXY, ProxyRecord
+from retinue.cluster.state import Application
+from retinue.cluster.supervisor import Supervisor
+from retinue.embedded import addresses
 from retinue.embedded.control import ControlledCluster
-from retinue.embedded.leftovers import dead_processes, stop_leftovers, stop_store
 from retinue.embedded.options import ClusterArguments, worded_as_keywords
 from retinue.errors import ClusterError, RetinueError
-
-log = logging.getLogger("retinue")
-
-_WATCH_POLL_S = 1.0
-
-
-class _HeldCluster(Cluster):
-    """Nodes that this program manages only for as long as its hold on their directory exists."""
-
-    hold: holders.Hold | None = None
-    """`None` in the supervisor, and after the release."""
-
-    @property
-    def is_held(self) -> bool:
-        return (hold := self.hold) is not None and hold.file.exists()
-
-    def reload(self) -> None:
-        """Raises `ClusterError` if the directory was removed: another store may have taken its place."""
-        if self.hold is not None and not self.is_held:
-            raise ClusterError(f"{self.data_dir} was removed while this LocalCluster had it open: start a new one.")
-        super().reload()
 
 
 class SharedCluster(ControlledCluster):
     """One holder's view of the store. Raises `SettingsError` and `ClusterError`."""
 
-    nodes: _HeldCluster
-
-    def __init__(self, nodes: _HeldCluster) -> None:
-        super().__init__(nodes, shared_node.command(nodes.data_dir))
-        self._released = threading.Event()
-
-    # --- opening ---
-
     @classmethod
-    def load(cls, data_dir: Path) -> Self | None:
-        """The store in this directory, without a hold on it; `None` if there is none."""
-        nodes = _HeldCluster.load(data_dir)
-        return cls(nodes) if nodes else None
-
-    @classmethod
-    def open(cls, data_dir: Path, options: ClusterArguments) -> Self:
+    def open(cls, directory: Path, options: ClusterArguments) -> Self:
         """Hold the directory, and start the store unless another program has."""
+        data_dir = Path(os.path.realpath(directory))  # A deployment may remove a link that leads to it.
         with worded_as_keywords(), holders.locked(data_dir):
             pids = holders.remaining(data_dir)
-            if running := _HeldCluster.load(data_dir) if pids else None:
+            if running := _running_store(data_dir, is_held=bool(pids)):
                 options.check_agreement(running, pids)
+                nodes = HeldCluster(data_dir, running.ports, running.settings, is_temporary=False)
             else:
-                stop_leftovers(data_dir)
-            cluster = cls(running or _HeldCluster(data_dir, _ports(data_dir, options), options.settings))
-            cluster.nodes.hold = holders.Hold(data_dir)
+                ports = addresses.choose_ports(data_dir, options)
+                nodes = HeldCluster(data_dir, ports, options.with_protections(), is_temporary=False)
+            cluster = cls(nodes)
             try:
-                if running is None or running.stopped:
-                    cluster.nodes.launch()
-                cluster._start_supervisor()
-                if running is None:
-                    cluster.wait_until_started()
+                if running:
+                    cluster._join(options)
+                else:
+                    cluster._start(options)
             except BaseException:
-                cluster._close(with_children=True)
+                nodes.end_while_locked()
                 raise
         try:
+            nodes.follows_record = True
             threading.Thread(target=cluster._watch, name="retinue.LocalCluster", daemon=True).start()
-            if running is not None:
-                cluster._wait_until_serving()
+            if running and cluster._is_undisturbed():
+                cluster.wait_for_serving_leader()
         except BaseException:
-            cluster.end()
+            nodes.end()
             raise
         return cluster
 
-    def _wait_until_serving(self) -> None:
-        """A node may be restarting. But one that a test has stopped or paused stays so, and may be needed."""
+    def _start(self, options: ClusterArguments) -> None:
         state = cluster_state.read(self.nodes.data_dir)
-        if state and all(
-            node.pid and not self.nodes.paused(node.name) for node in state.nodes if node.name in self.nodes.names
-        ):
-            self.wait_for_serving_leader()
+        if state is None:
+            is_private = cluster_state.is_new_and_private(self.nodes.data_dir) and not options.names_address
+        else:
+            is_private = state.application.is_private
+        self.forget_faults()
+        addresses.launch(self.nodes, options, Application(arguments=options.chosen, is_private=is_private))
+        self.wait_until_started()
 
-    def _start_supervisor(self) -> None:
-        command = [sys.executable, "-Pm", "retinue.embedded.supervisor", SUPERVISOR.name, str(self.nodes.data_dir)]
-        SUPERVISOR.start(self.nodes.data_dir, command, self.nodes.adopt)
+    def _join(self, options: ClusterArguments) -> None:
+        """Add the arguments that no holder has given, and restart the nodes if that changes them."""
+        nodes = self.nodes
+        before = nodes.settings, nodes.application
+        was_private, changes = nodes.is_private, options.changes(nodes)
+        # The program that opens last is the likeliest to keep its code, and may become a daemon without threads.
+        lifetime.keep_supervised(nodes.data_dir, lifetime.has_other_code)
+        application = replace(nodes.application, arguments=nodes.application.arguments | options.chosen)
+        if changes or application != nodes.application:
+            self._record(nodes.settings | changes, application)
+        if nodes.stopped:
+            nodes.launch()
+        elif changes or nodes.is_private != was_private or self._runs_as_another_user():
+            try:
+                self._restart(with_proxy=not changes or nodes.is_private != was_private)
+            except RetinueError:
+                self._record(*before)
+                self._restart(with_proxy=True)
+                raise
+        if "write_quorum" in changes:
+            self.apply_write_quorum()
+
+    def _record(self, settings: Mapping[str, str], application: Application) -> None:
+        with self.nodes.locked():
+            self.nodes.change_settings(settings)
+            self.nodes.new_application = application
+            self.nodes.write_state({}, stopped=self.nodes.stopped)
+
+    def _runs_as_another_user(self) -> bool:
+        """Whether root has started processes that it could not leave to the owner."""
+        running = filter(None, lifetime.recorded_processes(self.nodes.data_dir).values())
+        return os.geteuid() != 0 and any(map(processes.runs_as_root, running))
+
+    def _restart(self, *, with_proxy: bool) -> None:
+        """The records stay, so the supervisor finishes this if the program is killed."""
+        with self.nodes.locked():
+            recorded = lifetime.recorded_processes(self.nodes.data_dir)
+            if not with_proxy:
+                recorded.pop(PROXY.name, None)
+            self.nodes.terminate({name: process for name, process in recorded.items() if process})
+            started = self.nodes.spawn_missing([name for name in self.nodes.names if name in recorded])
+        self._wait_for_ports(list(started))
+        if PROXY.name in recorded:
+            self._start_proxy()
+
+    def _is_undisturbed(self) -> bool:
+        """A node may be restarting. But one that a test has stopped or paused stays so, and may be needed."""
+        recorded = lifetime.recorded_processes(self.nodes.data_dir)
+        return all(name in recorded and not self.nodes.paused(name) for name in self.nodes.names)
 
     def _watch(self) -> None:
-        """Replace a dead supervisor, and reap the processes that this program has started, also after `end`."""
-        while not self._released.wait(_WATCH_POLL_S):
-            self._reap()
-            with suppress(RetinueError, OSError, psutil.Error):  # The next poll tries again.
-                if SUPERVISOR.running(self.nodes.data_dir) is None and self.nodes.is_held:
-                    with holders.locked(self.nodes.data_dir):
-                        if self.nodes.is_held:
-                            self._start_supervisor()
-                self._restore_network()
-        while self._reap():
-            threading.Event().wait(_WATCH_POLL_S)  # The application's tests may patch `time.sleep`.
-
-    def _reap(self) -> bool:
-        """Forget the children that have exited, and return whether there are others."""
-        for key, child in self.nodes.children.copy().items():
-            if not processes.alive(child):
-                del self.nodes.children[key]
-        return bool(self.nodes.children)
-
-    # --- the simulated network ---
-
-    def pause_node(self, name: str) -> None:
-        """Pause a node, but not during a request of `_watch`, which would then keep the lock until its timeout."""
-        self.nodes.process(name)  # It raises if the directory was removed, which the lock would create again.
-        with holders.locked(self.nodes.data_dir):
-            super().pause_node(name)
-
-    def _restore_network(self) -> None:
-        if self.nodes.is_held and (self._partitions or self._network or self.held_back):
-            restarted = [name for name in self._awake() if self._informed.get(name) != self.nodes.find_process(name)]
-            self._send_network([name for name in restarted if not self.nodes.health.why_not_listening(name)])
-
-    def _send_network(self, names: Sequence[str]) -> None:
-        """Wait for nodes that are restarting. The lock keeps `_watch` from sending an older network after a newer."""
-
-        def awake() -> list[str]:
-            return [name for name in self._awake() if name in names]
-
-        if names and self._network_settings:
-            self._wait(lambda: next(filter(None, map(self.nodes.health.why_not_listening, awake())), ""), names)
-            with holders.locked(self.nodes.data_dir):
-                super()._send_network(awake())
-
-    # --- closing ---
-
-    def end(self, *, is_exiting: bool = False) -> None:
-        """Release the directory, and stop the store if no other program holds it.
-
-        Forked children keep the hold of a program that `is_exiting`.
-        """
-        self.close_clients()
-        with_children = not is_exiting or (self.nodes.hold is not None and _will_end_children(self.nodes.hold))
-        try:
-            if self.nodes.is_held:
-                with holders.locked(self.nodes.data_dir):
-                    self._close(with_children=with_children)
-            else:  # The directory was removed, with the records of the processes.
-                processes.terminate(list(self.nodes.children.copy().values()), 0)
-        finally:
-            self._release(with_children=with_children)
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether this program has released the directory."""
-        return self._released.is_set()
-
-    def _close(self, *, with_children: bool) -> None:
-        self._release(with_children=with_children)
-        if not holders.remaining(self.nodes.data_dir):
-            SUPERVISOR.stop(self.nodes.data_dir)
-            stop_store(self.nodes.data_dir)
-
-    def _release(self, *, with_children: bool) -> None:
-        hold, self.nodes.hold = self.nodes.hold, None
-        if hold is not None:
-            hold.release(with_children=with_children)
-        self._released.set()
-
-    # --- restarts, for the supervisor ---
-
-    def restart_node(self, name: str) -> bool:
-        """Start a node that has died. Returns false if another program has stopped or started it meanwhile."""
-        with self.nodes.locked():
-            return name in dead_processes(self.nodes.data_dir) and bool(self.nodes.spawn_missing([name]))
-
-    def restart_proxy(self) -> bool:
-        """Like `restart_node`, for the proxy."""
-        if has_died := PROXY.name in dead_processes(self.nodes.data_dir):
-            self._start_proxy()
-        return has_died
+        lifetime.watch(self.nodes.data_dir, self.nodes.is_held, self.nodes.ended)
+        while processes.reap_children(self.nodes.data_dir):  # Other holders may go on using them.
+            threading.Event().wait(lifetime.WATCH_POLL_S)  # The application's tests may patch `time.sleep`.
 
     def _start_proxy(self) -> ProxyRecord:
-        previous = PROXY.read(self.nodes.data_dir)
-        if previous is not None and taken_port(HOST, [previous.port]) is None:
-            port = previous.port
-        elif running := PROXY.running(self.nodes.data_dir):
-            return running
-        else:
-            (port,) = free_ports(1)
-            if previous is not None:
-                log.warning(
-                    "Port %d is in use, so the proxy of %s moves to %d.", previous.port, self.nodes.data_dir, port
-                )
-        return start_proxy(self.nodes, port=port, on_spawn=self.nodes.adopt)
+        return addresses.start_proxy_of_store(self.nodes)
 
 
-def _will_end_children(hold: holders.Hold) -> bool:
-    """Whether `multiprocessing` ends all children that share the hold at the exit, as it does those of a pool."""
-    daemons = {child.pid for child in multiprocessing.active_children() if child.daemon}
-    return bool(daemons) and daemons.issuperset(hold.sharing_children())
-
-
-def _ports(data_dir: Path, options: ClusterArguments) -> list[int]:
-    """The ports that the arguments name, else those of the last start if they are free, else new ones."""
-    count = options.checked_node_count()
-    if options.port:
-        return options.named_ports(count)
-    state = cluster_state.read(data_dir)
-    previous = [node.port for node in state.nodes] if state and len(state.nodes) == count else []
-    # After a change of the members, the data fixes their ports.
-    if previous and ((state and state.members_changed) or are_free(options.host, previous)):
-        return previous
-    ports = free_ports(count, options.host)
-    if previous:
-        log.warning("A port of the store in %s is in use, so it moves from %d to %d.", data_dir, previous[0], ports[0])
-    return ports
+def _running_store(data_dir: Path, *, is_held: bool) -> Supervisor | None:
+    """The store that other programs hold. If there is none, this stops what killed holders have left."""
+    if before := Supervisor.load(data_dir):
+        is_temporary = holders.is_temporary(data_dir)
+        if is_held and not is_temporary and before.application.ports is None:
+            return before
+        for name in before.names if is_temporary else lifetime.runs_without_holders(before):
+            raise ClusterError(
+                f"{data_dir} is in use by a running cluster (process {before.pid(name)}) that this program cannot "
+                f"share: stop it, connect to it at {before.url(name)}, or choose another directory."
+            )
+    lifetime.end_store(data_dir)
+    return None

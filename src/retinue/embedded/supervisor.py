@@ -1,27 +1,30 @@
-"""The program that supervises a shared directory: it restarts what has died, and ends the store after the last holder.
+"""The program that supervises a held directory: it claims the ports, and ends the store after the last holder.
 
-All that it knows is in the directory, so a holder can replace it at any time. A node or proxy has died if its record
+With the option `delete`, it then deletes the directory. Otherwise it restarts what has died or has lost its code.
+
+All that it knows is in the directory, so it can be replaced at any time. A node or proxy has died if its record
 names a process that is gone. A program that stops or kills one on purpose clears that record.
 """
 
 from __future__ import annotations
 
 import logging
-import os
 import sys
 import time
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
 
 from retinue.clock import now_s
-from retinue.cluster import holders, processes
+from retinue.cluster import holders, lifetime, processes
+from retinue.cluster import state as cluster_state
+from retinue.cluster.interpreter import has_lost_code
+from retinue.cluster.ports import PortClaims
 from retinue.cluster.proxy import PROXY
 from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
-from retinue.embedded.leftovers import dead_processes, stop_store
-from retinue.embedded.shared import SharedCluster
+from retinue.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
+from retinue.embedded.addresses import start_proxy_of_store
 from retinue.errors import RetinueError
 from retinue.log_output import log_to_stderr
 
@@ -46,52 +49,82 @@ class _Backoff:
         self.restarted_s, self.pause_s = now_s(), POLL_S if has_lasted else min(2 * self.pause_s, MAX_PAUSE_S)
 
 
-def supervise(data_dir: Path) -> None:
-    """Run until the store has ended, or the directory is gone or has another supervisor."""
-    own = psutil.Process()
-    SUPERVISOR.write(data_dir, record := ProcessRecord(own.pid, processes.started_s(own)))
-    backoffs: dict[str, _Backoff] = {}
-    problem = ""
-    while SUPERVISOR.read(data_dir) == record:
-        try:
-            if not holders.is_held(data_dir) and _end_unless_held(data_dir):
-                return
-            for name in dead_processes(data_dir):
-                if (backoff := backoffs.setdefault(name, _Backoff())).is_due:
-                    backoff.note_restart()
-                    _restart(data_dir, name)
-            problem = ""
-        except (RetinueError, OSError) as error:
-            if problem != str(error):
-                log.error("%s", problem := str(error))
-        _reap_children()
-        time.sleep(POLL_S)
+class _Supervision:
+    def __init__(self, data_dir: Path, *, deletes: bool) -> None:
+        self._data_dir, self._deletes = data_dir, deletes
+        self._lifetime = lifetime.Lifetime(data_dir, SUPERVISOR, needs_holders=True)
+        self._claims = PortClaims()
+        self._backoffs: dict[str, _Backoff] = {}
+        self._running: list[psutil.Process] = []
 
+    def run(self) -> None:
+        """Run until the store has ended, or has another supervisor."""
+        problem = ""
+        self._record_itself()
+        while True:
+            try:
+                if self._lifetime.is_wanted():
+                    self._poll()
+                elif self._end():
+                    return
+                problem = ""
+            except (RetinueError, OSError, psutil.Error) as error:
+                if problem != str(error):
+                    log.error("%s", problem := str(error))
+            processes.reap_children(self._data_dir)
+            time.sleep(POLL_S)
 
-def _reap_children() -> None:
-    with suppress(ChildProcessError):
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
+    def _record_itself(self) -> None:
+        """Its parent writes the record, unless that was killed, or is of a release before 0.16."""
+        data_dir, own = self._data_dir, psutil.Process()
+        has_record = lifetime.wait_for_record(data_dir, lambda: SUPERVISOR.running(data_dir) is not None)
+        if not has_record and (self._deletes or holders.is_held(data_dir)) and self._lifetime.has_directory:
+            SUPERVISOR.write(data_dir, ProcessRecord(own.pid, processes.started_s(own)))
 
-
-def _end_unless_held(data_dir: Path) -> bool:
-    with holders.locked(data_dir):
-        if holders.remaining(data_dir):
-            return False
-        log.info("The last program has ended without closing the directory: stopping the store.")
-        stop_store(data_dir)
+    def _end(self) -> bool:
+        """Stop the store if that is this supervisor's task. Returns false if a program has just opened it."""
+        if not self._lifetime.has_directory:
+            processes.terminate(self._running, STOP_TIMEOUT_S)
+        elif not self._lifetime.is_replaced:
+            with holders.locked(self._data_dir):
+                if holders.remaining(self._data_dir):
+                    return False
+                log.info("The last program has ended without closing the directory: stopping the store.")
+                lifetime.end_store(self._data_dir, deletes=self._deletes)
         return True
 
-
-def _restart(data_dir: Path, name: str) -> None:
-    with holders.locked(data_dir):
-        cluster = SharedCluster.load(data_dir)
-        if cluster is None or not holders.is_held(data_dir):
+    def _poll(self) -> None:
+        state, recorded = cluster_state.read(self._data_dir), lifetime.recorded_processes(self._data_dir)
+        if state is None or not self._lifetime.has_directory:
             return
-        if cluster.restart_proxy() if name == PROXY.name else cluster.restart_node(name):
-            log.warning("%s had died, and was started again. Its log is %s.", name, data_dir / f"{name}.log")
+        self._running = [process for process in recorded.values() if process]
+        self._claims.take(state.settings.get("host", "127.0.0.1"), [node.port for node in state.nodes])
+        if self._deletes:
+            return
+        for name, process in recorded.items():
+            backoff = self._backoffs.setdefault(name, _Backoff())
+            if (process is None or has_lost_code(process)) and backoff.is_due:
+                backoff.note_restart()
+                self._restart(name, process)
+
+    def _restart(self, name: str, process: psutil.Process | None) -> None:
+        with holders.locked(self._data_dir):
+            nodes = Supervisor.load(self._data_dir)
+            if nodes is None or not self._lifetime.is_wanted():
+                return
+            with nodes.locked():
+                if (name, process) not in lifetime.recorded_processes(self._data_dir).items():
+                    return  # Another program has stopped or started it meanwhile.
+                if process is not None:
+                    nodes.terminate({name: process})
+                if name != PROXY.name:
+                    nodes.spawn_missing([name])
+            if name == PROXY.name:
+                start_proxy_of_store(nodes)
+        what = "died" if process is None else "lost its code"
+        log.warning("%s had %s, and was started again. Its log is %s.", name, what, self._data_dir / f"{name}.log")
 
 
 if __name__ == "__main__":
     log_to_stderr("info")
-    supervise(Path(sys.argv[2]))
+    _Supervision(Path(sys.argv[2]), deletes=sys.argv[3:] == ["delete"]).run()

@@ -5,13 +5,14 @@ from __future__ import annotations
 import shutil
 import signal
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
 import psutil
 
 from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
-from retinue.cluster.owned import OwnedCluster, temporary_directory
+from retinue.cluster.held import HeldCluster, temporary_directory
 from retinue.cluster.ports import release_ports, reserve_ports
 from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
 from retinue.embedded import program
@@ -30,8 +31,6 @@ class TemporaryCluster(ControlledCluster):
     It takes the ports of a `previous` cluster that has ended, if it can. Raises `SettingsError` and `ClusterError`.
     """
 
-    nodes: OwnedCluster
-
     def __init__(self, options: ClusterArguments, cleanup: ExitStack, previous: TemporaryCluster | None) -> None:
         count = options.nodes or 1
         if options.port:
@@ -44,7 +43,7 @@ class TemporaryCluster(ControlledCluster):
         self.last_proxy_port: int = previous.last_proxy_port if previous else 0
         """0 if no proxy was ever asked for."""
         self._reported: dict[str, psutil.Process | None] = {}
-        super().__init__(OwnedCluster(temporary_directory(), ports, options.settings), program.command())
+        super().__init__(HeldCluster(temporary_directory(), ports, options.settings, is_temporary=True))
         cleanup.callback(self.nodes.end)
         cleanup.callback(self.close_clients)
         self._cleanup = cleanup.enter_context(ExitStack())
@@ -52,14 +51,10 @@ class TemporaryCluster(ControlledCluster):
 
     def open(self) -> None:
         """Start all nodes, and wait for them."""
-        with worded_as_keywords():
-            self.nodes.launch()
+        # Ctrl-C cannot interrupt another thread between spawning a process and recording it.
+        with worded_as_keywords(), ThreadPoolExecutor(1) as thread:
+            thread.submit(self.nodes.launch).result()
         self.wait_until_started()
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether the cleanup has begun to stop the nodes."""
-        return self.nodes.has_ended
 
     @property
     def is_reusable(self) -> bool:
@@ -69,7 +64,7 @@ class TemporaryCluster(ControlledCluster):
 
     def reset(self, *, keep_clients: bool) -> None:
         """Replace the cluster by a new one in the same processes, as far as they still run."""
-        self.nodes.check_owner()
+        self.nodes.check_may_spawn()
         if not keep_clients:
             self.close_clients()
         self._stop_for_reset()
@@ -113,13 +108,13 @@ class TemporaryCluster(ControlledCluster):
         return super().exit_failure(names)
 
     def _start_proxy(self) -> ProxyRecord:
-        self.nodes.check_owner("the proxy")
+        self.nodes.check_may_spawn("the proxy")
         if not self._has_proxy_port:
             (self.last_proxy_port,) = reserve_ports(1, preferred=[self.last_proxy_port])
             self._has_proxy_port = True
             self._cleanup.callback(release_ports, [self.last_proxy_port])
             self._cleanup.callback(PROXY.stop, self.nodes.data_dir)
-        return start_proxy(self.nodes, port=self.last_proxy_port, is_child=True)
+        return start_proxy(self.nodes, port=self.last_proxy_port)
 
 
 def _has_crashed(process: psutil.Process) -> bool:

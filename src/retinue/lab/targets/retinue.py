@@ -20,8 +20,8 @@ from retinue.checking.replicas import Cell
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
 from retinue.client.trust import Trust, dialed_host
+from retinue.cluster.held import HeldCluster
 from retinue.cluster.local import Cluster
-from retinue.cluster.owned import OwnedCluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NoLeader, NotLeader, RetinueError, SettingsError, Unauthorized
 from retinue.files import make_directory
@@ -489,7 +489,7 @@ async def local_cluster(
         await asyncio.shield(asyncio.wrap_future(ended))
 
 
-def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> OwnedCluster:
+def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> HeldCluster:
     """Create a cluster in a new folder, without starting it."""
     ports = free_ports(followers + 1)
     try:
@@ -500,7 +500,7 @@ def _new_cluster(followers: int, parent: Path, shared: Mapping[str, str]) -> Own
             f"The nodes cannot store their data in {parent} ({error.strerror}): name a directory that you may write to."
         ) from None
     try:
-        return OwnedCluster(folder, ports, shared)
+        return HeldCluster(folder, ports, shared, is_temporary=True)
     except RetinueError:
         folder.rmdir()
         raise

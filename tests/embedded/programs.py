@@ -1,0 +1,44 @@
+"""Programs that open a directory, and the processes of its store."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import psutil
+
+from retinue.cluster import processes
+from tests.waiting import wait_until
+
+HOLDER = """
+import sys, retinue
+store = retinue.LocalCluster(directory=sys.argv[1]).start()
+print(store.redis_url, flush=True)
+sys.stdin.read()
+"""
+
+
+def processes_of(directory):
+    """The nodes, the supervisor and the proxy, which have the directory as an argument."""
+    found = psutil.process_iter(["cmdline"])
+    return [each for each in found if {"-Pm", str(directory)} <= {*(each.info["cmdline"] or ())}]
+
+
+@contextmanager
+def program(directory, code=HOLDER, python=sys.executable, **options):
+    """It ends when its input is closed."""
+    options |= {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([python, "-c", code, directory], **options) as started:
+        yield started
+
+
+def run_subcommand(directory, *arguments):
+    environment = os.environ | {"DATA_DIR": str(directory)}
+    subprocess.run([*processes.RETINUE, *arguments], env=environment, check=True, capture_output=True)
+
+
+def crash(node):
+    """Kill a node from outside, and wait until the supervisor has spawned its next process."""
+    os.kill(pid := node.pid, signal.SIGKILL)
+    wait_until(lambda: node.pid not in (None, pid), f"{node.name} runs again")

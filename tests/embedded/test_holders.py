@@ -1,0 +1,118 @@
+"""A store runs while any process that has opened it exists, whatever that process does, and whichever came first."""
+
+import os
+import shutil
+import signal
+import socket
+import venv
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import psutil
+import pytest
+import redis
+
+import retinue
+from retinue import LocalCluster
+from retinue.cluster import holders, processes
+from retinue.cluster.local import Cluster
+from retinue.cluster.sidecars import SUPERVISOR
+from retinue.errors import RetinueError, SettingsError
+from tests.embedded.programs import HOLDER, crash, processes_of, program
+from tests.waiting import wait_until
+
+DAEMON = """
+import os, sys, retinue
+store = retinue.LocalCluster(directory=sys.argv[1]).start()
+if os.fork():
+    os._exit(0)
+os.closerange(3, 1024)
+files = [open(f"{sys.argv[1]}-{number}", "w") for number in range(9)]
+print("detached", flush=True)
+sys.stdin.read()
+print(store.client().put("a", 1).committed, flush=True)
+"""
+
+
+def test_a_daemon_keeps_its_store_whose_node_replaces_the_supervisor(directory):
+    with program(directory, DAEMON) as parent:
+        assert (parent.stdout.readline(), parent.wait()) == ("detached\n", 0)
+        assert holders.is_held(directory)
+        SUPERVISOR.kill(directory)
+        wait_until(lambda: SUPERVISOR.running(directory), "there is a supervisor again")
+        parent.stdin.close()
+        assert parent.stdout.readline() == "True\n"
+
+
+EXITING = """
+import atexit, shutil, sys
+sys.executable = shutil.which("false")  # as under uWSGI
+atexit.register(lambda: print([each.put("a", 1).committed for each in clients]))
+import retinue
+clients = [retinue.LocalCluster(directory=each).start().client() for each in (sys.argv[1], None)]
+"""
+
+
+def test_a_program_that_is_not_python_writes_in_its_last_exit_handler(directory):
+    with program(directory, EXITING) as exiting:
+        assert (exiting.stdout.read(), exiting.wait()) == ("[True, True]\n", 0)
+    assert not processes_of(directory), "the program waits for the end"
+
+
+def install(release):
+    """An environment with its own copy of the package. Returns its Python."""
+    venv.create(release, symlinks=True)
+    (packages,) = release.glob("lib/*/site-packages")
+    shutil.copytree(Path(retinue.__file__).parent, packages / "retinue")
+    (packages / "dependencies.pth").write_text(str(Path(psutil.__file__).parents[1]))
+    return release / "bin/python"
+
+
+def test_a_deployment_deletes_the_environment_and_the_link_of_the_first_program(directory, tmp_path):
+    python = install(release := tmp_path / "release")
+    directory.mkdir()
+    (release / "data").symlink_to(directory)
+    with program(release / "data", HOLDER.replace("redis_url", "proxy_url"), python, cwd=release) as old:
+        url, started = old.stdout.readline().strip(), processes_of(directory)
+        with LocalCluster(directory=directory) as store:
+            old.communicate()
+            shutil.rmtree(release)
+            wait_until(lambda: not any(map(processes.alive, started)), "its processes are replaced")
+            assert store.proxy_url == url
+            crash(store.nodes[0])
+            with redis.from_url(url) as connection:
+                assert connection.eval("return cjson.encode({1})", 0) == b"[1]"
+
+
+def test_an_argument_that_no_holder_has_given_restarts_the_nodes(directory):
+    def limit():
+        return script.client().request("GET", "/config")["max_data_bytes"]
+
+    with LocalCluster(3, directory=directory) as script:
+        script.client().put("a", 1)
+        with LocalCluster(directory=directory, max_data_bytes="64MiB", write_quorum=2) as application:
+            assert (application.urls, application.client().get("a").value) == (script.urls, 1)
+            assert (limit(), application.leader.client().status()["write_quorum"]) == (64 << 20, 2)
+            script.nodes[0].kill()
+            script.nodes[0].start()
+            assert limit() == 64 << 20, "the first holder starts nodes with the new settings too"
+            with pytest.raises(SettingsError, match="running with write_quorum=2"):
+                LocalCluster(directory=directory, write_quorum=1).start()
+
+
+def test_a_store_goes_on_as_before_if_the_new_arguments_do_not_start(directory):
+    with LocalCluster(directory=directory) as store, socket.create_server(("127.0.0.2", urlsplit(store.url).port)):
+        with pytest.raises(RetinueError, match="is in use"):
+            LocalCluster(directory=directory, host="0.0.0.0", insecure=True).start()
+        assert store.client().put("a", 1).committed
+        assert "host" not in Cluster.load(directory).settings
+
+
+@pytest.mark.long
+def test_a_temporary_cluster_is_cleaned_up_by_a_replaced_supervisor(directory):
+    with program(directory, HOLDER.replace("directory=sys.argv[1]", "").replace("redis_url", "directory")) as holder:
+        temporary = Path(holder.stdout.readline().strip())
+        SUPERVISOR.kill(temporary)
+        wait_until(lambda: SUPERVISOR.running(temporary), "there is a supervisor again")
+        os.kill(holder.pid, signal.SIGKILL)
+        wait_until(lambda: not temporary.exists() and not processes_of(temporary), "nothing is left")

@@ -1,0 +1,139 @@
+"""Processes, ports and credentials belong to the directory, and not to a copy or a subcommand."""
+
+import json
+import shutil
+import socket
+from contextlib import ExitStack
+from urllib.parse import urlsplit
+
+import pytest
+
+from retinue import Client, LocalCluster, cli
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.errors import ClusterError, RetinueError, SettingsError, Unauthorized
+from tests.embedded.programs import processes_of, program, run_subcommand
+from tests.waiting import wait_until
+
+
+def test_a_copy_gets_other_ports_and_a_moved_or_replaced_directory_keeps_them(directory, tmp_path):
+    with LocalCluster(directory=directory) as store:
+        url, proxy_url = store.url, store.proxy_url
+    for name in ("copy", "saved"):
+        shutil.copytree(directory, tmp_path / name)
+    with LocalCluster(directory=tmp_path / "copy") as copy:
+        assert (copy.url == url, copy.proxy_url == proxy_url) == (False, False)
+    shutil.rmtree(directory)
+    (tmp_path / "saved").rename(directory)
+    with LocalCluster(directory=directory) as replaced:
+        assert replaced.url == url
+    with LocalCluster(directory=directory.rename(tmp_path / "moved")) as moved:
+        assert (moved.url, moved.proxy_url) == (url, proxy_url)
+
+
+@pytest.mark.parametrize("has_places", [True, False], ids=["today's records", "records before 0.16"])
+def test_subcommands_on_a_live_copy_spare_the_original(directory, tmp_path, monkeypatch, has_places):
+    with LocalCluster(directory=directory) as store:
+        store.client().put("a", store.proxy_url)
+        running, copy = processes_of(directory), shutil.copytree(directory, tmp_path / "copy")
+        for file in () if has_places else copy.glob("*.json"):
+            file.write_text(json.dumps(json.loads(file.read_text()) | {"place": None}))
+        monkeypatch.setenv("DATA_DIR", str(copy))
+        assert (cli.main(["delete", "a"]), cli.main(["stop"])) == (4, 0)
+        assert (processes_of(directory), store.client().get("a").value) == (running, store.proxy_url)
+
+
+def test_directories_with_the_same_ports_that_open_together_are_separate_stores(directory, tmp_path):
+    with LocalCluster(directory=directory) as store:
+        url = store.redis_url
+    copies = [shutil.copytree(directory, tmp_path / name) for name in "abc"]
+    shutil.rmtree(directory)
+    with ExitStack() as stack:
+        programs = [stack.enter_context(program(each)) for each in copies]
+        urls = {each.stdout.readline().strip() for each in programs}
+    assert len(urls) == 3
+    assert all(each.startswith(url.rpartition(":")[0]) for each in urls)
+
+
+def test_the_port_of_a_node_that_is_down_stays_claimed(directory, tmp_path):
+    with LocalCluster(directory=directory) as store:
+        store.nodes[0].kill()
+        port = urlsplit(store.url).port
+        for other in LocalCluster(directory=tmp_path / "a", port=port), Cluster(tmp_path / "b", [port]):
+            with pytest.raises(SettingsError, match="is in use"):
+                other.start()
+        store.nodes[0].start()
+
+
+@pytest.mark.long
+def test_a_copy_whose_members_have_changed_runs_beside_the_original(directory, tmp_path):
+    with LocalCluster(2, directory=directory, tls=True):
+        run_subcommand(directory, "member", "add")
+    shutil.copytree(directory, tmp_path / "copy")
+    with LocalCluster(directory=tmp_path / "copy") as copy, LocalCluster(directory=directory) as store:
+        for each in (copy, store):
+            each.client().put("a", each.directory.name, w="all")
+            each.leader.kill()
+        assert [each.client().get("a", read="strong").value for each in (copy, store)] == ["copy", "data"]
+
+
+def test_the_holder_of_a_moved_directory_does_not_reach_the_one_in_its_place(directory, tmp_path):
+    with LocalCluster(directory=directory) as old:
+        client = old.client(timeout_s=0.5)
+        client.put("a", "old")
+        shutil.copytree(directory.rename(tmp_path / "aside"), tmp_path / "copy")
+        wait_until(lambda: not processes_of(directory), "its store has ended")
+        (tmp_path / "copy").rename(directory)
+        with LocalCluster(directory=directory) as new, LocalCluster(directory=tmp_path / "aside") as aside:
+            assert new.url == old.url != aside.url
+            with pytest.raises(RetinueError):
+                client.put("a", "stray")
+            with pytest.raises(ClusterError, match="was moved"):
+                old.nodes[0].pause()
+            old.stop()
+            assert [each.client().get("a").value for each in (new, aside)] == ["old", "old"]
+
+
+@pytest.fixture
+def default_port(directory, monkeypatch):
+    """It stands for 8000, on which the developer's own cluster may run."""
+    (port,) = free_ports(1)
+    monkeypatch.setattr("retinue.cli.local.DEFAULT_PORT", port)
+    monkeypatch.setenv("DATA_DIR", str(directory))
+    yield port
+    cli.main(["stop"])
+
+
+def test_start_uses_the_default_port_and_the_application_keeps_its_address_and_token(directory, default_port):
+    with LocalCluster(directory=directory, require_token=True) as store:
+        store.client().put("a", 1)
+        before, token = (store.redis_url, store.proxy_url), store.token
+    assert cli.main(["start"]) == 0
+    with Client(f"127.0.0.1:{default_port}") as client, pytest.raises(Unauthorized):
+        client.get("a")
+    with Client(f"127.0.0.1:{default_port}", token=token) as client:
+        assert client.get("a").value == 1
+    assert cli.main(["stop"]) == 0
+    with LocalCluster(directory=directory) as store:
+        assert (store.redis_url, store.proxy_url) == before
+
+
+def test_a_restored_store_leaves_the_default_port_to_the_web_server(directory, default_port, retinue_node, tmp_path):
+    retinue_node.client().put("a", 1)
+    file = str(tmp_path / "saved.jsonl")
+    assert (cli.main(["backup", file, "--url", retinue_node.url]), cli.main(["restore", file])) == (0, 0)
+    with Client(f"127.0.0.1:{default_port}") as client:
+        assert client.get("a").value == 1
+    assert cli.main(["stop"]) == 0
+    with LocalCluster(directory=directory) as store, socket.create_server(("127.0.0.1", default_port)):
+        assert store.client().get("a").value == 1
+        assert Cluster.load(directory).is_private
+
+
+def test_a_secret_inside_the_directory_moves_with_it(directory, tmp_path):
+    directory.mkdir()
+    (directory / "secret").write_text("s" * 40)
+    with LocalCluster(directory=directory, require_token=True, peer_secret_file=directory / "secret") as store:
+        token = store.token
+    with LocalCluster(directory=directory.rename(tmp_path / "moved")) as store:
+        assert store.token == token

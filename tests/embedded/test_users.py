@@ -1,0 +1,98 @@
+"""A store belongs to the owner of its directory, also after root has opened it. Other users are kept out."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import psutil
+import pytest
+
+import retinue
+from retinue import LocalCluster
+from retinue.cluster.ports import free_ports
+from tests.embedded.programs import HOLDER, processes_of, program
+from tests.test_local_users import is_admitted
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root, to act as two users")
+
+OWNER = 54_320
+AS_OWNER = {"user": OWNER, "group": OWNER, "extra_groups": []}
+
+
+def admits_others(store):
+    return {is_admitted(urlsplit(url).port) for url in (store.redis_url, store.proxy_url)}
+
+
+def test_a_new_directory_is_private_while_no_program_names_an_address(directory):
+    with LocalCluster(directory=directory) as store:
+        assert admits_others(store) == {False}
+        with LocalCluster(directory=directory, host="127.0.0.1"):
+            assert admits_others(store) == {True}
+    with LocalCluster(directory=directory) as store:
+        assert admits_others(store) == {False}
+
+
+@pytest.mark.parametrize("reason", ["port", "mode"])
+def test_other_directories_stay_open(directory, reason):
+    directory.mkdir()
+    directory.chmod(0o755 if reason == "mode" else 0o700)
+    LocalCluster(directory=directory, port=free_ports(1)[0] if reason == "port" else None).start().stop()
+    with LocalCluster(directory=directory) as store:
+        assert admits_others(store) == {True}
+
+
+@pytest.fixture
+def site():
+    """A folder that the owner can reach, unlike those of pytest."""
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder).chmod(0o755)
+        (data := Path(folder, "data")).mkdir(0o700)
+        os.chown(data, OWNER, OWNER)
+        yield Path(folder)
+        wait_until(lambda: not processes_of(data), "no process is left")
+
+
+@pytest.fixture
+def public(site):
+    """The arguments of a `program` whose Python and packages all users can read."""
+    packages = [Path(module.__file__).parents[1] for module in (retinue, psutil)]
+    for number, folder in enumerate(packages):
+        if not all(each.stat().st_mode & 0o001 for each in (folder, *folder.parents)):
+            packages[number] = shutil.copytree(folder, site / f"packages{number}")
+            subprocess.run(["chmod", "-R", "a+rX", packages[number]], check=True)
+    options = {"env": {"PYTHONPATH": os.pathsep.join(map(str, packages)), "PASSWORD": "secret"}, "cwd": site}
+    for python in (os.path.realpath(sys.executable), "/usr/bin/python3"):
+        command = ["/usr/bin/env", python, "-c", "import msgspec, psutil, retinue"]
+        if subprocess.run(command, capture_output=True, check=False, **options, **AS_OWNER).returncode == 0:
+            return {"python": python, **options}
+    return pytest.skip("needs root, and a Python of this version that another user may run")
+
+
+@pytest.mark.parametrize("is_hidden", [False, True], ids=["the owner can run root's Python", "the owner cannot"])
+def test_the_owner_takes_over_the_store_that_root_has_opened(site, public, is_hidden):
+    def users():
+        return {each.uids().effective for each in processes_of(data)}
+
+    data, roots = site / "data", dict(public)
+    (data / "foreign").touch()
+    (data / "dashboard.log").symlink_to(data / "foreign")
+    if is_hidden:
+        (site / "hidden").mkdir(0o700)
+        roots["python"] = site / "hidden/python"
+        roots["python"].symlink_to(public["python"])
+    code = HOLDER.replace("redis_url", "proxy_url").replace(").start", ", tls=True, require_token=True).start")
+    with program(data, code, **roots) as script:
+        url = script.stdout.readline()
+        assert users() == {0 if is_hidden else OWNER}
+        assert is_hidden or not any("PASSWORD" in each.environ() for each in processes_of(data))
+        with program(data, code + "store.client().put('a', 1)", **public, **AS_OWNER) as application:
+            assert application.stdout.readline() == url
+            script.communicate()
+            assert users() == {OWNER}
+    assert (script.returncode, application.returncode, processes_of(data)) == (0, 0, [])
+    assert [each.name for each in data.rglob("*") if not each.is_symlink() and each.stat().st_uid == 0] == ["foreign"]
