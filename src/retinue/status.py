@@ -92,6 +92,9 @@ class Damage(Struct, frozen=True, kw_only=True):
     last_version: Annotated[int | None, _about("While it waits: the highest version that it had, if known")] = None
     data_dir: Annotated[str, _about("Its data directory")] = ""
     copy: Annotated[str | None, _about("The directory in which it keeps the damaged files")] = None
+    copy_deleted: Annotated[
+        bool | None, _about("Whether that directory was deleted since; null if the node has made none")
+    ] = None
     found: Annotated[int, _about("How often it has found damage since its start")] = 1
     first_missing_version: Annotated[
         int | None, _about("If it is the only member and serves after a rollback: the first version that it lacks")

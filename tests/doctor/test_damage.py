@@ -65,6 +65,9 @@ def test_a_waiting_node_is_its_member_and_heals_when_the_others_are_back(start_c
     code, text = doctor(url, "--wait", "30")
     assert code == 0
     assert "warn   follower1 had damaged files" in text
+    assert "restart" not in text
+    shutil.rmtree(re.search(r"then delete (\S+/damaged)", text)[1])
+    assert "damaged files" not in doctor(url)[1]
     assert {"retinue_damaged 0.0", "retinue_damage_found_total 1.0"} <= {*metrics(damaged).splitlines()}
 
 

@@ -13,19 +13,23 @@ from retinue.status import Damage
 
 
 def check_damage(survey: Survey) -> Iterator[Finding]:
-    """One finding for each node that has found damage since its start."""
+    """One finding for each node that has found damage since its start, until it has healed and its copy is deleted."""
     steps, listed = Steps(survey), {member.name for member in survey.members}
     for name, report in survey.reports.items():
         if (damage := report.status.damage) is None:
             continue
         label, member = survey.label(name), name if name in listed else None
         if damage.state == "healed":
+            if damage.copy and damage.copy_deleted:
+                continue
             what, action = "had damaged files", "check its disk"
             if damage.first_missing_version is not None:
                 what, action = "may have lost acknowledged writes", "check that you expected this"
             check = steps.do(name, action + (f", then delete {damage.copy}" if damage.copy else ""))
-            problem = f"{label} {what}. {damage.message} A restart ends this warning."
-            yield Finding("warning", "damage", member, problem, [Cure([check, *steps.restart(name), *steps.wait()])])
+            needs_restart = not damage.copy or damage.copy_deleted is None  # Earlier releases do not report it.
+            end, restart = ("A restart", steps.restart(name)) if needs_restart else ("Deleting the copy", [])
+            problem = f"{label} {what}. {damage.message} {end} ends this warning."
+            yield Finding("warning", "damage", member, problem, [Cure([check, *restart, *steps.wait()])])
         else:
             problem = f"{label} has damaged files. {damage.message}"
             yield Finding("wrong", "damage", member, problem, _cures(survey, name, damage))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -64,7 +65,7 @@ class Healing:
         self.obstacle: str | None = None
         self._driver, self._commits = driver, commits
         self._what, self._found = "", 0
-        self._has_copy = False
+        self._has_copy = self._has_seen_copy = False
         self._logged = ""
         self._scrubbing: asyncio.Task[None] | None = None
         self._rewriting: asyncio.Task[None] | None = None
@@ -182,6 +183,12 @@ class Healing:
     def _is_alone(self) -> bool:
         return bool(self._driver.replica.cluster_id) and len(self._driver.members) == 1
 
+    def _is_deleted(self, copy: Path) -> bool | None:
+        """Whether the copy of damaged files was deleted; `None` if there never was one, as on a full disk."""
+        exists = os.path.exists(copy)  # noqa: PTH110 - never raises, also on a failing disk
+        self._has_seen_copy |= exists
+        return not exists if self._has_seen_copy else None
+
     @property
     def damage(self) -> Damage | None:
         """The last damage that was found since the start, and what became of it."""
@@ -190,8 +197,9 @@ class Healing:
         driver, store, obstacle = self._driver, self._driver.store, self.obstacle
         data_dir = driver.settings.data_dir.absolute()
         copy, name = data_dir / COPY_NAME, driver.directory.naming.name(driver.replica.name)
+        deleted = self._is_deleted(copy)
         if store.opened.rollback is not None and self._found == 1:
-            return _rollback_report(name, data_dir, store.opened.rollback, is_reset=store.opened.fresh)
+            return _rollback_report(name, data_dir, store.opened.rollback, is_reset=store.opened.fresh, deleted=deleted)
         if isinstance(store, DamagedStore):
             state = "waiting"
         elif self._rewriting is not None:
@@ -217,11 +225,12 @@ class Healing:
             last_version=store.last_ever if isinstance(store, DamagedStore) else None,
             data_dir=str(data_dir),
             copy=str(copy) if is_set_aside or has_earlier_copy else None,
+            copy_deleted=deleted,
             found=self._found,
         )
 
 
-def _rollback_report(name: str, data_dir: Path, rollback: Rollback, *, is_reset: bool) -> Damage:
+def _rollback_report(name: str, data_dir: Path, rollback: Rollback, *, is_reset: bool, deleted: bool | None) -> Damage:
     copy = data_dir / COPY_NAME
     if is_reset:
         finding = f"that its database in {data_dir} was deleted, and has started empty"
@@ -237,6 +246,7 @@ def _rollback_report(name: str, data_dir: Path, rollback: Rollback, *, is_reset:
         message=f"Node {name} has found {finding}. {rollback.summary} New writes get higher versions. {advice}",
         data_dir=str(data_dir),
         copy=None if is_reset else str(copy),
+        copy_deleted=deleted,
         first_missing_version=rollback.first,
         last_missing_version=rollback.last,
     )
