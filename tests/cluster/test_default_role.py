@@ -84,7 +84,7 @@ def test_finding_the_role_hides_no_lost_commit(tmp_path):
     store = Store(tmp_path / "data")
     store.load()
     store.close()
-    assert store.opened.lost_commits
+    assert store.opened.rollback.first == 1
 
 
 def zero_all_files(directory):

@@ -135,13 +135,16 @@ def copy_changed_files(source, target):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_directory_moves_in_two_passes(tmp_path, nodes):
+@pytest.mark.parametrize("keeps_wal", [True, False], ids=["this release", "an earlier release"])
+def test_a_directory_moves_in_two_passes(tmp_path, nodes, keeps_wal):
     source, target = tmp_path / "source", tmp_path / "target"
     with closing(Store(source)) as store:
         store.load()
         store.commit([SaveState(replace(ALONE, nodes=nodes)), SaveEntries(puts(1, 3))])
         copy_changed_files(source, target)
         store.commit([SaveEntries(puts(4, 3))])
+    if not keeps_wal:
+        (source / WAL).unlink()
     copy_changed_files(source, target)
     assert load(target) == load(source)
 

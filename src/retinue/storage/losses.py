@@ -3,17 +3,42 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing, suppress
+from pathlib import Path
 
-from retinue.errors import StoreDamaged
+from retinue.errors import StorageError, StoreDamaged
 from retinue.platforms import boot_id
-from retinue.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged
-from retinue.storage.reading import Head
-from retinue.storage.wal import HEADER_BYTES, RecoveredWal, is_empty, size_of, wal_of
+from retinue.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged, mapped_errors
+from retinue.storage.manifest import weigh
+from retinue.storage.reading import Head, check_database, read_head
+from retinue.storage.wal import HEADER_BYTES, RecoveredWal, connect_read_only, is_empty, size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME, read_watermark
 
 LOST_COMMITS = "its newest commits are missing"
 
 _FILE_VERSIONS_OFFSET, _WAL_FILE_VERSION = 18, 2
+
+
+def has_outdated_wal(database: Path) -> bool:
+    """Whether a database is whole and cleanly closed by itself, and the WAL beside it would only undo commits.
+
+    A copy in two passes leaves such a WAL if an earlier release or an `sqlite3` shell has closed the database.
+    """
+    where, mark = str(database), read_watermark(database.parent)
+    if is_empty(database) or not size_of(wal_of(database)):
+        return False
+    with suppress(StorageError), mapped_errors(where), closing(connect_read_only(database, ignores_wal=True)) as db:
+        head = read_head(db, where)
+        if head.clean is None or head.manifest is None or (mark and head.is_behind(db, (mark.serial, mark.weight))):
+            return False
+        with closing(connect_read_only(database)) as with_wal:
+            other = read_head(with_wal, where)
+            is_earlier = other.manifest is not None and other.manifest.serial <= head.manifest.serial
+            if not (is_earlier and other.is_behind(with_wal, (head.manifest.serial, weigh(db)))):
+                return False
+        check_database(db, where, head)
+        return True
+    return False
 
 
 class Evidence:

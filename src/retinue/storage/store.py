@@ -33,6 +33,7 @@ from retinue.core.collection import HASH
 from retinue.core.entries import Entry, HardState, Image, Kind, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DataDirError, DiskFull, StorageError, StoreDamaged, SyncFailed
+from retinue.files import delete_file
 from retinue.platforms import forget_cached
 from retinue.storage import format3
 from retinue.storage.copies import copy_files, has_copy
@@ -55,7 +56,7 @@ from retinue.storage.formats import (
     COLLECTIONS_FORMAT,
     ENCODING_FIELD,
 )
-from retinue.storage.losses import LOST_COMMITS, Evidence
+from retinue.storage.losses import LOST_COMMITS, Evidence, has_outdated_wal
 from retinue.storage.manifest import RESERVED_META, Position, weigh
 from retinue.storage.migration import update_views
 from retinue.storage.reading import (
@@ -147,6 +148,9 @@ class Store:
         self._rollback: Rollback | None = None
         with ExitStack() as on_error, self.reading():
             on_error.callback(self.directory.release)
+            if has_outdated_wal(self.directory.database):
+                log.warning("%s is newer than its write-ahead log, which is deleted. Nothing is lost.", self.where)
+                delete_file(wal_of(self.directory.database))
             evidence = Evidence(self.directory, starts_alone=starts_alone)
             self._db = connect(self.where)
             on_error.callback(self._close_connections)

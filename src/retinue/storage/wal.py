@@ -51,9 +51,9 @@ def is_empty(database: Path) -> bool:
     return size_of(database) <= 1
 
 
-def connect_read_only(database: Path) -> sqlite3.Connection:
+def connect_read_only(database: Path, *, ignores_wal: bool = False) -> sqlite3.Connection:
     """A connection that leaves the WAL as it is, also when it is the last to close. Raises `sqlite3.Error`."""
-    uri = f"{database.absolute().as_uri()}?mode=ro"
+    uri = f"{database.absolute().as_uri()}?mode=ro&immutable={ignores_wal:d}"
     return sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
 
 
