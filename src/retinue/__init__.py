@@ -39,7 +39,7 @@ __all__ = [
     "__version__",
     "redis_access",
 ]
-__version__ = "0.15.0"
+__version__ = "0.16.0"
 
 _MODULES = {
     "AsyncClient": "client.asynchronous",
