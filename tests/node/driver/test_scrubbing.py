@@ -7,10 +7,13 @@ from contextlib import closing
 
 import pytest
 
-from retinue.node.driver.commits import GroupCommit
+from retinue.core.events import SaveEntries
+from retinue.node.driver.commits import DISK_RETRY_S, GroupCommit
 from retinue.node.driver.scrubbing import scrub
+from retinue.storage.directory import connect_sqlite
 from retinue.storage.store import Store
 from tests.serving import WAIT_S
+from tests.storage.samples import puts
 
 
 def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_it(tmp_path, monkeypatch):
@@ -39,3 +42,24 @@ def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_
         store.load()
         monkeypatch.setattr(sqlite3, "connect", connect_after_a_stall)
         asyncio.run(cancel_a_stalled_scrub(store))
+
+
+def test_a_commit_that_waits_for_space_is_not_retried_during_a_step(tmp_path):
+    db = connect_sqlite(str(tmp_path / "retinue.db"))
+
+    async def free_space_during_a_step(store):
+        commits, committed = GroupCommit(store, pytest.fail), asyncio.Event()
+        commits.start()
+        db.execute("PRAGMA max_page_count=1").close()
+        commits.commit([SaveEntries(puts(1, 1, bytes(100_000)))], committed.set)
+        assert commits.disk_full
+        async with commits.paused():
+            db.execute("PRAGMA max_page_count=1000").close()
+            await asyncio.sleep(1.1 * DISK_RETRY_S)
+            assert not committed.is_set()
+        await asyncio.wait_for(committed.wait(), WAIT_S)
+        await commits.stop()
+
+    with closing(Store(tmp_path, connect=lambda path: db)) as store:
+        store.load()
+        asyncio.run(free_space_during_a_step(store))

@@ -215,6 +215,9 @@ class GroupCommit:
     def _retry(self) -> None:
         if self._waiting is None or self.is_stalled:
             return
+        if self.pauses:
+            self._loop.call_later(DISK_RETRY_S, self._retry)
+            return
         (saves, then), self._waiting = self._waiting, None
         self._finish()
         if not self._stopped:
