@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 from contextlib import closing
@@ -17,7 +18,9 @@ from retinue.core.log import Log
 from retinue.errors import StoreDamaged
 from retinue.storage.copies import MAX_HEALINGS, is_failing
 from retinue.storage.directory import Rollback
-from retinue.storage.store import Store
+from retinue.storage.losses import has_outdated_wal
+from retinue.storage.rows import text_checksum
+from retinue.storage.store import CHECKPOINT_BYTES, Store
 from retinue.storage.watermark import read_watermark
 from tests.disks.damages import read_files, roll_back
 from tests.storage.samples import load, put, puts, tamper, write
@@ -147,6 +150,73 @@ def test_a_directory_moves_in_two_passes(tmp_path, nodes, keeps_wal):
         (source / WAL).unlink()
     copy_changed_files(source, target)
     assert load(target) == load(source)
+
+
+def without_manifest(store):
+    """Save the state as the releases before the watermark did."""
+    state = json.encode(store.tables.hard).decode()
+    sql = "UPDATE meta SET value = ?, checksum = ? WHERE name = 'state'"
+    tamper(store.directory.path, sql, state, text_checksum("state", state))
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize(
+    ("has_watermark", "later"),
+    [
+        (True, SaveEntries(puts(301, 40, bytes(20_000)))),
+        (False, SaveEntries(puts(301, 1))),
+        (False, SaveState(replace(ALONE, trusted=300))),
+    ],
+    ids=["grown", "entries without a watermark", "state without a watermark"],
+)
+def test_the_old_log_of_an_earlier_release_undoes_nothing(tmp_path, nodes, has_watermark, later):
+    source, target = tmp_path / "source", tmp_path / "target"
+    with closing(Store(source, synchronous="OFF")) as store:
+        store.load()
+        store.commit(
+            [SaveState(replace(ALONE, nodes=nodes)), SaveEntries(puts(1, 299, bytes(CHECKPOINT_BYTES // 299)))]
+        )
+        store.commit([SaveEntries(puts(300, 1))])
+        if not has_watermark:
+            without_manifest(store)
+        copy_changed_files(source, target)
+        store.commit([later])
+        if not has_watermark:
+            without_manifest(store)
+    (source / WAL).unlink()
+    copy_changed_files(source, target)
+    if not has_watermark:
+        (target / MARK).unlink()
+    assert load(target) == load(source)
+
+
+def test_a_log_that_only_removes_ghosts_is_not_outdated(tmp_path):
+    with closing(Store(tmp_path)) as store:
+        store.load()
+        store.commit([SaveState(replace(ALONE, nodes=3, promised=2)), SaveEntries(puts(1, 3, epoch=1))])
+        without_manifest(store)
+    closed = (tmp_path / FILE).read_bytes()
+    with closing(sqlite3.connect(tmp_path / FILE, isolation_level=None)) as db:
+        db.execute("DELETE FROM meta WHERE name = 'clean'")
+        db.execute("DELETE FROM entries WHERE version = 3")
+        files = read_files(tmp_path)
+    roll_back(tmp_path, files)
+    (tmp_path / MARK).unlink()
+    assert (tmp_path / FILE).read_bytes() == closed
+    assert not has_outdated_wal(tmp_path / FILE)
+
+
+def test_a_node_that_got_a_member_never_continues_alone(tmp_path):
+    write(tmp_path, SaveState(ALONE))
+    with closing(Store(tmp_path)) as store:
+        store.load()
+        store.commit([SaveEntries(puts(1, 1, bytes(CHECKPOINT_BYTES)))])
+        store.commit([SaveState(replace(ALONE, configuration=TWO_MEMBERS))])
+        store.commit([SaveEntries(puts(2, 1))])
+        files = read_files(tmp_path)
+    roll_back(tmp_path, files | {WAL: b"", MARK: b""})
+    opened, hard, _ = reopen(tmp_path)
+    assert (opened.rollback, hard.voter) == (None, False)
 
 
 COMMIT_WITHOUT_ROOT = """

@@ -10,13 +10,14 @@ from retinue.errors import StorageError, StoreDamaged
 from retinue.platforms import boot_id
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged, mapped_errors
 from retinue.storage.manifest import weigh
-from retinue.storage.reading import Head, check_database, read_head
+from retinue.storage.reading import Head, check_database, check_structure, read_head
 from retinue.storage.wal import HEADER_BYTES, RecoveredWal, connect_read_only, is_empty, size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME, read_watermark
 
 LOST_COMMITS = "its newest commits are missing"
 
 _FILE_VERSIONS_OFFSET, _WAL_FILE_VERSION = 18, 2
+_SELECT_LAST_OF_EPOCH = "SELECT max(version) FROM entries WHERE version > ? AND epoch = ?"
 
 
 def has_outdated_wal(database: Path) -> bool:
@@ -29,16 +30,36 @@ def has_outdated_wal(database: Path) -> bool:
         return False
     with suppress(StorageError), mapped_errors(where), closing(connect_read_only(database, ignores_wal=True)) as db:
         head = read_head(db, where)
-        if head.clean is None or head.manifest is None or (mark and head.is_behind(db, (mark.serial, mark.weight))):
+        if head.clean is None or (mark and head.is_behind(db, (mark.serial, mark.weight))):
             return False
-        with closing(connect_read_only(database)) as with_wal:
-            other = read_head(with_wal, where)
-            is_earlier = other.manifest is not None and other.manifest.serial <= head.manifest.serial
-            if not (is_earlier and other.is_behind(with_wal, (head.manifest.serial, weigh(db)))):
+        try:
+            with mapped_errors(where), closing(connect_read_only(database)) as with_wal:
+                other = read_head(with_wal, where)
+                if not _is_earlier(with_wal, other, db, head):
+                    check_structure(with_wal, where)
+                    return False
+        except StoreDamaged:  # Old pages do not fit a database that has grown. But a read error looks the same.
+            if mark is None:
                 return False
         check_database(db, where, head)
         return True
     return False
+
+
+def _is_earlier(db: Database, head: Head, closed_db: Database, closed: Head) -> bool:
+    """Whether a state lacks commits of the cleanly closed one, and has none after it."""
+    if closed.manifest is None:
+        return head.hard.node_id == closed.hard.node_id and _progress(db, head) < _progress(closed_db, closed)
+    if head.manifest is None or head.manifest.serial > closed.manifest.serial:
+        return False
+    return head.is_behind(db, (closed.manifest.serial, weigh(closed_db)))
+
+
+def _progress(db: Database, head: Head) -> tuple[int, int, int]:
+    """A position that needs no manifest. It never falls, because only entries of earlier epochs become ghosts."""
+    hard = head.hard
+    [(last,)] = db.execute(_SELECT_LAST_OF_EPOCH, (hard.trusted, hard.promised))
+    return hard.promised, hard.trusted, last or 0
 
 
 class Evidence:

@@ -150,6 +150,7 @@ class Store:
             on_error.callback(self.directory.release)
             if has_outdated_wal(self.directory.database):
                 log.warning("%s is newer than its write-ahead log, which is deleted. Nothing is lost.", self.where)
+                self.directory.forget_last_process()  # Its index describes that log.
                 delete_file(wal_of(self.directory.database))
             evidence = Evidence(self.directory, starts_alone=starts_alone)
             self._db = connect(self.where)
@@ -462,6 +463,9 @@ class Store:
             self._abort(error)
         if tables.position.serial != self.tables.position.serial:
             self._watermark.describe(tables.position.serial, tables.hard)
+            if member_count(self.tables.hard) == 1 < member_count(tables.hard):
+                # A checkpoint is due: if the WAL and the watermark were lost, the node would continue alone.
+                tables.wal_bytes = CHECKPOINT_BYTES
         self._watermark.write(tables.position.weight, tables.position.last)
         self.tables = tables
 
