@@ -53,6 +53,10 @@ _OBSTACLES = {
         "without a restart."
     ),
 }
+_TORN_COPY = (
+    " If this directory is a copy of a running node, its files do not fit together: stop the original and copy it "
+    "again, or use `retinue backup`."
+)
 
 
 class Healing:
@@ -212,10 +216,13 @@ class Healing:
         if state == "catching_up" and self._is_alone:
             obstacle = "last_copy"
             outlook = f"No other member has them: {salvage_advice(copy)}. To go on without them, run {ACCEPT_LOSS}."
+            outlook += _TORN_COPY
         elif obstacle is not None:
             outlook += " " + _OBSTACLES[obstacle].format(salvage=salvage_advice(data_dir), copy=copy)
             if state == "rewriting" and self._is_alone:
                 outlook += " Before you stop it, save the keys from its memory with `retinue backup FILE --stale`."
+            elif obstacle == "last_copy":
+                outlook += _TORN_COPY
         elif is_set_aside:
             outlook += f" It keeps one copy of damaged files, in {copy}."
         return Damage(
