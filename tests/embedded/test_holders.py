@@ -84,6 +84,25 @@ def test_a_deployment_deletes_the_environment_and_the_link_of_the_first_program(
                 assert connection.eval("return cjson.encode({1})", 0) == b"[1]"
 
 
+@pytest.mark.long
+def test_a_cluster_keeps_its_quorum_while_it_moves_to_another_environment(directory, tmp_path):
+    python = install(release := tmp_path / "release")
+    with program(directory, HOLDER.replace("directory=", "3, directory="), python) as old:
+        old.stdout.readline()
+        with LocalCluster(directory=directory) as store:
+            old.communicate()
+            started, listening, health = {node.pid for node in store.nodes}, [], Cluster.load(directory).health
+
+            def has_moved():
+                pids = [node.pid for node in store.nodes]
+                listening.append(sum(not health.why_not_listening(node.name) for node in store.nodes))
+                return None not in pids and started.isdisjoint(pids)
+
+            shutil.rmtree(release)
+            wait_until(has_moved, "its nodes are replaced", 60)
+            assert min(listening) == 2
+
+
 def test_an_argument_that_no_holder_has_given_restarts_the_nodes(directory):
     def limit():
         return script.client().request("GET", "/config")["max_data_bytes"]

@@ -1,5 +1,6 @@
 """Processes, ports and credentials belong to the directory, and not to a copy or a subcommand."""
 
+import asyncio
 import json
 import shutil
 import socket
@@ -94,6 +95,19 @@ def test_the_holder_of_a_moved_directory_does_not_reach_the_one_in_its_place(dir
             assert [each.client().get("a").value for each in (new, aside)] == ["old", "old"]
 
 
+def test_an_asynchronous_client_follows_its_cluster_to_the_directory_of_the_next_start():
+    async def write_twice(cluster):
+        async with cluster.async_client() as client:
+            await client.put("a", 1)
+            cluster.stop()
+            cluster.start()
+            await client.put("b", 2)
+
+    with LocalCluster() as cluster:
+        asyncio.run(write_twice(cluster))
+        assert [each.key for each in cluster.client().scan()] == ["b"]
+
+
 @pytest.fixture
 def default_port(directory, monkeypatch):
     """It stands for 8000, on which the developer's own cluster may run."""
@@ -113,7 +127,8 @@ def test_start_uses_the_default_port_and_the_application_keeps_its_address_and_t
         client.get("a")
     with Client(f"127.0.0.1:{default_port}", token=token) as client:
         assert client.get("a").value == 1
-    assert cli.main(["stop"]) == 0
+    assert (cli.main(["backup", str(directory / "saved.jsonl")]), cli.main(["stop"])) == (0, 0)
+    assert (cli.main(["start", "--tls"]), cli.main(["stop"])) == (0, 0)
     with LocalCluster(directory=directory) as store:
         assert (store.redis_url, store.proxy_url) == before
 
@@ -128,6 +143,17 @@ def test_a_restored_store_leaves_the_default_port_to_the_web_server(directory, d
     with LocalCluster(directory=directory) as store, socket.create_server(("127.0.0.1", default_port)):
         assert store.client().get("a").value == 1
         assert Cluster.load(directory).is_private
+
+
+def test_a_store_opens_after_its_unreadable_state_file_was_removed_as_advised(directory):
+    with LocalCluster(2, directory=directory) as store:
+        store.client().put("a", 1)
+    (directory / "cluster.json").write_text("{")
+    with pytest.raises(ClusterError, match="remove it"):
+        LocalCluster(directory=directory).start()
+    (directory / "cluster.json").unlink()
+    with LocalCluster(directory=directory) as store:
+        assert (len(store.nodes), store.client().get("a").value) == (2, 1)
 
 
 def test_a_secret_inside_the_directory_moves_with_it(directory, tmp_path):

@@ -14,6 +14,7 @@ import pytest
 import retinue
 from retinue import LocalCluster
 from retinue.cluster.ports import free_ports
+from retinue.errors import RetinueError
 from tests.embedded.programs import HOLDER, processes_of, program
 from tests.test_local_users import is_admitted
 from tests.waiting import wait_until
@@ -33,6 +34,7 @@ def test_a_new_directory_is_private_while_no_program_names_an_address(directory)
         assert admits_others(store) == {False}
         with LocalCluster(directory=directory, host="127.0.0.1"):
             assert admits_others(store) == {True}
+    (directory / "cluster.json").unlink()  # An earlier release drops the fields that it does not know.
     with LocalCluster(directory=directory) as store:
         assert admits_others(store) == {False}
 
@@ -55,6 +57,14 @@ def site():
         os.chown(data, OWNER, OWNER)
         yield Path(folder)
         wait_until(lambda: not processes_of(data), "no process is left")
+
+
+@pytest.mark.parametrize("name", ["cluster.lock", "leader.log"])
+def test_root_writes_through_no_link_of_the_owner(site, name):
+    (site / "data" / name).symlink_to(site / "elsewhere")
+    with pytest.raises(RetinueError):
+        LocalCluster(directory=site / "data").start()
+    assert not (site / "elsewhere").exists()
 
 
 @pytest.fixture
@@ -96,3 +106,19 @@ def test_the_owner_takes_over_the_store_that_root_has_opened(site, public, is_hi
             assert users() == {OWNER}
     assert (script.returncode, application.returncode, processes_of(data)) == (0, 0, [])
     assert [each.name for each in data.rglob("*") if not each.is_symlink() and each.stat().st_uid == 0] == ["foreign"]
+
+
+def test_a_script_of_root_leaves_no_process_of_root_in_a_running_store(site, public):
+    data, roots = site / "data", public | {"python": site / "hidden/python"}
+    os.chown(data, OWNER + 1, OWNER)  # The application writes as a member of the directory's group.
+    data.chmod(0o2770)
+    (site / "hidden").mkdir(0o700)
+    roots["python"].symlink_to(public["python"])
+    with program(data, HOLDER + "store.client().put('a', 1)", **public, **AS_OWNER) as application:
+        url = application.stdout.readline()
+        with program(data, HOLDER.replace(").start", ", max_data_bytes='64MiB').start"), **roots) as script:
+            assert script.stdout.readline() == url
+        wait_until(lambda: [each.uids().effective for each in processes_of(data)] == [OWNER] * 2, "it has taken over")
+        application.stdin.close()
+    assert (script.returncode, application.returncode) == (0, 0)
+    assert {each.stat().st_uid for each in data.rglob("*")} == {OWNER}

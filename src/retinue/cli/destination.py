@@ -83,9 +83,11 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
         if may_stand_in and (others := other_default_members()):
             output.note(f"The node at {DEFAULT_URL} does not respond, so this goes to {others[0]} of the same cluster.")
             return ChosenCluster(others)
+    urls, token = addresses(text, os.environ), tokens.from_environment()
     if cluster is not None:
         PROCESS_DIRECTORIES.update(cluster.health.directories)
-    urls, token = addresses(text, os.environ), tokens.from_environment()
+        if cluster.is_embedded:  # Its token is the directory's, and no person has seen it.
+            token = token or cluster.admin_token
     if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
         return replace(of_home(home, token), urls=urls)
     return ChosenCluster(urls, token, str(cluster.ca_file) if cluster is not None and cluster.ca_file else None)

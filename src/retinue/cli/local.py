@@ -132,12 +132,16 @@ class ClusterOptions:
         return cluster
 
     def cluster_on_new_ports(self, before: Cluster | None) -> Cluster:
-        """The cluster on the given or default ports. An application's store keeps its settings and its own ports."""
+        """The cluster on the given or default ports. The application gets its own ports and settings back later."""
         state = cluster_state.read(self.data_dir)
         if state is None or before is None or not before.is_embedded:
             return self.cluster()
-        cluster = replace(self, settings=self._kept(state.settings) | self.settings).cluster()
-        cluster.new_application = msgspec.structs.replace(state.application, ports=state.own_ports)
+        if holders.is_held(self.data_dir):
+            return self.cluster(before)
+        cluster = replace(self, settings=self._kept(state.own_settings) | self.settings).cluster()
+        cluster.new_application = msgspec.structs.replace(
+            state.application, ports=state.own_ports, settings=state.own_settings
+        )
         return cluster
 
     def _kept(self, before: Mapping[str, str]) -> dict[str, str]:

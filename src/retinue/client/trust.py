@@ -49,7 +49,7 @@ class Trust:
     directories: Directories = MappingProxyType({})  # A client that an earlier release has pickled has none.
 
     def __init__(self, ca: Ca = None, directories: Directories | None = None) -> None:
-        self.directories = dict(directories or {})
+        self.directories = {} if directories is None else directories
         self._name = "RETINUE_CA" if ca is None else "ca"
         if ca is None:
             ca = unquoted(os.environ.get("RETINUE_CA", ""))

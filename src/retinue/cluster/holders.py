@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import os
+import re
 import secrets
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
@@ -24,6 +25,7 @@ from retinue.files import PRIVATE, PRIVATE_DIRECTORY
 FOLDER = "holders"
 LOCK_FILE = "holders.lock"
 _TEMPORARY = "temporary"
+_NAME = re.compile(rf"\d+-[\d.]*-([0-9a-f]{{8}}|{_TEMPORARY}[\d.]+)")
 
 
 def locked(data_dir: Path) -> AbstractContextManager[None]:
@@ -104,9 +106,7 @@ def remaining(data_dir: Path) -> list[int]:
 
 def _files(data_dir: Path) -> Iterator[Path]:
     with suppress(FileNotFoundError, NotADirectoryError):
-        for file in (data_dir / FOLDER).iterdir():
-            if file.name.count("-") == 2 and file.name.partition("-")[0].isdecimal():
-                yield file
+        yield from (file for file in (data_dir / FOLDER).iterdir() if _NAME.fullmatch(file.name))
 
 
 def _holds(file: Path) -> bool:

@@ -85,25 +85,30 @@ def watch(data_dir: Path, is_wanted: Callable[[], bool], ended: threading.Event)
         try:
             misses = 0 if is_wanted() else misses + 1
             if not misses:
-                keep_supervised(data_dir, has_lost_code)
+                keep_supervised(data_dir, is_outdated)
                 owner.hand_over_files(data_dir)
         except (RetinueError, OSError, psutil.Error) as error:  # The next poll tries again.
             log.debug("%s cannot be watched now: %s", data_dir, error)
         processes.reap_children(data_dir)
 
 
-def keep_supervised(data_dir: Path, is_outdated: Callable[[psutil.Process], bool]) -> None:
-    """If the directory is held, replace a supervisor that has died or `is_outdated`. Raises `ClusterError`."""
+def keep_supervised(data_dir: Path, is_unfit: Callable[[psutil.Process], bool]) -> None:
+    """If the directory is held, replace a supervisor that has died or `is_unfit`. Raises `ClusterError`."""
 
     def needs_supervisor() -> bool:
         process = SUPERVISOR.process(data_dir)
-        return (process is None or is_outdated(process)) and holders.is_held(data_dir)
+        return (process is None or is_unfit(process)) and holders.is_held(data_dir)
 
     if needs_supervisor() and (nodes := Supervisor.load(data_dir)):
         with nodes.locked():
             if needs_supervisor():
                 SUPERVISOR.stop(data_dir)
                 nodes.start_supervisor(PortClaims())
+
+
+def is_outdated(process: psutil.Process) -> bool:
+    """Whether this program should start a process anew: its code was deleted, or it is root's and need not be."""
+    return has_lost_code(process) or owner.can_take_over(process)
 
 
 def has_other_code(process: psutil.Process) -> bool:

@@ -14,8 +14,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
-from msgspec.structs import replace
-
 from retinue.client.exchange import Response
 from retinue.cluster import state as cluster_state
 from retinue.cluster.faults import FaultInjection
@@ -110,8 +108,7 @@ class Cluster(Supervisor):
                 self._check_ports_free(name)
             place = self.node_dir("leader")
             is_new, earlier = not place.exists(), cluster_state.read(self.data_dir)
-            if cluster_state.is_new_and_private(self.data_dir):
-                self.new_application = replace(self.application, is_private=True)
+            cluster_state.mark_if_private(self.data_dir)
             try:
                 self.write_state(dict.fromkeys(self.names), stopped=True)  # first: the data needs this many nodes
                 restored = restore_into(

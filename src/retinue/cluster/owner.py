@@ -16,6 +16,8 @@ import psutil
 from retinue.cluster import interpreter, processes
 from retinue.files import replacing
 
+LOCK_FILE = "cluster.lock"
+
 _OWN_NAMES = re.compile(
     r"(leader|follower\d+|holders|cluster|supervisor|proxy|dashboard)\.(log|lock|json)"
     r"|leader|follower\d+|holders|peer-secret(\.rotation)?|ca\.pem"
@@ -32,11 +34,22 @@ sys.exit(not (os.access(sys.argv[1], os.W_OK) and all(os.access(file, os.R_OK) f
 
 
 def _other_owner(data_dir: Path) -> tuple[int, int] | None:
-    """The user and group of the directory, if this is root and the directory is not root's."""
+    """If this is root, the other user who has opened the directory first, or else has the directory, and its group."""
+    if os.geteuid() != 0:
+        return None
     with suppress(OSError):
-        if os.geteuid() == 0 and (found := data_dir.stat()).st_uid != 0:
+        lock = (data_dir / LOCK_FILE).lstat()
+        if lock.st_uid != 0 and stat.S_ISREG(lock.st_mode) and lock.st_nlink == 1:
+            return lock.st_uid, lock.st_gid
+    with suppress(OSError):
+        if (found := data_dir.stat()).st_uid != 0:
             return found.st_uid, found.st_gid
     return None
+
+
+def open_flags(data_dir: Path) -> int:
+    """The flags with which to open a file of the directory. Root follows no link that the owner has made."""
+    return os.O_NOFOLLOW if _other_owner(data_dir) else 0
 
 
 def write_record(file: Path, content: bytes) -> None:
@@ -91,7 +104,9 @@ def spawn(
         files = (text for name, text in settings.items() if name.endswith("_file") and text)
         if _can_run(owner[0], str(data_dir), *files):
             user, environment = owner[0], _without_secrets(environment)
-    return processes.spawn(command, environment, log_file, descriptors=descriptors, user=user)
+    return processes.spawn(
+        command, environment, log_file, descriptors=descriptors, user=user, log_flags=open_flags(data_dir)
+    )
 
 
 def _without_secrets(environment: Mapping[str, str]) -> dict[str, str]:
@@ -104,6 +119,14 @@ def _can_run(user: int, *paths: str) -> bool:
     environment = interpreter.with_import_path(_without_secrets(os.environ))
     probe = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     return probe.returncode == 0
+
+
+def can_take_over(process: psutil.Process) -> bool:
+    """Whether a process had to stay root's, and this program runs as the owner, who may stop it."""
+    with suppress(psutil.Error):
+        users = process.uids()
+        return users.effective == 0 and users.saved == os.geteuid() != 0
+    return False
 
 
 def accept_signals(data_dir: Path) -> None:

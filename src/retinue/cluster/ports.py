@@ -112,7 +112,7 @@ def free_ports(count: int, host: str = "127.0.0.1", *, at_random: bool = False) 
     """
     if at_random and not (unreserved := _unreserved(os.getpid())):
         unreserved.extend(_claim_block())
-        unreserved.rotate(random.SystemRandom().randrange(BLOCK))
+        unreserved.rotate(-random.SystemRandom().randrange(max(BLOCK - count, 1)))
     found = reserve_ports(count, host)
     release_ports(found)
     return found

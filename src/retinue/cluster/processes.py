@@ -55,17 +55,18 @@ def spawn(
     *,
     descriptors: Sequence[int] = (),
     user: int | None = None,
+    log_flags: int = 0,
 ) -> psutil.Process:
     """Start a process in a new session, without input, with its standard error appended to `log_file`.
 
     Standard output is discarded: it may contain secrets, such as the dashboard's token. The process inherits no files
     but the `descriptors`: it may outlive a web server, whose listening socket it would keep open.
     """
-    appending = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    appending = os.O_WRONLY | os.O_APPEND | os.O_CREAT | log_flags
     if arguments[0] == PYTHON:
         arguments, environment = [real_python(), *arguments[1:]], _with_import_path(environment)
     if user is not None:
-        arguments, appending = as_user(user, arguments), appending | os.O_NOFOLLOW
+        arguments = as_user(user, arguments)
     first_unused = max([2, *descriptors]) + 1
     start = functools.partial(
         os.posix_spawn,
@@ -110,10 +111,11 @@ def _inheritable_descriptors() -> Iterator[int]:
 _AS_USER = """
 import os, pwd, sys
 try:
-    uid, gid = (pwd.getpwuid(int(sys.argv[1])) if sys.argv[1].isdecimal() else pwd.getpwnam(sys.argv[1]))[2:4]
+    name, _, uid, gid = (pwd.getpwuid(int(sys.argv[1])) if sys.argv[1].isdecimal() else pwd.getpwnam(sys.argv[1]))[:4]
+    os.initgroups(name, gid)
 except KeyError:  # The user of a container may have only a number.
     uid = gid = int(sys.argv[1])
-os.setgroups([])
+    os.setgroups([])
 os.setgid(gid)
 os.setuid(uid)
 os.chdir("/")
@@ -124,13 +126,6 @@ os.execv(sys.argv[2], sys.argv[2:])
 def as_user(user: str | int, command: Sequence[str]) -> list[str]:
     """Wrap `command` to run as another user, which requires root. An empty `user` leaves it unchanged."""
     return [PYTHON, "-ISc", _AS_USER, str(user), *command] if user else [*command]
-
-
-def runs_as_root(process: psutil.Process) -> bool:
-    """Whether a process exists, and has the privileges of root."""
-    with suppress(psutil.NoSuchProcess):
-        return process.uids().effective == 0
-    return False
 
 
 def started_s(process: psutil.Process) -> float:

@@ -17,13 +17,16 @@ from msgspec.structs import replace
 from retinue.cluster import owner, processes
 from retinue.cluster.identity import STATE_FILE as STATE_FILE
 from retinue.cluster.identity import Place, identify
+from retinue.cluster.owner import LOCK_FILE as LOCK_FILE
 from retinue.decoding import decodable
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import PRIVATE, make_directory
 
 log = logging.getLogger("retinue")
 
-LOCK_FILE = "cluster.lock"
+PRIVATE_MARKER = "private-store"
+"""An empty file in a store that was created in a private directory. An earlier release would drop a field."""
+
 _LOCK_POLL_S, _QUIET_POLLS = 0.01, 3000
 
 
@@ -56,10 +59,10 @@ class Application(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ports: dict[str, int] | None = None
     """Their HTTP ports by node, unless they are those of the nodes' records. Empty if none have been chosen."""
+    settings: dict[str, str] | None = None
+    """Their settings, unless they are those of the nodes."""
     arguments: frozenset[str] = frozenset()
     """The keywords that they have given since the store started."""
-    is_private: bool = False
-    """Whether the store was created in a private directory."""
 
 
 class ClusterState(msgspec.Struct, frozen=True):
@@ -85,6 +88,11 @@ class ClusterState(msgspec.Struct, frozen=True):
         ports = self.application.ports
         return {node.name: node.port for node in self.nodes} if ports is None else ports
 
+    @property
+    def own_settings(self) -> dict[str, str]:
+        """The settings of the last `LocalCluster`. A subcommand may have started the nodes with others."""
+        return self.settings if self.application.settings is None else self.application.settings
+
     def record(self, name: str) -> NodeRecord | None:
         """The record of a node."""
         return next((record for record in self.nodes if record.name == name), None)
@@ -97,6 +105,8 @@ def read(data_dir: Path) -> ClusterState | None:
         state = msgspec.json.decode(file.read_bytes(), type=decodable(ClusterState))
     except (FileNotFoundError, NotADirectoryError):
         return None
+    except PermissionError:
+        raise ClusterError(f"{file} cannot be read (Permission denied): run this as the file's owner.") from None
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ClusterError(
             f"{file} cannot be read ({error}): remove it once no node of this cluster is running."
@@ -106,22 +116,27 @@ def read(data_dir: Path) -> ClusterState | None:
         state = replace(state, nodes=[NodeRecord(node.name, node.port) for node in state.nodes])
     if not identity.owns_ports:
         state = replace(state, application=replace(state.application, ports={}))
-    return replace(state, settings=_with_own_files(data_dir, state))
+    if state.place is not None:
+        for settings in (state.settings, state.application.settings or {}):
+            _follow_files(settings, state.place.directory, data_dir)
+    return state
 
 
-def _with_own_files(data_dir: Path, state: ClusterState) -> dict[str, str]:
-    """The settings. A file that was in the directory, such as that of the tokens, was moved or copied with it."""
-    settings = dict(state.settings)
-    for name, text in state.settings.items():
-        if name.endswith("_file") and state.place and Path(text).is_relative_to(state.place.directory):
-            settings[name] = str(data_dir.resolve() / Path(text).relative_to(state.place.directory))
-    return settings
+def _follow_files(settings: dict[str, str], old: Path, new: Path) -> None:
+    """A file that was in the directory, such as that of the tokens, was moved or copied with it."""
+    for name, text in settings.items():
+        if name.endswith("_file") and Path(text).is_relative_to(old):
+            settings[name] = str(new.resolve() / Path(text).relative_to(old))
 
 
-def is_new_and_private(data_dir: Path) -> bool:
-    """Whether the directory has never had a cluster, and only its owner may open it."""
+def mark_if_private(data_dir: Path) -> None:
+    """Create the marker if the directory has never had a cluster, and only its owner may open it."""
     is_new = not (data_dir / STATE_FILE).exists() and not any(data_dir.glob("*/retinue.db"))
-    return is_new and not data_dir.stat().st_mode & 0o077
+    try:
+        if is_new and not data_dir.stat().st_mode & 0o077:
+            owner.write_record(data_dir / PRIVATE_MARKER, b"")
+    except OSError as error:
+        raise ClusterError(f"{data_dir / PRIVATE_MARKER} cannot be written: {error.strerror}.") from None
 
 
 def write(data_dir: Path, state: ClusterState) -> None:
@@ -140,20 +155,19 @@ def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
 
     try:
         make_directory(data_dir)
-        (data_dir / name).touch(PRIVATE)
-        lock = (data_dir / name).open("a", encoding="ascii")
+        descriptor = os.open(data_dir / name, os.O_WRONLY | os.O_CREAT | owner.open_flags(data_dir), PRIVATE)
     except OSError as error:
         message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"
         raise SettingsError(f"{message}: choose a writable directory.") from None
     owner.hand_over_files(data_dir)
-    with lock:
+    with os.fdopen(descriptor, "wb") as lock:
         for polls in itertools.count():  # Blocking would stop all greenlets of gevent, also the one that has the lock.
             with suppress(BlockingIOError):
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 break
             if polls == _QUIET_POLLS:
                 log.warning(
-                    "Waiting for %s: another program is starting or stopping nodes, or is suspended.", lock.name
+                    "Waiting for %s: another program is starting or stopping nodes, or is suspended.", data_dir / name
                 )
             time.sleep(_LOCK_POLL_S)
         try:

@@ -141,9 +141,9 @@ class Supervisor:
     @property
     def is_private(self) -> bool:
         """Whether the ports admit only the directory's users. An address or tokens show that others are expected."""
-        application = self.application
-        expects_others = "host" in self.settings or application.arguments & {"host", "port"}
-        return application.is_private and self.is_embedded and not (expects_others or self.leader_settings.needs_token)
+        names_address = "host" in self.settings or self.application.arguments & {"host", "port"}
+        is_marked = (self.data_dir / cluster_state.PRIVATE_MARKER).exists()
+        return is_marked and self.is_embedded and not (names_address or self.leader_settings.needs_token)
 
     @property
     def ports(self) -> tuple[int, ...]:

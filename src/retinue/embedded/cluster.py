@@ -19,6 +19,7 @@ from retinue.platforms import require_posix
 if TYPE_CHECKING:
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
+    from retinue.client.exchange import Address
     from retinue.embedded.control import ControlledCluster
     from retinue.embedded.temporary import TemporaryCluster
 
@@ -48,6 +49,8 @@ class LocalCluster:
         self._temporary: TemporaryCluster | None = None
         """The last temporary cluster, even if it has ended."""
         self._nodes: dict[str, LocalNode] = {}
+        self._directories: dict[Address, str] = {}
+        """Its asynchronous clients share this, because they follow it to the directory of its next start."""
         self._cleanup = ExitStack()
         self._owner = os.getpid()
         self._is_exiting = False
@@ -68,6 +71,7 @@ class LocalCluster:
             if self._cluster is None:
                 with ExitStack() as cleanup:
                     cluster = self._open(cleanup)
+                    self._directories |= cluster.nodes.health.directories
                     cleanup.callback(AfterExitHandlers(self._exit).cancel)
                     self._owner, self._cluster, self._cleanup = os.getpid(), cluster, cleanup.pop_all()
         return self
@@ -226,7 +230,9 @@ class LocalCluster:
         """A new `AsyncClient` of all nodes. Close it on its event loop, as `async with` does."""
         from retinue.client.asynchronous import AsyncClient
 
-        return AsyncClient(self.urls, **self._running().nodes.health.credentials | options)
+        health = self._running().nodes.health
+        self._directories |= health.directories
+        return AsyncClient(self.urls, **health.credentials | {"_directories": self._directories} | options)
 
     # --- faults and waits ---
 

@@ -14,6 +14,7 @@ from typing import Any
 from retinue.cluster import state as cluster_state
 from retinue.cluster.state import ClusterState
 from retinue.cluster.supervisor import PER_NODE, Supervisor
+from retinue.core.quorum import is_member_name
 from retinue.errors import SettingsError
 from retinue.parsing import path
 from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, RANDOM_DELAYS, suggestion_for
@@ -99,7 +100,7 @@ class ClusterArguments:
     def with_protections(self) -> dict[str, str]:
         """The settings, with the directory's TLS and tokens unless the arguments name them."""
         state, kept = self._state_of_data(), set[str]()
-        recorded = state.settings if state else {}
+        recorded = state.own_settings if state else {}
         for name, needed in _PROTECTIONS.items():
             if name not in self.given and (text := recorded.get(name)) and _DEFINITIONS[name].read(name, text):
                 kept |= {name, *needed} - self.given
@@ -113,7 +114,8 @@ class ClusterArguments:
     def checked_node_count(self) -> int:
         """The number of nodes. Raises `SettingsError` if the arguments do not suit the data in the directory."""
         if (state := self._state_of_data()) is None:
-            return self.nodes or 1
+            followers = self.directory.glob("follower*/retinue.db") if self.directory else ()  # without a state file
+            return self.nodes or 1 + sum(is_member_name(file.parent.name) for file in followers)
         if self.nodes not in (None, len(state.nodes)):
             raise SettingsError(
                 f"nodes={self.nodes} is not allowed: {self.directory} has the data of {len(state.nodes)}. Leave out "

@@ -1,7 +1,8 @@
 """The store in a directory, which any number of programs hold open at once.
 
-The first holder starts the nodes, and the last one stops them. Each holder has a thread that replaces a supervisor
-which has died, so the store recovers even if all its processes are killed.
+The first holder starts the nodes, and the last one stops them. Each process that opens the directory has a thread
+that replaces a supervisor which has died, so the store recovers even if all its processes are killed. A forked child
+has no such thread, and relies on the nodes to do that.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from retinue.cluster import holders, lifetime, processes
+from retinue.cluster import holders, lifetime, owner, processes
 from retinue.cluster import state as cluster_state
 from retinue.cluster.held import HeldCluster
 from retinue.cluster.proxy import PROXY, ProxyRecord
@@ -61,13 +62,10 @@ class SharedCluster(ControlledCluster):
         return cluster
 
     def _start(self, options: ClusterArguments) -> None:
-        state = cluster_state.read(self.nodes.data_dir)
-        if state is None:
-            is_private = cluster_state.is_new_and_private(self.nodes.data_dir) and not options.names_address
-        else:
-            is_private = state.application.is_private
+        if not options.names_address:
+            cluster_state.mark_if_private(self.nodes.data_dir)
         self.forget_faults()
-        addresses.launch(self.nodes, options, Application(arguments=options.chosen, is_private=is_private))
+        addresses.launch(self.nodes, options, Application(arguments=options.chosen))
         self.wait_until_started()
 
     def _join(self, options: ClusterArguments) -> None:
@@ -100,8 +98,7 @@ class SharedCluster(ControlledCluster):
 
     def _runs_as_another_user(self) -> bool:
         """Whether root has started processes that it could not leave to the owner."""
-        running = filter(None, lifetime.recorded_processes(self.nodes.data_dir).values())
-        return os.geteuid() != 0 and any(map(processes.runs_as_root, running))
+        return any(map(owner.can_take_over, filter(None, lifetime.recorded_processes(self.nodes.data_dir).values())))
 
     def _restart(self, *, with_proxy: bool) -> None:
         """The records stay, so the supervisor finishes this if the program is killed."""

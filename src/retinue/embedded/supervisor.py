@@ -1,6 +1,6 @@
 """The program that supervises a held directory: it claims the ports, and ends the store after the last holder.
 
-With the option `delete`, it then deletes the directory. Otherwise it restarts what has died or has lost its code.
+With the option `delete`, it then deletes the directory. Otherwise it restarts what has died or is outdated.
 
 All that it knows is in the directory, so it can be replaced at any time. A node or proxy has died if its record
 names a process that is gone. A program that stops or kills one on purpose clears that record.
@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import sys
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,7 +20,7 @@ import psutil
 from retinue.clock import now_s
 from retinue.cluster import holders, lifetime, processes
 from retinue.cluster import state as cluster_state
-from retinue.cluster.interpreter import has_lost_code
+from retinue.cluster.health import START_TIMEOUT_S, Health, poll
 from retinue.cluster.ports import PortClaims
 from retinue.cluster.proxy import PROXY
 from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
@@ -56,6 +57,7 @@ class _Supervision:
         self._claims = PortClaims()
         self._backoffs: dict[str, _Backoff] = {}
         self._running: list[psutil.Process] = []
+        self._inspected_s = now_s()
 
     def run(self) -> None:
         """Run until the store has ended, or has another supervisor."""
@@ -102,12 +104,31 @@ class _Supervision:
         if self._deletes:
             return
         for name, process in recorded.items():
-            backoff = self._backoffs.setdefault(name, _Backoff())
-            if (process is None or has_lost_code(process)) and backoff.is_due:
-                backoff.note_restart()
+            if process is None:
+                self._restart(name, None)
+        if now_s() >= self._inspected_s + lifetime.WATCH_POLL_S:
+            self._inspected_s = now_s()
+            self._replace_first_outdated(recorded)
+
+    def _replace_first_outdated(self, recorded: Mapping[str, psutil.Process | None]) -> None:
+        """Processes are replaced one at a time, the proxy last, so that a cluster keeps its quorum."""
+        for name, process in recorded.items():
+            if process is not None and lifetime.is_outdated(process):
                 self._restart(name, process)
+                if name != PROXY.name and (nodes := Supervisor.load(self._data_dir)):
+                    self._wait_until_healthy(nodes, name)
+                return
+
+    def _wait_until_healthy(self, nodes: Supervisor, name: str) -> None:
+        health = Health(nodes)
+        health.uses_own_credentials = True
+        poll(lambda: health.why_not_healthy(name) if nodes.running(name) else "", START_TIMEOUT_S)
 
     def _restart(self, name: str, process: psutil.Process | None) -> None:
+        backoff = self._backoffs.setdefault(name, _Backoff())
+        if not backoff.is_due:
+            return
+        backoff.note_restart()
         with holders.locked(self._data_dir):
             nodes = Supervisor.load(self._data_dir)
             if nodes is None or not self._lifetime.is_wanted():
@@ -121,8 +142,8 @@ class _Supervision:
                     nodes.spawn_missing([name])
             if name == PROXY.name:
                 start_proxy_of_store(nodes)
-        what = "died" if process is None else "lost its code"
-        log.warning("%s had %s, and was started again. Its log is %s.", name, what, self._data_dir / f"{name}.log")
+        what = "had died" if process is None else "had lost its code or ran as root"
+        log.warning("%s %s, and was started again. Its log is %s.", name, what, self._data_dir / f"{name}.log")
 
 
 if __name__ == "__main__":
