@@ -48,8 +48,10 @@ from retinue.node.admin.members import MemberRequests
 from retinue.node.admin.rotation import Rotator
 from retinue.node.admin.tokens import ClusterTokens
 from retinue.node.driver.driver import Driver
+from retinue.node.driver.exclusion import Exclusion
 from retinue.node.driver.loading import LoadingTable
 from retinue.node.key_changes import KeyChanges
+from retinue.node.limits import StepLimits
 from retinue.node.memory import MemoryMonitor
 from retinue.node.reads import Reads
 from retinue.node.refusals import (
@@ -66,7 +68,9 @@ from retinue.node.versions import check_not_before_restore, check_session
 from retinue.node.view import ClusterView
 from retinue.node.watches import Watches
 from retinue.node.writes.batch import Finish, put_bytes
+from retinue.node.writes.circuits import Circuits
 from retinue.node.writes.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
+from retinue.node.writes.saved_scripts import SavedScripts
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.settings import Settings
 from retinue.storage.memory import AnyStore
@@ -153,12 +157,12 @@ class Node:
         self.wait_until_trusted = self._reads.wait_until_trusted
         self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
-        self.limits = self.executor.limits
+        self.limits: StepLimits = self.executor.limits
         self.note_taken = self.executor.admission.reserve.note_taken
         self.give_back_recorded = self.executor.pop_receipts.give_back_recorded
         self.announce_long_step = self.driver.announce_long_step
         self.watches = Watches(self.driver)
-        self.key_changes = KeyChanges(self.driver)
+        self.key_changes: KeyChanges = KeyChanges(self.driver)
         self.member_requests = MemberRequests(self.cluster, self.driver)
         self.tokens = ClusterTokens(self.cluster, self.driver, self._reads, self.member_requests)
         self.issue_ticket = partial(tickets.issue, self.driver, self.member_requests)
@@ -166,7 +170,7 @@ class Node:
         self.rotator = Rotator(self.cluster, self.driver, self._reads, self.member_requests)
         self.label_of = self.driver.directory.label_of
         self.naming = self.driver.directory.naming
-        self.exclusion = self.driver.exclusion
+        self.exclusion: Exclusion = self.driver.exclusion
         self.backups = Backups(self.cluster, self.driver, self._reads)
         control = Control(self.cluster, self.driver, self.memory)
         self.config, self.configure, self.promote = control.config, control.configure, control.promote
@@ -189,8 +193,9 @@ class Node:
         """Run a command after the earlier ones of its lane."""
         self.begin_waiting = self.executor.waiters.begin
         """Like `submit`, for a blocking command."""
-        self.circuits, self.messages = self.executor.circuits, self.executor.messages
-        self.saved_scripts = self.executor.saved_scripts
+        self.circuits: Circuits = self.executor.circuits
+        self.messages = self.executor.messages
+        self.saved_scripts: SavedScripts = self.executor.saved_scripts
         self.is_syncing = self.is_unsettled = self.driver.is_syncing
         """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 
