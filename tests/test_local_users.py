@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.local_users import LINGERING_LIMIT, REFUSAL
@@ -115,10 +116,11 @@ def test_a_worker_that_has_dropped_root_is_admitted_while_it_holds_the_store(ser
     wait_until(lambda: not is_admitted(served.resp.port))
 
 
-def test_a_node_that_may_not_inspect_workers_recognises_forks_of_a_holder(directory, tmp_path):
+def test_a_node_that_may_not_inspect_workers_recognises_forks_of_a_holder(directory, tmp_path, monkeypatch):
     cluster = Cluster(tmp_path / "data", free_ports(1), {"write_quorum": "0"})
     as_in_docker = ["/usr/bin/setpriv", "--bounding-set=-sys_ptrace,-sys_admin,-perfmon", "--inh-caps=-all"]
-    cluster.command = [*as_in_docker, "env", f"RETINUE_PRIVATE_DIRECTORY={directory}", *cluster.command]
+    command = [*as_in_docker, "env", f"RETINUE_PRIVATE_DIRECTORY={directory}", *processes.RETINUE]
+    monkeypatch.setattr(processes, "RETINUE", command)
     with cluster, worker(directory, "exec"):
         assert not is_admitted(cluster.redis_port("leader"))
         with worker(directory, "open"):
