@@ -17,7 +17,7 @@ import pathlib, sys, threading
 from retinue.cluster import state
 
 def read():
-    print(state.read(pathlib.Path(sys.argv[1])).nodes[0].port)
+    sys.stdout.write(f"{state.read(pathlib.Path(sys.argv[1])).nodes[0].port} ")  # The two writes of print could mix.
 
 def switch(frame, event, argument):
     if event == "call" and frame.f_code.co_name == "get_class_annotations" and "NodeRecord" in str(frame.f_locals):
