@@ -74,6 +74,9 @@ def test_a_deployment_deletes_the_environment_and_the_link_of_the_first_program(
     (release / "data").symlink_to(directory)
     with program(release / "data", HOLDER.replace("redis_url", "proxy_url"), python, cwd=release) as old:
         url, started = old.stdout.readline().strip(), processes_of(directory)
+        with program(directory, python=python.with_name("python3")) as same:
+            assert same.stdout.readline()
+        assert processes_of(directory) == started, "another name of the same Python replaces nothing"
         with LocalCluster(directory=directory) as store:
             old.communicate()
             shutil.rmtree(release)

@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import psutil
@@ -55,7 +55,9 @@ def _has_distributions(folder: Path) -> bool:
 class Installation:
     """The interpreter and the package on which a process runs. A deployment may delete them while it does."""
 
-    python: str
+    python: str = field(compare=False)
+    folder: Path
+    """That of the interpreter, which has several names there."""
     package: Path | None
 
     @classmethod
@@ -73,7 +75,8 @@ class Installation:
     @classmethod
     def _find(cls, python: str, import_path: str) -> Installation:
         packages = (Path(entry, "retinue") for entry in import_path.split(os.pathsep))
-        return cls(python, next((each for each in packages if os.access(each / "cluster", os.F_OK)), None))
+        package = next((each for each in packages if os.access(each / "cluster", os.F_OK)), None)
+        return cls(python, Path(python).parent, package)
 
     @property
     def exists(self) -> bool:
