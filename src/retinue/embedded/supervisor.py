@@ -20,7 +20,6 @@ import psutil
 from retinue.clock import now_s
 from retinue.cluster import holders, lifetime, processes
 from retinue.cluster import state as cluster_state
-from retinue.cluster.health import START_TIMEOUT_S, Health, poll
 from retinue.cluster.ports import PortClaims
 from retinue.cluster.proxy import PROXY
 from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
@@ -120,6 +119,8 @@ class _Supervision:
                 return
 
     def _wait_until_healthy(self, nodes: Supervisor, name: str) -> None:
+        from retinue.cluster.health import START_TIMEOUT_S, Health, poll  # At the top, it would slow every start.
+
         health = Health(nodes)
         health.uses_own_credentials = True
         poll(lambda: health.why_not_healthy(name) if nodes.running(name) else "", START_TIMEOUT_S)
