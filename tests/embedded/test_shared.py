@@ -271,7 +271,7 @@ KILLED_WHILE_LAUNCHING = """
 import os, sys, retinue
 
 def kill_before_the_record(event, arguments):
-    if event == "os.posix_spawn" and "follower2" in arguments[2]["RETINUE_DATA_DIR"]:
+    if event == "os.posix_spawn" and "follower2" in arguments[2].get("RETINUE_DATA_DIR", ""):
         os.kill(os.getpid(), 9)
 
 sys.addaudithook(kill_before_the_record)
