@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from retinue.core.entries import Configuration, Entry, Image, Kind
 from retinue.core.events import (
     CloseLinks,
+    ClusterFound,
     Effect,
     LinkDown,
     LinkUp,
@@ -799,6 +800,17 @@ def test_four_new_disks_bootstrap_no_second_cluster_if_a_write_survives_their_lo
     cluster.run()
     assert cluster[L].role == "follower"
     assert cluster[F5].read_local("k") is not None
+
+
+@pytest.mark.parametrize("is_found", [False, True])
+def test_a_blank_leader_that_a_member_has_called_bootstraps_no_cluster(is_found: bool) -> None:
+    cluster = Cluster(bootstrapped=False)
+    cluster.start(L, lead=True)
+    if is_found:
+        cluster.step(L, ClusterFound())
+    cluster.start(*FOLLOWERS)
+    cluster.run()
+    assert (cluster[L].role, cluster[L].cluster_id) == (("follower", "") if is_found else ("leader", "c"))
 
 
 def test_an_operator_can_bootstrap_without_the_others_but_not_beside_another_cluster() -> None:
