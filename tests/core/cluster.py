@@ -87,6 +87,7 @@ class Cluster:
         """Messages that a `hold` keeps back."""
         self.delivered: list[Sent] = []
         self.effects: list[tuple[str, Effect]] = []
+        self.after_step: list[Callable[[], None]] = []
         self.replies: dict[int, Result | ReadResult] = {}
         """Results by call id."""
         self._holds: list[Match] = []
@@ -223,6 +224,8 @@ class Cluster:
     def step(self, name: str, event: Event) -> list[Effect]:
         """One event into one node; saves are durable before anything else is performed."""
         effects = self.nodes[name].step(event, self.now)
+        for listener in self.after_step:
+            listener()
         kinds = [isinstance(effect, SAVES) for effect in effects]
         assert kinds == sorted(kinds, reverse=True), "saves come first"
         for effect in effects:

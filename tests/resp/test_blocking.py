@@ -347,8 +347,7 @@ def test_a_pop_that_is_paused_does_not_run_for_each_push_of_a_pipeline(three, co
 def test_readers_of_a_later_id_do_not_run_for_each_entry_before_it(three, connect):
     leader, executor, writer = three.leader, three.leader.node.executor, connect(three.leader)
     readers = [block(connect(leader), leader, "XREAD", "BLOCK", 0, "STREAMS", "s", "20-0") for _ in range(3)]
-    # The first tick of an epoch runs every waiter once, for the patches of earlier leaders.
-    wait_until(lambda: executor.waiters._epoch == executor.replica.epoch and not executor.queue.pending)
+    wait_until(lambda: not executor.queue.pending)
     version = leader.last_version
     with three.holding_back():
         writer.send(b"".join(encoded("XADD", "s", number, "field", "early") for number in range(1, 21)))

@@ -150,7 +150,7 @@ class SimulatedLink:
         self._node, self._executor, self._to_proxy = node, node.executor, to_proxy
         self._circuits, self._messages = node.executor.circuits, node.executor.messages
         self._replica = node.executor.replica
-        self.circuit = self._circuits.open(self, id_, number, self._replica.epoch)
+        self.circuit = self._circuits.open(self, id_, number)
         self._reader = frames.FrameReader(frames.TO_LEADER)
         self._round, self._position, self._is_resuming = Round(0), 0, False
         self._backlog: deque[list[bytes]] = deque()

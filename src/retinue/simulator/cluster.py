@@ -44,8 +44,6 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     commit_ms: tuple[float, float]
     """Bounds of the commit latency."""
     write_timeout_ms: float = Settings.write_timeout_ms
-    has_ttls: bool = False
-    """Clients write values that the leader must delete when they expire."""
     spares: tuple[str, ...] = ()
     """Nodes that run beside the `members`, and may be added."""
 

@@ -47,7 +47,6 @@ from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
 from retinue.node.limits import StepLimits
 from retinue.node.requests import Requests
 from retinue.node.writes.executor import Executor
-from retinue.node.writes.expiry import Expiry
 from retinue.node.writes.host import flag_request
 from retinue.settings import Settings
 from retinue.simulator.disk import SimulatedDisk
@@ -158,7 +157,7 @@ class SimulatedNode:
         self._requests = Requests(call_id_step=-1)
         host, limits = cluster.part(SimulatedHost)(self), StepLimits(_DEFAULT_SETTINGS)
         self.executor = cluster.part(Executor)(host, self.replica, self._requests, setup.write_timeout_ms, limits)
-        self.expiry = Expiry(self.executor, self._run_task)
+        self.expiry = self.executor.expiry
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
         self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.incarnation)
 
@@ -274,12 +273,10 @@ class SimulatedNode:
             self.time.after(self.cluster.setup.tick_ms, self._tick, incarnation)
             if self._idle:
                 self.executor.tick()
-                if self.cluster.setup.has_ttls:
-                    self.expiry.tick()
                 self.inbox.append(_TICK)
                 self._run(incarnation)
 
-    def _run_task(self, task: Generator[None, None, None]) -> None:
+    def run_task(self, task: Generator[None, None, None]) -> None:
         """Run sliced work, a step every `TASK_STEP_MS`."""
 
         def step() -> None:
@@ -288,7 +285,7 @@ class SimulatedNode:
                     next(task)
                 except StopIteration:
                     return
-            self._run_task(task)
+            self.run_task(task)
 
         _Timer(self, TASK_STEP_MS, step)
 
@@ -339,6 +336,7 @@ class SimulatedNode:
         except Exception as error:
             detail = f"{self.name} on {describe(event)}: {type(error).__name__}: {error}"
             raise BrokenPromise("the core goes on", detail) from error
+        self.executor.follow_leadership()
         if self.time.trace is not None and (effects or event is not _TICK):
             self.time.note(self.name, describe(event))
             for effect in effects:
@@ -441,6 +439,7 @@ class SimulatedHost:
 
     def __init__(self, node: SimulatedNode) -> None:
         self._node = node
+        self.run_task = node.run_task
 
     @property
     def now_ms(self) -> float:

@@ -86,7 +86,6 @@ class Simulation:
             range_bytes=RANGE_BYTES,
             commit_ms=plan.commit_ms,
             write_timeout_ms=plan.workload.timeout_ms,
-            has_ttls=plan.pipelines + plan.collection_clients + plan.proxies > 0,
         )
         network_faults = msgspec.structs.replace(plan.network_faults)
         self.cluster = SimulatedCluster(setup, seed, network_faults, mutant=mutant, tracing=tracing)

@@ -74,10 +74,13 @@ class Harness:
 
     def __init__(self, cluster, name=L):
         self.cluster, self.name, self.timers = cluster, name, []
-        self.inbox = []
+        self.inbox, self.tasks = [], []
+        self.run_task = self.tasks.append
         self.post = self.inbox.append
         self.requests = Requests(call_id_step=-1)
         self.executor = Executor(self, cluster[name], self.requests, TIMEOUT_MS, StepLimits(Settings()))
+        self.executor.follow_leadership()
+        cluster.after_step.append(self.executor.follow_leadership)
 
     @property
     def now_ms(self):

@@ -5,7 +5,7 @@ import itertools
 from retinue.core.entries import RichValue, encode_batch
 from retinue.core.events import DiskLow, Proposed, Write
 from retinue.core.replica import Limits
-from retinue.node.writes.expiry import COMMAND_KEYS, MIN_WINDOW, RETRY_MS, Expiry
+from retinue.node.writes.expiry import COMMAND_KEYS, MIN_WINDOW, RETRY_MS
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, L
 from tests.node.writes.test_executor import Command, Harness, put
@@ -18,8 +18,7 @@ class Expiring(Harness):
 
     def __init__(self, cluster=None, name=L):
         super().__init__(cluster or Cluster(1, 1), name)
-        self.tasks = []
-        self.expiry = Expiry(self.executor, self.tasks.append)
+        self.expiry = self.executor.expiry
         self.cluster.advance(10)
         self.expiry.tick()
 
@@ -117,5 +116,4 @@ def test_a_new_leader_indexes_in_steps_and_only_if_there_are_ttls():
     assert new.expiry.deleted == MIN_WINDOW
     new.commit()
     assert new.expiry.deleted == 3 * COMMAND_KEYS
-    old.expiry.tick()
     assert old.cluster[L].log.rows.ttl_index is None

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from retinue.core.collection import LIST
+from retinue.core.events import Proposed
 from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.node.writes.batch import FULL_BYTES
 from retinue.node.writes.commands import Lane
@@ -12,7 +13,7 @@ from retinue.node.writes.host import flag_request
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import Found
 from tests.core.cluster import Cluster
-from tests.core.parts import L
+from tests.core.parts import F1, L
 from tests.node.writes.test_executor import TIMEOUT_MS, Harness, incr, one_element, put
 
 
@@ -73,3 +74,27 @@ def test_a_pop_that_fills_its_entry_still_replaces_the_last_pop_receipt(harness)
 def test_elements_are_given_back_without_a_tick(harness):
     harness.executor.pop_receipts.give_back(*harness.executor.pop_receipts.inherited())
     assert keys_of_entries(harness) == [{"q", POP_RECEIPTS_NAME}]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_a_result_that_arrives_after_the_leadership_leaves_the_pop_receipt_to_the_next_leader(harness, is_committed):
+    cluster = harness.cluster
+    harness.submit(put("q", one_element()))
+    harness.step()
+    begin_pop(harness)
+    cluster.step(L, Proposed(harness.executor.take()[0]))
+    if is_committed:
+        cluster.run()
+    else:
+        cluster.lose()
+    cluster.cut(L)
+    cluster.promote(F1)
+    cluster.advance(100, times=20)
+    cluster.heal()
+    cluster.redial()
+    cluster.advance(100, times=5)
+    assert not cluster[L].serving
+    assert not harness.executor.pop_receipts.is_busy
+    harness.deliver()
+    assert not harness.executor.queue.pending
+    assert not harness.executor.pop_receipts.is_busy, "else the follower would tick forever"

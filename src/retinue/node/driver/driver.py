@@ -83,7 +83,7 @@ from retinue.node.requests import CoreRead, CoreRequest, Requests, new_future, r
 from retinue.node.tasks import SlicedTasks
 from retinue.node.ttl import now_ms as wall_ms
 from retinue.node.writes.executor import Executor
-from retinue.node.writes.expiry import Expiry
+from retinue.node.writes.host import RunTask
 from retinue.settings import Settings, names_of
 from retinue.storage.directory import free_bytes
 from retinue.storage.memory import AnyStore
@@ -127,10 +127,11 @@ class Driver:
         self.exclusion = Exclusion(self)
         self.bootstrap = BootstrapGuard(self)
         self.waiting = Requests()
+        self.tasks = SlicedTasks()
+        self.run_task: RunTask = self.tasks.run
         self.executor = Executor(self, self.replica, self.waiting, settings.write_timeout_ms, StepLimits(settings))
         self.executor.pop_receipts.hold_ms = settings.pop_receipt_ms
-        self.tasks = SlicedTasks()
-        self.expiry = Expiry(self.executor, self.tasks.run)
+        self.expiry = self.executor.expiry
         self.ticker = Ticker(self.replica, self.peers, self._on_tick, self._is_busy)
         self.is_loading = False  # The core is not stepped while a snapshot is loaded.
         self.started = False  # Set by the core's first step.
@@ -354,6 +355,8 @@ class Driver:
             # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
             now_ms = clock.node_s() * 1000.0
             effects = self.replica.step(event, now_ms)
+            if self.replica.leadership is not self.executor.leadership:
+                self.executor.follow_leadership()
             for effect in effects:
                 if type(effect) is Replicate:
                     self._replicate(effect, now_ms)
@@ -563,7 +566,6 @@ class Driver:
         if self.is_loading and not self.replica.is_candidate:
             self.executor.refuse(Reason.NOT_LEADER, math.inf)
         self.executor.tick()
-        self.expiry.tick()
         if self.replica.log.flushed:
             self._free_flushed()
         if self.replica.log.garbage.unused and (self._freeing is None or self._freeing.done()):

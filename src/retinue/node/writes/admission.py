@@ -32,23 +32,25 @@ class Admission:
         self.saved_jobs = SavedJobs(queue, data_limit)
         self._taken_jobs = TakenJobs(queue.host, self.saved_jobs)
         self.reserve = Reserve(queue.replica, limits, data_limit, self._taken_jobs, pop_receipts)
-        self._epoch = -1
         self._has_collections_flag = False
         self._ample_bytes = 0
         """With more spare bytes than this, no decision of a step depends on their exact number."""
 
-    def refresh(self) -> None:
-        """Recount the data. A new leader also learns the jobs that earlier leaders have handed out."""
-        if self._replica.serving and self._epoch != self._replica.epoch:
-            self._epoch = self._replica.epoch
+    def reset(self) -> None:
+        """A new leader learns the jobs that earlier leaders have handed out."""
+        if self._replica.serving:
             self._taken_jobs.inherit(self.limits)
+            self.refresh()
+
+    def refresh(self) -> None:
+        """Recount the data."""
         self._data_limit.recount(self._queue.batches())
         self._ample_bytes = max(int(self._data_limit.max_bytes * DELETE_FRACTION), self.limits.step_bytes)
         self._has_collections_flag = False
 
     def begin_step(self, leadership: Leadership) -> None:
         """Prepare for the commands of a step. Far from the data limit, the recount of each tick is enough."""
-        if self._epoch != leadership.epoch or self._data_limit.spare_bytes <= self._ample_bytes:
+        if not leadership.recovered or self._data_limit.spare_bytes <= self._ample_bytes:
             self.refresh()
         if not self._has_collections_flag:
             self._has_collections_flag = self._replica.trusted_configuration.allows_collections

@@ -5,8 +5,8 @@ and sends again what has no reply. The rules here, each with a mutant in `simula
 
 - *Records.* The entry of a circuit's writes also has its record: the replies to all writes of the round so far, also to
   those that changed nothing. A write that is in the record is answered, not run.
-- *Prefix.* The first failure that a retry might cure cuts the link, and nothing more of it runs. A link is valid in one
-  epoch, and ends the older link of its circuit. So the effects of a circuit are a prefix of its requests.
+- *Prefix.* The first failure that a retry might cure cuts the link, and nothing more of it runs. A link ends with its
+  leadership, and ends the older link of its circuit. So the effects of a circuit are a prefix of its requests.
 - *Slow commits.* While the leader has its quorum, the write timeout does not cut a link: the fence would time out too.
 - *Fence.* A link that resumes a round reads the record in the executor, behind the entries in flight, and commits it
   again. A replaced leader cannot do that.
@@ -84,8 +84,8 @@ class Link(Protocol):
 class Circuit:
     """One link of a circuit, on the leader."""
 
-    def __init__(self, circuits: Circuits, link: Link, id_: bytes, number: int, epoch: int) -> None:
-        self.id, self.number, self.epoch = id_, number, epoch
+    def __init__(self, circuits: Circuits, link: Link, id_: bytes, number: int) -> None:
+        self.id, self.number = id_, number
         self.name = RECORDS_PREFIX + id_.decode()
         self.lane = Lane(circuit=self)
         self.position = 0
@@ -108,7 +108,7 @@ class Circuit:
     @property
     def is_live(self) -> bool:
         """Whether the commands of this link may run, and its replies be sent."""
-        return not self._has_ended and self._replica.serving and self._replica.epoch == self.epoch
+        return not self._has_ended
 
     @property
     def outwaits_timeout(self) -> bool:
@@ -212,8 +212,7 @@ class Circuit:
     def cut(self) -> None:
         """End this link. The circuit may come back on another."""
         if not self._has_ended:
-            if self.is_live:
-                self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
+            self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
             self._has_ended = True
             self._circuits.detach(self, is_closed=False)
             self._link.cut()
@@ -297,12 +296,13 @@ class Circuits(InternalCommand):
         self.keep_ms = KEEP_MS
         self.attached: dict[str, Circuit] = {}
         """The links of authenticated clients, by the name of their record."""
+        self._live: dict[Circuit, None] = {}
         self._detached: dict[str, float] = {}
         """The records of circuits that may come back, each with the time since which it waits, oldest first."""
         self._closed: dict[str, None] = {}
         self._waiting: list[Callable[[], None]] = []
         self._deleted: tuple[list[str], list[Kept]] = [], []
-        self._epoch, self._used_ms, self._cleaned_ms = 0, 0.0, 0.0
+        self._used_ms = self._cleaned_ms = 0.0
 
     @property
     def are_possible(self) -> bool:
@@ -324,13 +324,14 @@ class Circuits(InternalCommand):
         horizons = _horizons_in(self.replica.read_committed(HORIZONS_NAME))
         return horizons is not None and horizons.messages <= cursor <= self.replica.log.trusted
 
-    def open(self, link: Link, id_: bytes, number: int, epoch: int) -> Circuit:
-        """A link of a circuit. It concerns nobody else before `attach`."""
-        return self.circuit_class(self, link, id_, number, epoch)
+    def open(self, link: Link, id_: bytes, number: int) -> Circuit:
+        """A link of a circuit, on a node that serves. It concerns no other link before `attach`."""
+        circuit = self.circuit_class(self, link, id_, number)
+        self._live[circuit] = None
+        return circuit
 
     def attach(self, circuit: Circuit) -> bool:
         """Make a live link the only one of its circuit. False if there is a newer one."""
-        self._follow_leadership()
         if (other := self.attached.get(circuit.name)) is not None:
             if other.number >= circuit.number:
                 return other is circuit
@@ -341,6 +342,7 @@ class Circuits(InternalCommand):
 
     def detach(self, circuit: Circuit, *, is_closed: bool) -> None:
         """A link has ended. The record of a circuit that had other links stays: one of those may yet arrive."""
+        del self._live[circuit]
         if self.attached.get(circuit.name) is circuit:
             del self.attached[circuit.name]
             self._used_ms = self._host.now_ms
@@ -355,9 +357,8 @@ class Circuits(InternalCommand):
         self.submit()
 
     def tick(self) -> None:
-        """Cut the links of an earlier epoch, and submit this command if it has something to write."""
-        self._follow_leadership()
-        if not self._epoch:
+        """Submit this command if it has something to write."""
+        if not self.replica.serving:
             return
         is_due = self._host.now_ms >= self._cleaned_ms + CLEANUP_MS
         if is_due:
@@ -374,20 +375,18 @@ class Circuits(InternalCommand):
         before_ms = self._host.now_ms - self.keep_ms
         return [*islice(takewhile(lambda name: self._detached[name] <= before_ms, self._detached), CLEANUP_ROWS)]
 
-    def _follow_leadership(self) -> None:
-        replica = self.replica
-        if (epoch := replica.epoch if replica.serving else 0) != self._epoch:
-            self._epoch, self._used_ms = epoch, self._host.now_ms
-            for circuit in list(self.attached.values()):
-                circuit.cut()
-            records = sorted(replica.log.rows.internal_rows(RECORDS_PREFIX)) if epoch else ()
-            self._detached, self._closed = dict.fromkeys(records, self._used_ms), {}
+    def reset(self) -> None:
+        """Cut the links of the last leadership. A new leader waits for the circuits that have a record."""
+        self._used_ms = self._host.now_ms
+        for circuit in list(self._live):
+            circuit.cut()
+        records = sorted(self.replica.log.rows.internal_rows(RECORDS_PREFIX)) if self.replica.serving else ()
+        self._detached, self._closed = dict.fromkeys(records, self._used_ms), {}
 
     # --- the command ---
 
     def run(self, state: State) -> Writes:
         """Delete records and messages, and move the horizons past them. No horizon must pass a closed circuit."""
-        self._follow_leadership()
         forgotten, messages = self._forgotten(), self._messages.outdated(CLEANUP_ROWS)
         records = [*forgotten, *islice(self._closed, CLEANUP_ROWS)]
         self._deleted = records, messages

@@ -22,6 +22,8 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 - *Flag first.* No patch or marked name gets a version before its flag is trusted. Its command requests it, and waits.
 - *Confirmed no-ops.* A write that changes nothing has no entry, and waits for a confirmation (`confirmations.py`).
 
+Much of the parts' state belongs to one leadership. `follow_leadership` resets it, so no part has to watch the epoch.
+
 `circuits.py` has further rules for the connections of a proxy.
 """
 
@@ -31,6 +33,7 @@ from collections.abc import Callable
 
 from retinue.core.entries import Row
 from retinue.core.events import Reason, Reply, Write
+from retinue.core.leader import Leadership
 from retinue.core.replica import Replica
 from retinue.node.limits import StepLimits
 from retinue.node.requests import Requests
@@ -38,6 +41,7 @@ from retinue.node.writes.admission import Admission
 from retinue.node.writes.circuits import Circuits
 from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.data_limit import DataLimit
+from retinue.node.writes.expiry import Expiry
 from retinue.node.writes.fast_paths import FastPaths
 from retinue.node.writes.host import Host
 from retinue.node.writes.messages import MessageLog
@@ -63,6 +67,8 @@ class Executor:
 
     def __init__(self, host: Host, replica: Replica, requests: Requests, timeout_ms: float, limits: StepLimits) -> None:
         self.host, self.replica, self.limits = host, replica, limits
+        self.leadership: Leadership | None = None
+        """The leadership in which this node serves, if any."""
         self.on_tick: Callable[[], None] = lambda: None
         self.queue = queue = self.queue_class(host, replica, requests, timeout_ms)
         self.submit, self.refuse = queue.submit, queue.refuse
@@ -76,6 +82,7 @@ class Executor:
         self.saved_scripts = SavedScripts(queue)
         self.messages = messages = self.messages_class(queue)
         self.circuits = self.circuits_class(queue, self.pop_receipts, messages)
+        self.expiry = Expiry(queue, limits)
         self._runner = self.runner_class(queue, conflicts, self.admission, self.waiters, self.watched_keys, messages)
 
     @property
@@ -98,6 +105,22 @@ class Executor:
             queue.end_step()
         return queue.take()
 
+    def follow_leadership(self) -> None:
+        """Reset the parts if this node has begun or ceased to serve. A driver calls this after each step of the core.
+
+        The circuits come first, because a link that is cut hands its pop receipt over to `pop_receipts`.
+        """
+        leadership = self.replica.leadership if self.replica.serving else None
+        if leadership is not self.leadership:
+            self.leadership = leadership
+            self.circuits.reset()
+            self.pop_receipts.reset()
+            self.messages.reset()
+            self.saved_scripts.reset()
+            self.admission.reset()
+            self.waiters.reset()
+            self.expiry.reset()
+
     def tick(self) -> None:
         """Do the periodic work of the parts, and refuse writes that have reached their deadline without a version."""
         self.on_tick()
@@ -114,6 +137,7 @@ class Executor:
             leadership, due_ms = self.replica.leadership, self.replica.long_steps.due_ms(self.host.now_ms)
             is_leading = leadership is not None and leadership.recovered and not leadership.transfer.transferee
             self.refuse(Reason.EXPIRED if is_leading else Reason.RECOVERING, due_ms)
+        self.expiry.tick()
 
     def watch(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
         """Watch a key whose current row is `row`. A pending write takes effect later, so it counts as a change."""

@@ -16,10 +16,10 @@ from retinue.core.events import Outcome, Result
 from retinue.core.names import is_internal
 from retinue.core.table import Table
 from retinue.core.ttl_index import TtlIndex
-from retinue.node.limits import JSON_BYTES_PER_BYTE
+from retinue.node.limits import JSON_BYTES_PER_BYTE, StepLimits
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
-from retinue.node.writes.executor import Executor
+from retinue.node.writes.queue import WriteQueue
 
 COMMAND_KEYS = 1000
 """Keys in one delete command, and in one step of the task that fills the index."""
@@ -30,18 +30,14 @@ RETRY_MS = 1000
 
 
 class Expiry:
-    """Deletes expired values while this node is the leader. `run_task` is `SlicedTasks.run`."""
+    """Deletes expired values while this node is the leader."""
 
-    def __init__(self, executor: Executor, run_task: Callable[[Generator[None, None, None]], object]) -> None:
+    def __init__(self, queue: WriteQueue, limits: StepLimits) -> None:
         self.deleted = 0
         """Number of expired keys deleted so far."""
-        self._executor = executor
-        self._replica = executor.replica
-        self._run_task = run_task
-        self._epoch = 0
-        """The epoch in which this node serves; 0 if it does not."""
+        self._queue, self._host, self._replica, self._limits = queue, queue.host, queue.replica, limits
         self._table: Table | None = None
-        """The table that has the index of that epoch."""
+        """The table that has the index; `None` unless this node serves."""
         self._window = MIN_WINDOW
         self._in_flight = 0
         self._has_backlog = False
@@ -53,40 +49,33 @@ class Expiry:
         self._stopped = True
 
     def tick(self) -> None:
-        """Follow a change of the leadership or a flush, and delete what is due."""
-        epoch = self._serving_epoch
-        if epoch != self._epoch or (epoch and self._table is not self._replica.log.rows):
-            self._epoch = epoch
-            self._replace_index()
+        """Follow a flush that has replaced the table, and delete what is due."""
+        if self._table is not None and self._table is not self._replica.log.rows:
+            self.reset()
         if self._table is not None and self._table.ttl_count:
             self._delete_due()
-
-    @property
-    def _serving_epoch(self) -> int:
-        return self._replica.epoch if self._replica.serving else 0
 
     # --- the index ---
 
     @property
     def _index(self) -> TtlIndex | None:
-        """The index, unless the leadership has ended since the last tick."""
-        return self._table.ttl_index if self._table is not None and self._epoch == self._serving_epoch else None
+        return None if self._table is None else self._table.ttl_index
 
-    def _replace_index(self) -> None:
-        """Drop the index of the last epoch or table. A node that serves builds a new one."""
+    def reset(self) -> None:
+        """Drop the index of the last leadership or table. A node that serves builds a new one."""
         if self._table is not None and self._table.ttl_index is not None:
-            self._run_task(self._table.ttl_index.release())
+            self._host.run_task(self._table.ttl_index.release())
             self._table.ttl_index = None
-        table = self._table = self._replica.log.rows if self._epoch else None
+        table = self._table = self._replica.log.rows if self._replica.serving else None
         if table is not None:
             table.ttl_index = TtlIndex()
             if table.may_expire:
-                self._run_task(_fill(table, table.ttl_index))
+                self._host.run_task(_fill(table, table.ttl_index))
 
     # --- deleting ---
 
     def _delete_due(self) -> None:
-        index, host = self._index, self._executor.host
+        index, host = self._index, self._host
         if index is None or self._stopped or host.now_ms < self._retry_ms:
             return
         if self._in_flight and self._window < 2 * MIN_WINDOW:
@@ -98,10 +87,10 @@ class Expiry:
             self._has_backlog = len(keys) == COMMAND_KEYS
             self._in_flight += len(keys)
             key_bytes = JSON_BYTES_PER_BYTE * max(map(len, keys), default=0) + ROW_BYTES
-            per_entry = max(self._executor.limits.entry_bytes // key_bytes, 1)
+            per_entry = max(self._limits.entry_bytes // key_bytes, 1)
             for start in range(0, len(keys), per_entry):
                 command = _DeleteExpired(keys[start : start + per_entry], index, self._on_result)
-                self._executor.submit(Lane(), command, is_limited=False)
+                self._queue.submit(Lane(), command, is_limited=False)
 
     def _on_result(self, command: _DeleteExpired, result: Result) -> None:
         """Put the keys that still need a delete back into the index, and continue with a backlog."""
@@ -114,7 +103,7 @@ class Expiry:
             return
         self._window = min(MIN_WINDOW + 2 * (index.added - command.added_before), MAX_WINDOW)
         if not is_committed:
-            self._retry_ms = self._executor.host.now_ms + RETRY_MS
+            self._retry_ms = self._host.now_ms + RETRY_MS
         # The table indexes a newer value by itself. But the same one is kept if the wall clock was set back.
         _add(table, index, command.unexpired if is_committed else command.keys, command.ran_ms if is_committed else 0)
         if self._has_backlog:

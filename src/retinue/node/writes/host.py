@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Generator, Mapping
 from typing import Protocol
 
 from retinue.core.entries import COLLECTIONS_FLAG
@@ -10,9 +10,15 @@ from retinue.core.events import Event, MetadataRequested, Write
 from retinue.core.replica import Replica
 from retinue.node.writes.linger import Timer
 
+RunTask = Callable[[Generator[None, None, None]], object]
+
 
 class Host(Protocol):
     """Clocks, timers, and the observer's hooks."""
+
+    @property
+    def run_task(self) -> RunTask:
+        """Runs long work in slices, between the steps of the core."""
 
     @property
     def is_loading(self) -> bool:

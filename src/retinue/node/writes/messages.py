@@ -64,7 +64,14 @@ class MessageLog:
         self._queue, self._replica = queue, queue.replica
         self._numbers = itertools.count()
         self._kept: deque[Kept] = deque()
-        self._epoch = self._kept_bytes = self._collected = 0
+        self._kept_bytes = self._collected = 0
+
+    def reset(self) -> None:
+        """A new leader finds the messages in its state. It has no subscriber that waits for those yet."""
+        self.pending, self._kept, self._kept_bytes = {}, deque(), 0
+        rows = self._replica.log.rows.internal_rows(MESSAGES_PREFIX) if self._replica.serving else {}
+        for version, name in sorted((row.version, name) for name, row in rows.items()):
+            self._keep(version, name, len(rows[name].value) + 2 * ITEM_BYTES)
 
     @property
     def cursor(self) -> int:
@@ -80,17 +87,15 @@ class MessageLog:
         """The write that logs the messages of one command."""
         if not messages:
             return ()
-        self._follow_leadership()
         self._collected = self.cursor
         if len(value := msgspec.msgpack.encode(messages)) > LOGGED_BYTES:
             value = msgspec.msgpack.encode([(channel, None) for channel in dict(messages)])
-        name = f"{MESSAGES_PREFIX}{self._epoch:x}.{next(self._numbers):012x}"
+        name = f"{MESSAGES_PREFIX}{self._replica.epoch:x}.{next(self._numbers):012x}"
         self.pending[name] = _Pending(messages, len(value) + 2 * ITEM_BYTES)
         return [(name, internal_content(value))]
 
     def note_versions(self) -> None:
         """Find the versions of pending messages, and forget those that were refused. Call it after each step."""
-        self._follow_leadership()
         log = self._replica.log
         for name in [name for name, each in self.pending.items() if not each.version]:
             if (row := log.newest(name)) is not None:
@@ -111,14 +116,12 @@ class MessageLog:
 
     def between(self, after: int, upto: int) -> list[tuple[bytes, bytes | None]]:
         """The messages that are kept of these versions, in order. One that was too large to log has no payload."""
-        self._follow_leadership()
         newer = [*itertools.takewhile(lambda each: each.version > after, reversed(self._kept))]
         rows = [self._replica.log.rows.find(each.name) for each in reversed(newer) if each.version <= upto]
         return [message for row in rows if row is not None for message in _decode(row.value)]
 
     def outdated(self, most: int) -> list[Kept]:
         """The oldest rows that are beyond the limits."""
-        self._follow_leadership()
         found, size_bytes, before_ms = [], self._kept_bytes, self._queue.host.now_ms - self.keep_ms
         for each in itertools.islice(self._kept, most):
             if size_bytes <= self.keep_bytes and each.since_ms > before_ms:
@@ -141,12 +144,3 @@ class MessageLog:
     def _keep(self, version: int, name: str, size_bytes: int) -> None:
         self._kept.append(Kept(version, name, size_bytes, self._queue.host.now_ms))
         self._kept_bytes += size_bytes
-
-    def _follow_leadership(self) -> None:
-        """A new leader finds the messages in its state. It has no subscriber that waits for those yet."""
-        replica = self._replica
-        if (epoch := replica.epoch if replica.serving else 0) != self._epoch:
-            self._epoch, self.pending, self._kept, self._kept_bytes = epoch, {}, deque(), 0
-            rows = replica.log.rows.internal_rows(MESSAGES_PREFIX) if epoch else {}
-            for version, name in sorted((row.version, name) for name, row in rows.items()):
-                self._keep(version, name, len(rows[name].value) + 2 * ITEM_BYTES)

@@ -76,7 +76,6 @@ class PopReceipts(InternalCommand):
         self.is_stopping = False
         self.keys = [POP_RECEIPTS_NAME]
         self._numbers = itertools.count()
-        self._epoch = 0
         self._held: dict[object, _Held] = {}
         """The pop receipt of each client's last pop with the time of its reply, oldest first."""
         self.due: dict[bytes, bool] = {}
@@ -100,7 +99,6 @@ class PopReceipts(InternalCommand):
 
     def issue(self, state: State, popped: Popped, owner: LaneOwner | None = None) -> tuple[bytes, tuple[str, Content]]:
         """A new pop receipt, and the write that stores it."""
-        self._follow_leadership()
         pop_receipt, patch = _ID.pack(self._replica.log.last, next(self._numbers)), _pop_receipts_in(state)
         if owner is not None:
             pop_receipt += _POSITION.pack(owner.position) + owner.id
@@ -109,7 +107,8 @@ class PopReceipts(InternalCommand):
 
     def hold(self, client: object, pop_receipt: bytes) -> None:
         """Keep a pop receipt for a while, since the reply is on its way to the client."""
-        self._held[client] = _Held(pop_receipt, self._host.now_ms)
+        if self._replica.serving:  # The result of a pop may arrive after the leadership has ended.
+            self._held[client] = _Held(pop_receipt, self._host.now_ms)
 
     def drop(self, client: object, next_keys: Sequence[str] = ()) -> None:
         """Queue the removal of the client's pop receipt. The client may be about to pop from `next_keys`."""
@@ -120,8 +119,9 @@ class PopReceipts(InternalCommand):
 
     def give_back(self, pop_receipt: bytes) -> None:
         """The client does not get these elements. If the pop has not happened, there is no such pop receipt."""
-        self.due[pop_receipt] = True
-        self.submit()
+        if self._replica.serving:
+            self.due[pop_receipt] = True
+            self.submit()
 
     def recorded_in(self, values: Sequence[bytes]) -> list[object]:
         """The clients whose last job is inside one of these values. A worker may record it on another connection."""
@@ -153,7 +153,6 @@ class PopReceipts(InternalCommand):
     def drop_before(self, flush: Flush) -> bool:
         """Drop the pop receipts of a database that is about to be flushed. Returns whether they are gone."""
         if flush.pop_receipts is None and flush.database is not None and flush.rest is None:
-            self._follow_leadership()
             stored = self._stored().items()
             flush.pop_receipts = [each for each, encoded in stored if flush.database.among([_decode(encoded).key])]
             if flush.pop_receipts:
@@ -163,7 +162,6 @@ class PopReceipts(InternalCommand):
 
     def tick(self) -> None:
         """Drop the pop receipts whose time is over, and retry."""
-        self._follow_leadership()
         if self._held:
             hold_ms = min(self.hold_ms, DRAIN_HOLD_MS) if self.is_draining else self.hold_ms
             before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - hold_ms
@@ -177,17 +175,14 @@ class PopReceipts(InternalCommand):
         if self.due:
             self.submit()
 
-    def _follow_leadership(self) -> None:
+    def reset(self) -> None:
         """Pop receipts belong to the next leader, even if that is this node."""
-        replica = self._replica
-        epoch = replica.epoch if replica.serving else 0
-        if epoch != self._epoch or not epoch:
-            self._epoch, self._held, self.due, self._orphans = epoch, {}, {}, {}
-            for pop_receipt in self.inherited() if epoch else ():
-                if len(pop_receipt) == _ID.size:
-                    self.due[pop_receipt] = True
-                else:
-                    self._orphans[pop_receipt] = self._host.now_ms
+        self._held, self.due, self._orphans = {}, {}, {}
+        for pop_receipt in self.inherited() if self._replica.serving else ():
+            if len(pop_receipt) == _ID.size:
+                self.due[pop_receipt] = True
+            else:
+                self._orphans[pop_receipt] = self._host.now_ms
 
     # --- owners ---
 
@@ -199,7 +194,6 @@ class PopReceipts(InternalCommand):
 
     def reclaim(self, owner: bytes, answered: int) -> None:
         """A circuit is back. Hold the pop receipts of the requests before `answered` anew: its client has those."""
-        self._follow_leadership()
         for pop_receipt, position in _owned(self._stored(), owner):
             if position < answered and self.due.get(pop_receipt, True):
                 self._orphans.pop(pop_receipt, None)
@@ -222,7 +216,6 @@ class PopReceipts(InternalCommand):
 
     def run(self, state: State) -> Writes:
         """Remove the pop receipts that are due."""
-        self._follow_leadership()
         keys = [*self.keys]  # The step notices new keys by their number, so no key may leave.
         self._removed, writes = _remove(self.due, state, keys)
         self.keys = keys

@@ -48,8 +48,11 @@ class SavedScripts:
         """The scripts that have left the cache, and may still be saved."""
         self._wanted: set[str] = set()
         self._queue, self._replica, self._log = queue, queue.replica, queue.replica.log
-        self._epoch = 0
-        self._is_submitted = False
+        self._has_inherited = self._is_submitted = False
+
+    def reset(self) -> None:
+        """The next leadership inherits the saved scripts again."""
+        self._has_inherited = False
 
     @property
     def can_save(self) -> bool:
@@ -60,16 +63,16 @@ class SavedScripts:
 
     def find(self, sha: bytes) -> bytes | None:
         """A script that the cache lacks. Once a leader has inherited them, only its cache counts."""
-        if self._replica.serving and self._epoch == self._replica.epoch:
+        if self._has_inherited:
             return None
         row = self._log.rows.find(SCRIPTS_PREFIX + sha.decode("latin-1"))
         return None if row is None else row.value
 
     def inherit(self) -> dict[bytes, bytes]:
         """All saved scripts by SHA-1, if this node has become the leader since the last call."""
-        if not self._replica.serving or self._epoch == self._replica.epoch:
+        if not self._replica.serving or self._has_inherited:
             return {}
-        self._epoch = self._replica.epoch
+        self._has_inherited = True
         rows = self._log.rows.internal_rows(SCRIPTS_PREFIX)
         return {_sha_in(name): row.value for name, row in rows.items()}
 

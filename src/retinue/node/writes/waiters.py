@@ -166,8 +166,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self.deferred: dict[str, _Deferred] = {}
         """By key, the last waiter that was deferred."""
         self._queue = queue
-        self._was_draining = False
-        self._epoch = 0
+        self._may_have_missed = False
+        """Whether a patch may have passed a waiter by: during draining, or between two leaderships."""
 
     def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
@@ -180,7 +180,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def join(self, waiter: Waiter) -> None:
         """Add a waiter. One that has waited before keeps its place."""
-        self._was_draining = self._was_draining or self.pop_receipts.is_draining
+        self._may_have_missed |= self.pop_receipts.is_draining
         for key in waiter.keys:
             self.setdefault(key, {})[waiter] = None
 
@@ -203,7 +203,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
     def turns(self, state: State) -> Iterator[Lane]:
         """Wake the waiters of the ready keys, one at a time. The caller runs or defers each lane before the next."""
         is_draining = self.pop_receipts.is_draining
-        self._was_draining |= is_draining  # Then `tick` wakes those that are skipped here.
+        self._may_have_missed |= is_draining  # Then `tick` wakes those that are skipped here.
         while self.ready:
             key = next(iter(self.ready))
             for waiter in self[key]:
@@ -245,17 +245,18 @@ class Waiters(dict[str, dict[Waiter, None]]):
             for waiter in idle if self._wakes_all(row.encoding) else islice(idle, 1):
                 self._queue.submit(Lane(circuit=waiter.circuit), waiter.wake(), is_limited=False)
 
-    def tick(self) -> None:
-        """End all waits if this node no longer leads, and go on after a transfer that has not happened.
+    def reset(self) -> None:
+        """This node may serve again before the next tick has ended the waits."""
+        self._may_have_missed = bool(self)
 
-        The node may also have lost and regained the leadership since the last tick, and missed patches meanwhile.
-        """
+    def tick(self) -> None:
+        """End all waits if this node no longer leads, and wake the waiters that may have missed a patch."""
         replica = self._queue.replica
         if not replica.serving:
             for waiter in {waiter: None for waiters in self.values() for waiter in waiters}:
                 if waiter.attempt is None:
                     waiter.end(DEPOSED)
-        elif (self._was_draining or self._epoch != replica.epoch) and not self.pop_receipts.is_draining:
-            self._was_draining, self._epoch = False, replica.epoch
+        elif self._may_have_missed and not self.pop_receipts.is_draining:
+            self._may_have_missed = False
             for key in list(self):
                 self.look_again(key)

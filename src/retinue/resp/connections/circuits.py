@@ -76,7 +76,7 @@ class CircuitConnection(RespConnection):
     def __init__(self, server: RespServer, client_id: int, circuit_id: bytes, number: int) -> None:
         self._subscription_changes: dict[bytes, bool] = {}
         super().__init__(server, client_id)
-        self.circuit = self.node.circuits.open(self, circuit_id, number, self.node.cluster.epoch)
+        self.circuit = self.node.circuits.open(self, circuit_id, number)
         self.proxied, self.lane, self.state = self, self.circuit.lane, QUEUED
         self.requests = _CountedRequests(server, client_id)
         self.requests.parsed, self.requests.is_rewound = 0, True  # A rewind would change the positions.
