@@ -43,7 +43,7 @@ class Client:
         wait(self.cluster)
 
     def send_to_leader(self, data):
-        self.node.deliver(lambda _: self.link.receive(data))
+        self.node.deliver(lambda _: self.link.end.receive(data))
 
     def send_to_client(self, *chunks):
         self.replies += b"".join(chunks).split()

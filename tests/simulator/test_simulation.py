@@ -105,6 +105,7 @@ KILLED_BY = {
     "trusts-any-prefix": 29,
     "unconfirmed-reads": 0,
     "unknown-pops-kept": 3,
+    "unsafe-fence-ignored": 1,
     "versions-come-later": 3,
     "waiting-holds-nothing": 4,
     "wake-not-passed-on": 0,

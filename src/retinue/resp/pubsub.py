@@ -25,7 +25,6 @@ from retinue.resp.replication import sentinel
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
-    from retinue.resp.connections.circuits import CircuitConnection
     from retinue.resp.connections.connection import RespConnection
     from retinue.resp.server import RespServer
 
@@ -105,7 +104,7 @@ class PubSub:
 
     def _deliver(self, messages: Sequence[Message], then: Callable[[], None], version: int = 0) -> Task:
         """A circuit gets its share at once, so that its cursor is never within a version."""
-        shares: dict[CircuitConnection, list[bytes]] = {}
+        shares: dict[RespConnection, list[bytes]] = {}
         for channel, payload in messages:
             items = [bulk(channel), bulk(payload)]
             if channel in self.channels:
@@ -116,15 +115,15 @@ class PubSub:
                 yield None
             yield None
         for connection, share in shares.items():
-            if not (connection.is_resuming or connection.transport.is_closing()):
-                connection.cursor = version or connection.cursor
+            assert connection.proxied is not None
+            if not connection.transport.is_closing() and connection.proxied.takes_messages(version):
                 self._send(connection, b"".join(share))
             if self._sent_bytes > _SENDS_BYTES:
                 yield self._until_flushed()
         then()
 
     def _fan_out(
-        self, name: bytes, is_pattern: bool, items: list[bytes], shares: dict[CircuitConnection, list[bytes]]
+        self, name: bytes, is_pattern: bool, items: list[bytes], shares: dict[RespConnection, list[bytes]]
     ) -> Task:
         encoded: dict[int, bytes] = {}
         for connection in list(self._index(is_pattern).get(name, ())):
@@ -135,7 +134,7 @@ class PubSub:
                 if connection.proxied is None:
                     self._send(connection, encoded[connection.protocol])
                 else:
-                    shares.setdefault(connection.proxied, []).append(encoded[connection.protocol])
+                    shares.setdefault(connection, []).append(encoded[connection.protocol])
             if self._sent_bytes > _SENDS_BYTES:
                 yield self._until_flushed()
 

@@ -16,8 +16,9 @@ from retinue.core.events import Effect, Event, Started
 from retinue.core.replica import Replica
 from retinue.node.writes.executor import Executor
 from retinue.proxy.circuit import Circuit
+from retinue.resp.connections.leader_end import MESSAGES_ARE_GONE, RECORD_IS_GONE
 from retinue.resp.protocol.frames import request
-from retinue.simulator.circuit_links import BEHIND_HORIZON, DISK_FULL, MESSAGE, NULL, OK, SimulatedLink, Stream
+from retinue.simulator.circuit_links import DISK_FULL, MESSAGE, NULL, OK, SimulatedLink, Stream
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.collection_model import Value, value_of
 from retinue.simulator.faults import SeedPlan
@@ -73,10 +74,10 @@ class CircuitWorkload:
             node.deliver(lambda _: self._deliver(executor))
 
     def _deliver(self, executor: Executor) -> None:
-        if messages := [message for _, published in executor.messages.collect() for message in published]:
+        if published := executor.messages.collect():
             self.links[executor] = [link for link in self.links[executor] if not link.is_closed]
             for link in self.links[executor]:
-                link.deliver(messages)
+                link.deliver(published)
 
 
 class _Sequence:
@@ -249,9 +250,9 @@ class _Connection:
         if self.link is None or self.link.is_closed:
             return
         if data:
-            self.link.receive(data)
+            self.link.end.receive(data)
         else:
-            self.link.circuit.cut()
+            self.link.end.circuit.cut()
 
 
 class _Client:
@@ -304,7 +305,7 @@ class _Client:
 
     def close(self, reason: str) -> None:
         self._time.note(self.name, f"is closed: {reason}")
-        if reason != BEHIND_HORIZON or not self._workload.plan.circuit_keep_ms:
+        if reason not in (RECORD_IS_GONE, MESSAGES_ARE_GONE) or not self._workload.plan.circuit_keep_ms:
             self._proxy.fail("a failover is a pause", f"{self.name} is closed: {reason}")
             return
         self._workload.closures += 1

@@ -1,14 +1,13 @@
-"""The link of a circuit on virtual time: a connection that is delayed and cut, and the leader's end of it.
+"""The link of a circuit on virtual time: a connection that is delayed and cut, and the requests that run on it.
 
-`SimulatedLink` stands in for `resp/connections/circuits.py`, which needs asyncio. It takes the same steps with the real
-frames, records, pop receipts and logged messages. It knows only the commands of `circuit_clients.py`, and each of its
-replies is one line.
+`SimulatedLink` drives the real `LeaderEnd`, as `resp/connections/circuits.py` does on a socket. It knows only the
+commands of `circuit_clients.py`, and each of its replies is one line.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 
@@ -21,19 +20,21 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.core.names import HORIZONS_NAME
 from retinue.core.table import Table
 from retinue.node.writes.batch import State, patch_content
-from retinue.node.writes.circuits import UNKNOWN_REPLY, Horizons
+from retinue.node.writes.circuits import Horizons
 from retinue.node.writes.commands import Flush, Writes
+from retinue.node.writes.messages import Published
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
-from retinue.resp.protocol import frames
-from retinue.resp.protocol.frames import Acknowledge, Closed, End, Replies, Resume, Round, frame, request
+from retinue.resp.connections.leader_end import Fill, LeaderEnd, PortableState
+from retinue.resp.protocol.frames import Resume
+from retinue.resp.pubsub import Subscriptions, Task
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.virtual_time import VirtualTime
 
 OK, NULL, DISK_FULL, MESSAGE = b"+OK", b"_", b"-DISK_LOW", b">"
+END = b"\r\n"
 
-BEHIND_HORIZON = "what it needs is behind a horizon"
-"""The only reason for which a circuit may be closed."""
+_READS = b"GET", b"SUBSCRIBE"
 
 HEARTBEAT_MS = 100.0
 
@@ -91,20 +92,21 @@ class _Write(_Slot):
     def run(self, state: State) -> Writes:
         name, key = self._words[0], self._words[1].decode()
         if name == b"PUBLISH":
-            self.commit_reply, state.messages = OK, [(self._words[1], self._words[2])]
+            self.commit_reply, state.messages = OK + END, [(self._words[1], self._words[2])]
             return ()
         if name == b"INCR":
             row = state.get(key)
-            self.commit_reply = b"%d" % (1 if row is None else int(row.value) + 1)
-            return [(key, self.commit_reply.decode())]
+            count = 1 if row is None else int(row.value) + 1
+            self.commit_reply = b"%d" % count + END
+            return [(key, str(count))]
         elements = _list_at(state, key)
         if name == b"RPUSH":
             elements.push(self._words[2], is_left=False)
-            self.commit_reply = b"%d" % elements.collection.count
+            self.commit_reply = b"%d" % elements.collection.count + END
         elif (element := elements.pop(is_left=True)) is not None:
-            self.commit_reply = element
+            self.commit_reply = element + END
         else:
-            self.commit_reply = NULL
+            self.commit_reply = NULL + END
             return ()
         return [(key, patch_content(elements, 0))]
 
@@ -130,34 +132,32 @@ class _BlockingPop(_Slot):
         elements = _list_at(state, key)
         if (element := elements.pop(is_left=True)) is None:
             return None
-        self.commit_reply = element
+        self.commit_reply = element + END
         return Found([key], [(key, patch_content(elements, 0))], Popped(key, LIST, [element], is_left=True))
 
     def end(self, result: Result | None) -> None:
         if result is DEPOSED:
-            self.link.circuit.cut()
+            self.link.end.circuit.cut()
         elif result is None:
-            self.fill(NULL)
+            self.fill(NULL + END)
         else:
             self.finish(result)
 
 
 class SimulatedLink:
-    """The leader's end of a link. `to_proxy` gets its frames, and then an empty string."""
+    """The connection that a `LeaderEnd` works with. `to_proxy` gets its frames, and then an empty string."""
+
+    is_authenticated = may_subscribe = True
 
     def __init__(self, node: SimulatedNode, id_: bytes, number: int, to_proxy: Callable[[bytes], None]) -> None:
-        self.is_closed = False
+        self.is_closed = self.closing = self.has_failed_write = False
+        self.subscriptions, self.last_command, self.started_requests = Subscriptions(), "", 0
+        self.slots: deque[_Slot] = deque()
         self._node, self._executor, self._to_proxy = node, node.executor, to_proxy
-        self._circuits, self._messages = node.executor.circuits, node.executor.messages
-        self._replica = node.executor.replica
-        self.circuit = self._circuits.open(self, id_, number)
-        self._reader = frames.FrameReader(frames.TO_LEADER)
-        self._round, self._position, self._is_resuming = Round(0), 0, False
         self._backlog: deque[list[bytes]] = deque()
-        self._slots: deque[_Slot] = deque()
         self._out: list[bytes] = []
-        self._channels: list[bytes] = []
-        self._subscribed: dict[bytes, bool] = {}
+        self._horizons_at_start = self._horizons()
+        self.end = node.cluster.part(LeaderEnd)(self, node.executor.circuits, id_, number)
         self._beat()
 
     def soon(self, action: Callable[[], None], delay_ms: float = 0.0) -> None:
@@ -169,136 +169,146 @@ class SimulatedLink:
 
     def _beat(self) -> None:
         self.soon(self._beat, HEARTBEAT_MS)
-        if self._channels or self._slots:
-            self._send()
+        if self.subscriptions or self.slots:
+            self.end.flush()
 
-    # --- input ---
+    # --- requests ---
 
-    def receive(self, data: bytes) -> None:
-        """Handle a frame of the proxy."""
-        ((header, payload, _),) = self._reader.feed(data)
-        if not self.circuit.is_live:
-            self.circuit.cut()
-        elif isinstance(header, End):
-            self.circuit.close(header.answered)
-            self.cut()
-        elif isinstance(header, Acknowledge):
-            self.circuit.acknowledge(header.answered)
-        elif not self._circuits.attach(self.circuit):
-            self.circuit.cut()
-        elif isinstance(header, Resume):
-            self._is_resuming, self._channels = True, [channel for _, channel in _requests(payload)]
-            self.circuit.resume(header.answered, header.since, partial(self._after_fence, header, self._horizons()))
-        elif isinstance(header, Round):
-            self._round, self._position = header, header.first + header.is_empty
-            self.circuit.begin_round(header.first)
-            self._backlog += _requests(payload)
-            if header.is_empty:
-                self._slots.append(slot := _Slot(self))
-                self.circuit.await_horizons(slot.fill)
-            else:
-                self.advance()
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request is waiting or running."""
+        return bool(self.slots or self._backlog)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the only pending reply is that of a blocked command."""
+        return len(self.slots) == 1 and isinstance(self.slots[0], _BlockingPop) and self.slots[0].reply is None
+
+    def add_input(self, chunk: bytes) -> None:
+        """Run the requests of a frame."""
+        self._backlog += _requests(chunk)
+        self.advance()
+
+    def end_input(self) -> None:
+        """Refuse: no simulated client ends its input."""
+        raise NotImplementedError
+
+    def defer(self) -> Fill:
+        """Reserve the place of a reply."""
+        self.slots.append(slot := _Slot(self))
+        return slot.fill
 
     def advance(self) -> None:
         """Collect replies and start requests. A turn may end anywhere, so that a round takes several entries."""
-        slots, time = self._slots, self._node.time
-        while self.circuit.is_live:
+        slots, time = self.slots, self._node.time
+        while not self.is_closed:
             while slots and (reply := slots[0].reply) is not None:
                 slots.popleft()
-                self._out += [reply] if reply else []
-            if not self._backlog or (slots and (self._backlog[0][0] == b"GET" or type(slots[-1]) is not _Write)):
+                self._out.append(reply)
+            if not self._backlog or (slots and (self._backlog[0][0] in _READS or type(slots[-1]) is not _Write)):
                 break
             self._start(self._backlog.popleft())
-            self._position += 1
+            self.started_requests += 1
             if self._backlog and time.chance(0.3):
                 self.soon(self.advance, 0.1 + 2 * time.random.random())
-                return
-        if self._out or self._round.is_empty or not self.circuit.is_live:
-            self._send()
+                break
+        if self._out:
+            self.end.flush()
+        if self.end.resume is not None and not self.is_busy:
+            self.end.fence(self.defer())
 
     def _start(self, words: list[bytes]) -> None:
-        name, key, circuit = words[0], words[1].decode(), self.circuit
+        name, key, end = words[0], words[1].decode(), self.end
+        self.last_command = name.decode().lower()
         if name == b"GET":
-            row = self._replica.read_committed(key)
-            self._out.append(b"0" if row is None else row.value)
+            row = self._executor.replica.read_committed(key)
+            self._out.append((b"0" if row is None else row.value) + END)
         elif name == b"SUBSCRIBE":
-            self._channels.append(words[1])
-            self._subscribed[request(*words)] = True
-            self._out.append(OK)
-        elif (reply := circuit.replay(self._position)) == UNKNOWN_REPLY:
-            self._close("its record lacks a reply")
-        elif reply is not None:
-            self._slots.append(slot := _Slot(self))
-            slot.fill(reply)
+            self.subscriptions.channels[words[1]] = True
+            self.subscriptions.needing_leader += 1
+            self.after_deliveries(self._subscribe(words[1]))
+        elif (reply := end.replay()) is not None:
+            self.defer()(reply)
         elif name == b"FLUSHDB":
-            self._slots.append(slot := _Slot(self))
-            slot.commit_reply, now_ms = OK, self._executor.host.now_ms
+            self.slots.append(slot := _Slot(self))
+            slot.commit_reply, now_ms = OK + END, self._executor.host.now_ms
             flush = _Flush(slot.finish, now_ms, now_ms + self._executor.queue.timeout_ms)
             flush.names = [each.decode() for each in words[1:]]
-            self._executor.submit(circuit.lane, flush)
+            self._executor.submit(end.lane, flush)
         elif name == b"BLPOP":
-            self._slots.append(pop := _BlockingPop(self))
-            pop.waiter = self._executor.waiters.begin(circuit.lane, pop, self, [key], LIST)
+            self.slots.append(pop := _BlockingPop(self))
+            pop.waiter = self._executor.waiters.begin(end.lane, pop, self, [key], LIST)
             pop.waiter.is_pop = True
-            self.soon(pop.waiter.give_up, max(1000 * float(words[2]) - self._round.waited_ms, 1.0))
+            self.soon(pop.waiter.give_up, 1000 * end.rest_of_timeout_s(float(words[2])))
         else:
-            self._slots.append(write := _Write(self, words))
-            circuit.positions[write] = circuit.position
-            self._executor.submit(circuit.lane, write)
-
-    # --- resuming ---
-
-    def _horizons(self) -> Horizons | None:
-        row = self._replica.read_committed(HORIZONS_NAME)
-        return None if row is None else msgspec.msgpack.decode(row.value, type=Horizons)
-
-    def _after_fence(self, resume: Resume, before: Horizons | None, is_safe: bool) -> None:
-        seen = before, self._horizons()
-        if not is_safe:
-            is_behind = any(each is None or each.records > (resume.since or 0) for each in seen)
-            self._close(BEHIND_HORIZON if is_behind else "the fence has refused it")
-        elif self._channels and not self._circuits.has_messages_after(resume.cursor):
-            is_behind = any(each is None or each.messages > resume.cursor for each in seen)
-            self._close(BEHIND_HORIZON if is_behind else "its messages are said to be gone")
-        else:
-            self._is_resuming, self._position, self.circuit.has_written = False, resume.answered, True
-            missed = self._messages.between(resume.cursor, self._messages.cursor)
-            self._out += [MESSAGE + (payload or b"") for channel, payload in missed if channel in self._channels]
-            self._send()
-
-    # --- output ---
-
-    def deliver(self, messages: list[tuple[bytes, bytes]]) -> None:
-        """Send those of these trusted messages to which it has subscribed."""
-        own = [MESSAGE + payload for channel, payload in messages if channel in self._channels]
-        if own and not self._is_resuming:
-            self._out += own
-            self._send()
+            self.slots.append(write := _Write(self, words))
+            end.circuit.positions[write] = end.circuit.position
+            self._executor.submit(end.lane, write)
 
     def refusal(self, result: Result) -> bytes:
         """The reply to a write that is refused."""
         is_full = result.outcome is Outcome.NOT_WRITTEN and result.reason is Reason.DISK_LOW
-        return DISK_FULL if is_full else f"-{result.reason.name}".encode()
+        return (DISK_FULL if is_full else f"-{result.reason.name}".encode()) + END
 
-    def _send(self) -> None:
-        circuit, slots = self.circuit, self._slots
-        is_blocked = len(slots) == 1 and isinstance(slots[0], _BlockingPop) and slots[0].reply is None
-        if not circuit.is_live:
-            circuit.cut()
-        elif not (self._is_resuming or self.is_closed) and (is_blocked or not slots):
-            is_unwritten = is_blocked and not circuit.has_written
-            answered, cursor = self._position - is_blocked, self._messages.cursor
-            header = Replies(answered, cursor, circuit.needs_acknowledgement, is_unwritten, None, self._subscribed)
-            header.has_horizons = self._circuits.has_horizons
-            self._to_proxy(frame(header, *(line + b"\r\n" for line in self._out)))
-            self._out, self._subscribed = [], {}
+    # --- the client's state, which consists of its subscriptions ---
 
-    # --- the end ---
+    def portable_state(self) -> PortableState:
+        """What the next link needs of it."""
+        return PortableState(b"", 2, 0, "", {}, False, len(self.subscriptions), -1, False)
 
-    def _close(self, reason: str) -> None:
-        self.circuit.close(self._round.first)
-        self._to_proxy(frame(Closed(reason)))
+    def restore(self, state: PortableState) -> None:
+        """Do nothing: the requests of `Resume` restore the subscriptions."""
+
+    # --- messages ---
+
+    @property
+    def delivered_version(self) -> int:
+        """The version up to which the node has delivered all logged messages."""
+        return self._executor.messages.cursor
+
+    def after_deliveries(self, task: Task) -> None:
+        """Run a task now, since a delivery takes no time."""
+        deque(task, maxlen=0)
+
+    def _subscribe(self, channel: bytes) -> Task:
+        missed = yield from self.end.subscribed([channel], is_pattern=False)
+        self._out += OK + END, missed
+
+    def missed(self, after: int, channels: Container[bytes], patterns: Iterable[bytes]) -> Generator[None, None, bytes]:
+        """What these subscriptions would have got since a cursor."""
+        yield
+        return _encoded(self._executor.messages.between(after, self.delivered_version), channels)
+
+    def deliver(self, published: Sequence[Published]) -> None:
+        """Add those of these trusted messages to its output to which it has subscribed."""
+        for version, messages in published:
+            if (own := _encoded(messages, self.subscriptions.channels)) and self.end.takes_messages(version):
+                self._out.append(own)
+        if self._out:
+            self.end.flush()
+
+    # --- output ---
+
+    def take_output(self) -> list[bytes]:
+        """Empty the output buffer."""
+        output, self._out = self._out, []
+        return output
+
+    def send_frame(self, data: bytes) -> None:
+        """Send a frame."""
+        self._to_proxy(data)
+
+    def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
+        """Close after this frame. Only a circuit that needs something from behind a horizon may be closed."""
+        resume = self.end.resume
+        if resume is None or not any(_is_behind(resume, each) for each in (self._horizons_at_start, self._horizons())):
+            self._node.cluster.oracle.report("a failover is a pause", f"{self.end.circuit.id.decode()} is closed")
+        self._to_proxy(data)
         self.cut()
+
+    def _horizons(self) -> Horizons | None:
+        row = self._executor.replica.read_committed(HORIZONS_NAME)
+        return None if row is None else msgspec.msgpack.decode(row.value, type=Horizons)
 
     def cut(self) -> None:
         """Close the connection."""
@@ -306,9 +316,20 @@ class SimulatedLink:
             self.is_closed = True
             self._backlog.clear()
             self._to_proxy(b"")
-            self._node.deliver(lambda _: self._give_up())
+            self._node.deliver(lambda _: self._lose())
 
-    def _give_up(self) -> None:
-        for slot in self._slots:
+    def _lose(self) -> None:
+        self.end.connection_lost()
+        for slot in self.slots:
             if isinstance(slot, _BlockingPop):
                 slot.waiter.give_up()
+
+
+def _encoded(messages: Iterable[tuple[bytes, bytes | None]], channels: Container[bytes]) -> bytes:
+    return b"".join(MESSAGE + (payload or b"") + END for channel, payload in messages if channel in channels)
+
+
+def _is_behind(resume: Resume, horizons: Horizons | None) -> bool:
+    if horizons is None:
+        return True
+    return horizons.messages > resume.cursor if resume.since is None else horizons.records > resume.since

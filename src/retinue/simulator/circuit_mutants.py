@@ -1,4 +1,4 @@
-"""Mutants of circuits: the rules in `proxy/rounds.py` and `node/writes/circuits.py`. See `mutants.py`."""
+"""Mutants of circuits: the rules of rounds, of records and of the leader's end of a link. See `mutants.py`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from retinue.node.writes.commands import Command, LaneOwner, Writes
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.proxy.rounds import Kind, Rounds
-from retinue.simulator.circuit_links import NULL
+from retinue.resp.connections.leader_end import Fill, LeaderEnd
+from retinue.resp.protocol.frames import Resume
+from retinue.simulator.circuit_links import END, NULL
 from retinue.simulator.circuit_plans import draw_circuits, draw_forgetful
 from retinue.simulator.mutant_registry import mutant
 
@@ -45,7 +47,7 @@ class _NoRecord(Circuit):
 @mutant("a record also has the writes that changed nothing", draw_circuits)
 class _NoOpsUnrecorded(Circuit):
     def write(self) -> Writes:
-        self.replies = {position: reply for position, reply in self.replies.items() if reply != NULL}
+        self.replies = {position: reply for position, reply in self.replies.items() if reply != NULL + END}
         return super().write()
 
     def replay(self, position: int) -> bytes | None:
@@ -62,10 +64,10 @@ class _LaneGoesOn(Circuit):
 
 
 @mutant("nothing more of a link runs once it is cut", draw_circuits)
-class _CutLinksRun(Circuit):
-    @property
-    def is_live(self) -> bool:
-        return super().is_live or bool(self.lane.commands and self._has_ended)
+class _CutLinksRun(LeaderEnd):
+    def connection_lost(self) -> None:
+        self.lane.circuit = None
+        super().connection_lost()
 
 
 @mutant("a link ends the older link of its circuit", draw_circuits)
@@ -111,6 +113,12 @@ class _SilentFence(Fence):
 class _FenceCommitsNothing(Circuit):
     def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
         return _SilentFence(self, self._circuits, answered, since, then)
+
+
+@mutant("a circuit whose fence is not safe is closed", draw_forgetful)
+class _UnsafeFenceIgnored(LeaderEnd):
+    def _after_fence(self, resume: Resume, fill: Fill, is_safe: bool) -> None:
+        super()._after_fence(resume, fill, is_safe=True)
 
 
 # --- owned pop receipts ---

@@ -87,7 +87,6 @@ class Circuit:
     def __init__(self, circuits: Circuits, link: Link, id_: bytes, number: int) -> None:
         self.id, self.number = id_, number
         self.name = RECORDS_PREFIX + id_.decode()
-        self.lane = Lane(circuit=self)
         self.position = 0
         """That of the last write that has started. A command that is not in `positions` has this one."""
         self.positions: dict[object, int] = {}
@@ -138,11 +137,11 @@ class Circuit:
         else:
             self._circuits.write_horizons(lambda: then() if self._circuits.has_horizons else self.cut())
 
-    def acknowledge(self, answered: int) -> None:
+    def acknowledge(self, lane: Lane, answered: int) -> None:
         """The proxy has passed on all replies of the round, and has no further one."""
         self.begin_round(answered)
         if self._record_bytes > SMALL_RECORD_BYTES:
-            self._circuits.queue.submit(self.lane, _Rewrite(self), is_limited=False)
+            self._circuits.queue.submit(lane, _Rewrite(self), is_limited=False)
 
     def replay(self, position: int) -> bytes | None:
         """Begin a write: its recorded reply, or `None` if it has to run. No write runs before a recorded one."""
@@ -193,7 +192,7 @@ class Circuit:
 
     # --- the beginning and the end ---
 
-    def resume(self, answered: int, since: int | None, then: Callable[[bool], None]) -> None:
+    def resume(self, lane: Lane, answered: int, since: int | None, then: Callable[[bool], None]) -> None:
         """Go on from a position, and tell `then` whether that is safe. It is not called if the link is cut.
 
         `since` is set if writes from there on were sent before: they can have only versions above it.
@@ -203,7 +202,7 @@ class Circuit:
         if since is None:
             then(True)
         else:
-            self._circuits.queue.submit(self.lane, self.fence(answered, since, then), is_limited=False)
+            self._circuits.queue.submit(lane, self.fence(answered, since, then), is_limited=False)
 
     def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
         """The command that finds out what has run."""
@@ -217,15 +216,18 @@ class Circuit:
             self._circuits.detach(self, is_closed=False)
             self._link.cut()
 
-    def close(self, answered: int) -> None:
-        """End the circuit: its client has left, with the replies before this position."""
+    def close(self, answered: int, *, may_resume: bool = False) -> None:
+        """End the circuit, whose client has the replies before this position.
+
+        A proxy that misses the end `may_resume` a round that has written. Then the record is kept, as after a cut.
+        """
         if self.is_live:
             if self.pop_receipt and self.position < answered:
                 self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
             elif self.pop_receipt:
                 self._circuits.pop_receipts.give_back(self.pop_receipt)
             self._has_ended = True
-            self._circuits.detach(self, is_closed=True)
+            self._circuits.detach(self, is_closed=not may_resume)
 
 
 class _Rewrite:

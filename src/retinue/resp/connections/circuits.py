@@ -1,15 +1,10 @@
-"""A connection from `retinue proxy`: the link of a circuit. `node/writes/circuits.py` has the rules of its writes.
-
-Requests take the general route, one round at a time. Output waits until every request that has started has its reply,
-or is blocked. So each frame is a point from which the circuit can be resumed: it has the position, the cursor, and the
-changes of the client's state, which the proxy keeps for the next leader.
-"""
+"""A connection from `retinue proxy`. Its requests take the general route, and `leader_end.py` has its rules."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Container, Generator, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -17,18 +12,14 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from retinue.core.events import Result
-from retinue.node.writes.circuits import UNKNOWN_REPLY
-from retinue.resp.commands.table import Work
+from retinue.node.tasks import Pause
 from retinue.resp.connections.connection import OUTPUT_LIMIT_BYTES, RespConnection
 from retinue.resp.connections.fast_path import whole_requests
+from retinue.resp.connections.leader_end import ENDED, Fill, LeaderEnd, PortableState
 from retinue.resp.connections.requests import RequestBuffer
 from retinue.resp.connections.slots import Slot
 from retinue.resp.connections.states import QUEUED
-from retinue.resp.execution.blocking import Blocking
-from retinue.resp.execution.transactions import PortableWatch, TransactionState
-from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol import frames
-from retinue.resp.protocol.frames import Acknowledge, Closed, Notice, Replies, Resume, Round, frame, request
 from retinue.resp.protocol.replies import CommandError, error, refusal
 from retinue.resp.pubsub import Task
 from retinue.tokens import Role
@@ -39,28 +30,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("retinue.resp.connection")
 
-HEADER_LIMIT_BYTES = 128 << 10
-
-
-class _State(msgspec.Struct, array_like=True):
-    """What a client has set up. `subscriptions`, `queued` and `is_failed` show whether `Resume` has restored it."""
-
-    token: bytes
-    protocol: int
-    database: int
-    name: str
-    library: dict[str, str]
-    is_watching: bool
-    subscriptions: int
-    queued: int
-    is_failed: bool
-    watch: PortableWatch | None = None
-
 
 class _CountedRequests(RequestBuffer):
     __slots__ = ("parsed",)
     parsed: int
-    """The position after the last request in the backlog."""
+    """How many requests have joined the backlog."""
 
     def parse(self, size_bytes: int) -> None:
         before = len(self.backlog)
@@ -69,29 +43,19 @@ class _CountedRequests(RequestBuffer):
 
 
 class CircuitConnection(RespConnection):
-    """One link of a circuit."""
+    """One link of a circuit: the socket and the client's state that its `LeaderEnd` works with."""
 
     requests: _CountedRequests
+    proxied: LeaderEnd
 
     def __init__(self, server: RespServer, client_id: int, circuit_id: bytes, number: int) -> None:
-        self._subscription_changes: dict[bytes, bool] = {}
         super().__init__(server, client_id)
-        self.circuit = self.node.circuits.open(self, circuit_id, number)
-        self.proxied, self.lane, self.state = self, self.circuit.lane, QUEUED
         self.requests = _CountedRequests(server, client_id)
         self.requests.parsed, self.requests.is_rewound = 0, True  # A rewind would change the positions.
         self.set_role(self.role)
-        self.cursor = 0
-        """The version of the last message that it has got."""
-        self._frames = frames.FrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
-        self._round, self._is_receiving = Round(0), False
-        self._resume: Resume | None = None
-        """Set until the circuit has resumed. Its output is dropped until then."""
+        self.proxied = LeaderEnd(self, self.node.circuits, circuit_id, number)
+        self.lane, self.state = self.proxied.lane, QUEUED
         self._watch_check: asyncio.Task[None] | None = None
-        self._reported_state = self._state()
-        self._retry_as: list[bytes] | None = None
-        self._left_at: dict[bytes, int] = {}
-        """The cursor at the end of each subscription that a delayed round has ended."""
 
     def set_role(self, role: Role) -> None:
         """Set the role. No fast path is open to any: those write no record."""
@@ -102,65 +66,38 @@ class CircuitConnection(RespConnection):
         """Decline."""
         return False
 
+    # --- requests ---
+
+    @property
+    def started_requests(self) -> int:
+        """How many requests have started."""
+        return self.requests.parsed - len(self.requests.backlog)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request is waiting or running."""
+        return bool(self.slots or self.requests.backlog or self.requests.unparsed)
+
     @property
     def has_request(self) -> bool:
         """Whether a request is arriving, waiting or running."""
-        return bool(self._is_receiving or self.slots or self.requests.backlog or self.requests.unparsed)
+        return self.proxied.is_receiving or self.is_busy
 
-    # --- input ---
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the only pending reply is that of a blocked command."""
+        return len(self.slots) == 1 and (self.blocked is not None or self.follower_wait is not None)
 
     def data_received(self, data: bytes) -> None:
         """Handle the frames of the proxy."""
         try:
-            for header, chunk, is_last in self._frames.feed(data):
-                if not self.circuit.is_live:
-                    self.circuit.cut()
-                    return
-                if not self._is_receiving:
-                    self._begin(header)
-                self._is_receiving = not is_last
-                self._add_input(chunk)
+            self.proxied.receive(data)
         except (ValueError, msgspec.DecodeError) as malformed:
             log.warning("the proxy at %s has sent a wrong frame (%s): closed", self.address, malformed)
             self.transport.abort()
 
-    def _begin(self, header: frames.ToLeader) -> None:
-        if isinstance(header, frames.End):
-            self.circuit.close(header.answered)
-            self.transport.abort()
-        elif isinstance(header, frames.EndOfInput):
-            super().eof_received()
-        elif self.has_request or self._resume is not None:
-            raise ValueError("the previous round has not ended")
-        elif isinstance(header, Round):
-            self._begin_round(header)
-        elif isinstance(header, Acknowledge):
-            self.circuit.acknowledge(header.answered)
-        else:
-            self._restore(header)
-
-    def _begin_round(self, header: Round) -> None:
-        self._round, self.requests.parsed = header, header.first + header.is_empty
-        self.has_failed_write &= header.continues
-        if header.held_since is None:
-            self._left_at.clear()
-        self.circuit.begin_round(header.first)
-        if self._attach() and not self.node.circuits.has_horizons:
-            # Any round tries to write them, so that a client's handshake spares its first write the empty round.
-            wait = self.circuit.await_horizons if header.is_empty else self.node.circuits.write_horizons
-            wait(partial(self.defer_reply().fill, b""))
-        elif header.is_empty:
-            self.write(b"")
-
-    def _attach(self) -> bool:
-        """Whether the link is that of its circuit now. It must be authenticated before it may end another."""
-        if self.role is Role.PUBLIC:
-            return False
-        if not (is_newest := self.node.circuits.attach(self.circuit)):
-            self.circuit.cut()
-        return is_newest
-
-    def _add_input(self, chunk: bytes) -> None:
+    def add_input(self, chunk: bytes) -> None:
+        """Run the requests of a frame."""
         requests = self.requests
         is_at_start = not (requests.in_flight_bytes or requests.unparsed or self.closing or self.closed)
         if is_at_start and self.role is not Role.PUBLIC and (whole := whole_requests(chunk)):
@@ -170,144 +107,89 @@ class CircuitConnection(RespConnection):
             self.scheduler.serve(self)
         elif chunk:
             self.queue_input(chunk)
-        elif self._resume is not None:
+        elif self.proxied.resume is not None:
             self.schedule_flush()
 
-    def eof_received(self) -> bool:
-        """The proxy has given up this link, or has died."""
-        self.circuit.cut()
-        return False
+    def end_input(self) -> None:
+        """The client has ended its input."""
+        super().eof_received()
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        """The circuit may come back on another link."""
-        self.circuit.cut()
-        super().connection_lost(exc)
-
-    # --- writes ---
-
-    def prepare_write(self, work: Work) -> Work:
-        """The work to submit for the current request; `None` if it has run before."""
-        position = self.requests.parsed - len(self.requests.backlog)
-        if (reply := self.circuit.replay(position)) is None:
-            return self._for_rest_of_timeout(work) if isinstance(work, Blocking) else work
-        if isinstance(work, TransactionState):
-            work.repeat_client_commands(self, reply)
-        if reply == UNKNOWN_REPLY:
-            self._close(f"its {self.last_command.upper()} may have run, but its reply was too large to keep")
-        else:
-            self.has_failed_write |= reply.startswith(b"-OOM ")
-            self.send_reply(reply)
-        return None
-
-    def _for_rest_of_timeout(self, blocking: Blocking) -> Blocking:
-        if blocking.resolved is not None:
-            self._retry_as = blocking.resolved()
-            self.write(b"")
-        left_s = max(blocking.timeout_s - self._round.waited_ms / 1000, 0.001)
-        return msgspec.structs.replace(blocking, timeout_s=blocking.timeout_s and left_s)
+    def defer(self) -> Fill:
+        """Reserve the place of a reply."""
+        return self.defer_reply().fill
 
     def refusal(self, result: Result) -> bytes:
         """The reply to a write that is refused."""
         return refusal(self.node, result)
 
-    # --- subscriptions ---
+    # --- the client's state ---
 
     @property
-    def is_resuming(self) -> bool:
-        """Whether it gets its messages from the log instead."""
-        return self._resume is not None
+    def is_authenticated(self) -> bool:
+        """Whether the client may do more than authenticate."""
+        return self.role is not Role.PUBLIC
 
-    def subscribed(self, names: Collection[bytes], is_pattern: bool) -> ReplyTask:
-        """Note new subscriptions. Returns their messages since the request arrived, if a failover has delayed it."""
-        requests = [_subscription(name, is_pattern) for name in names]
-        self._subscription_changes |= dict.fromkeys(requests, True)
-        if self._round.held_since is None or self.is_resuming:
-            return b""
-        after = max([self._round.held_since, *(self._left_at.get(each, 0) for each in requests)])
-        channels, patterns = ((), names) if is_pattern else (names, ())
-        if (missed := (yield from self.server.pubsub.missed(self, after, channels, patterns))) is None:
-            self._close("a message for its new subscription was too large to keep")
-        return missed or b""
-
-    def unsubscribed(self, name: bytes, is_pattern: bool) -> None:
-        """Note the end of a subscription."""
-        self._subscription_changes[subscription := _subscription(name, is_pattern)] = False
-        if self._round.held_since is not None:
-            self._left_at[subscription] = self.server.pubsub.cursor
-
-    def drop_subscriptions(self) -> None:
-        """End all subscriptions, without a reply."""
-        for is_pattern in (False, True) if not self.closed else ():
-            for name in self.subscriptions.of(is_pattern):
-                self.unsubscribed(name, is_pattern)
-        super().drop_subscriptions()
-
-    # --- resuming: the state, the requests of the payload, the fence, the missed messages ---
-
-    def _state(self) -> _State:
+    def portable_state(self) -> PortableState:
+        """What the next link needs of it."""
         transaction = self.transaction
         queued = len(transaction.commands) if transaction.begun else -1
-        return _State(
+        return PortableState(
             *(self.token, self.negotiated_protocol, self.view.database.number, self.name, dict(self.library)),
             *(transaction.is_watching, len(self.subscriptions), queued, transaction.failed, transaction.portable_watch),
         )
 
-    def _restore(self, resume: Resume) -> None:
-        state = msgspec.msgpack.decode(resume.state, type=_State) if resume.state else self._state()
+    def restore(self, state: PortableState) -> None:
+        """Set the state that the client had on another link. Raises `ValueError`."""
         if state.protocol not in (2, 3) or state.database not in range(len(self.server.views)):
             raise ValueError("its state is invalid")
-        self._resume, self._reported_state = resume, state
         try:
             if state.token:
                 self.authenticate(b"default", state.token)
         except CommandError as refused:
             if str(refused).startswith(frames.RETRY):
-                self.circuit.cut()
+                self.proxied.circuit.cut()
             else:
-                self._close("its token is no longer accepted")
+                self.proxied.close("its token is no longer accepted")
             return
         self.protocol = self.negotiated_protocol = state.protocol
         self.view, self.name = self.server.views[state.database], state.name
         self.library |= state.library
-        if state.watch is not None and self.role is not Role.PUBLIC:
+        if state.watch is not None and self.is_authenticated:
             self._watch_check = self.transaction.restore_watch(state.watch)
         elif state.is_watching:
             self.transaction.break_watch(self.view)
 
+    def _fence(self, slot: Slot) -> None:
+        if self._watch_check is not None and not self._watch_check.done():
+            self._watch_check.add_done_callback(lambda _: self._fence(slot))
+        else:
+            self.proxied.fence(partial(self._resumed, slot))
+
+    def _resumed(self, slot: Slot, missed: bytes) -> None:
+        """`WAIT` has to cover the writes of earlier links."""
+        slot.fill(missed, self.node.cluster.trusted)
+
+    # --- messages ---
+
     @property
-    def _is_leading(self) -> bool:
+    def may_subscribe(self) -> bool:
+        """Whether this node delivers messages."""
         return self.server.sentinel_events.is_leading
 
-    def _fence(self, resume: Resume, slot: Slot) -> None:
-        if self._watch_check is not None and not self._watch_check.done():
-            self._watch_check.add_done_callback(lambda _: self._fence(resume, slot))
-        elif not self.circuit.is_live or (self._reported_state.subscriptions and not self._is_leading):
-            self.circuit.cut()
-        elif msgspec.structs.replace(self._state(), watch=self._reported_state.watch) != self._reported_state:
-            self._close("this leader has refused its subscriptions or its open transaction")
-        elif self._attach():
-            self.circuit.resume(resume.answered, resume.since, partial(self._after_fence, resume, slot))
-        elif self.role is Role.PUBLIC:
-            self._after_fence(resume, slot, is_safe=True)
+    @property
+    def delivered_version(self) -> int:
+        """The version up to which the node has delivered all logged messages."""
+        return self.server.pubsub.cursor
 
-    def _after_fence(self, resume: Resume, slot: Slot, is_safe: bool) -> None:
-        if is_safe:
-            self.server.pubsub.start(self._send_missed(resume, slot))
-        else:
-            self._close("the record of its last writes may have been deleted, by a flush or after a long absence")
+    def after_deliveries(self, task: Task) -> None:
+        """Run a task after the deliveries of messages that have begun."""
+        self.server.pubsub.start(task)
 
-    def _send_missed(self, resume: Resume, slot: Slot) -> Task:
-        own, missed = self.subscriptions, b""
-        if own.needing_leader:
-            is_kept = self.node.circuits.has_messages_after(resume.cursor)
-            found = yield from self.server.pubsub.missed(self, resume.cursor, own.channels, own.patterns)
-            if not is_kept or found is None:
-                self._close("it may have missed messages that are not kept")
-                return
-            missed = found
-        self._resume, self._subscription_changes, self.requests.parsed = None, {}, resume.answered
-        self.circuit.has_written = True  # Until the next round: no frame may say otherwise of the unanswered one.
-        slot.fill(missed, self.node.cluster.trusted)
+    def missed(
+        self, after: int, channels: Container[bytes], patterns: Iterable[bytes]
+    ) -> Generator[Pause, None, bytes | None]:
+        """What these subscriptions would have got since a cursor."""
+        return self.server.pubsub.missed(self, after, channels, patterns)
 
     # --- output ---
 
@@ -322,86 +204,76 @@ class CircuitConnection(RespConnection):
 
     def send_push(self, message: bytes) -> None:
         """Send a keepalive at once."""
-        super().send_push(frame(Notice(), message))
+        super().send_push(frames.frame(frames.Notice(), message))
 
     def note_progress(self) -> None:
         """Once a second: show the proxy that the link works, and keep the cursor of a waiting client fresh."""
         super().note_progress()
-        if not self.circuit.is_live:
-            self.circuit.cut()
-        elif not self.write_paused and (self.has_request or self.subscriptions):
+        if self.proxied.circuit.is_live and not self.write_paused and (self.has_request or self.subscriptions):
             self.send_push(b"")
-            if not self.slots or self._is_blocked:
+            if not self.slots or self.is_blocked:
                 self.write(b"")
 
-    @property
-    def _is_blocked(self) -> bool:
-        return len(self.slots) == 1 and (self.blocked is not None or self.follower_wait is not None)
-
     def _send(self) -> None:
-        circuit, is_blocked = self.circuit, self._is_blocked
-        if not circuit.is_live:
-            circuit.cut()
-        elif self._resume is not None:
-            self.out.clear()
-            self.out_bytes = 0
-        elif is_blocked or not self.slots:
-            answered = self.requests.parsed - len(self.requests.backlog) - is_blocked
-            if circuit.unreplayed and min(circuit.unreplayed) < answered:
-                self._close("this leader has refused a write that an earlier one has run")
-            elif self.closing:
-                self._close("" if self.last_command == "quit" else "the node has ended it", *self.out)
-            else:
-                self.out[:] = [frame(self._header(answered, is_blocked), *self.out)]
-                super()._send()
+        self.proxied.flush()
 
-    def _header(self, answered: int, is_blocked: bool) -> Replies:
-        circuit, cursor = self.circuit, max(self.cursor, self.server.pubsub.cursor)
-        header = Replies(answered, cursor, circuit.needs_acknowledgement, is_blocked and not circuit.has_written)
-        header.has_horizons = self.node.circuits.has_horizons
-        if (state := self._state()) != self._reported_state:
-            self._reported_state, header.state = state, msgspec.msgpack.encode(state)
-        if self._subscription_changes:
-            header.subscriptions, self._subscription_changes = self._subscription_changes, {}
-        header.retry_as, self._retry_as = self._retry_as if is_blocked else None, None
-        return header
+    def take_output(self) -> list[bytes]:
+        """Empty the output buffer."""
+        output = self.out.copy()
+        self.out.clear()
+        self.out_bytes = 0
+        return output
+
+    def send_frame(self, data: bytes) -> None:
+        """Send a frame."""
+        self.out.append(data)
+        super()._send()
 
     def _close_or_idle(self) -> None:
         if self.requests.parser.error:
-            self._close(self.requests.parser.error, error(f"ERR {self.requests.parser.error}"))
+            self.proxied.close(self.requests.parser.error, error(f"ERR {self.requests.parser.error}"))
         elif self.closing:
-            self._close("the node has ended it")
-        elif self._resume is not None and not self._is_receiving:
-            self._fence(self._resume, self.defer_reply())
+            self.proxied.close(ENDED)
+        elif self.proxied.resume is not None and not self.proxied.is_receiving:
+            self._fence(self.defer_reply())
 
     # --- the end ---
 
+    def eof_received(self) -> bool:
+        """The proxy has given up this link, or has died."""
+        self.proxied.circuit.cut()
+        return False
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End the link."""
+        self.proxied.connection_lost()
+        super().connection_lost(exc)
+
     def cut(self) -> None:
-        """Close at once. The proxy will resume the circuit."""
+        """Close at once, without a further frame."""
         self.closing = True
         self.transport.abort()
 
     def end(self) -> None:
         """Close the circuit after the pending replies, or only cut the link if the node stops leading."""
-        if self.circuit.is_live and (self.last_command == "quit" or (self._is_leading and not self.server.is_stopping)):
+        if self.last_command == "quit" or (self.server.sentinel_events.is_leading and not self.server.is_stopping):
             super().end()
         else:
-            self.circuit.cut()
+            self.proxied.circuit.cut()
 
     def abort(self) -> None:
         """Close the circuit without the pending replies."""
-        self._close("the node has closed it, for CLIENT KILL or at a limit: see its log")
+        self.proxied.close("the node has closed it, for CLIENT KILL or at a limit: see its log")
 
-    def _close(self, reason: str, *replies: bytes) -> None:
-        """End the circuit. A proxy that does not read learns that when it tries to resume it."""
-        if self.write_paused and not replies:
-            self.server.closed_circuits.append(self.circuit.id)
-            self.circuit.cut()
+    def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
+        """Close after this frame. A proxy that does not read learns of the end when it tries to resume the circuit."""
+        self.closing = True
+        if self.write_paused and not has_replies:
+            self.server.closed_circuits.append(self.proxied.circuit.id)
+            self.transport.abort()
         elif not self.transport.is_closing():
-            self.closing = True
-            self.circuit.close(self._round.first)
             with suppress(OSError, RuntimeError):  # See `RespConnection._send`.
-                self.transport.write(frame(Closed(reason), *replies))
+                self.transport.write(data)
             self.transport.close()
 
     def open_circuit(self, circuit_id: bytes, number: int) -> None:
@@ -411,7 +283,3 @@ class CircuitConnection(RespConnection):
     def start_psync(self, *, with_offset: bool) -> None:
         """Refuse."""
         raise CommandError("ERR a replica cannot follow `retinue proxy`: connect it to a node")
-
-
-def _subscription(name: bytes, is_pattern: bool) -> bytes:
-    return request(b"PSUBSCRIBE" if is_pattern else b"SUBSCRIBE", name)

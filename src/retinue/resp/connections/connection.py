@@ -33,7 +33,7 @@ from retinue.settings import join_address
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
-    from retinue.resp.connections.circuits import CircuitConnection
+    from retinue.resp.connections.leader_end import LeaderEnd
     from retinue.resp.server import RespServer
 
 OUTPUT_LIMIT_BYTES = 256 << 10
@@ -84,8 +84,8 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.requests = RequestBuffer(server, client_id)
         self.lane = Lane()
         """The connection's queue of commands in the executor."""
-        self.proxied: CircuitConnection | None = None
-        """The connection itself, if it comes from a proxy."""
+        self.proxied: LeaderEnd | None = None
+        """Set if the connection is a link of a proxy."""
         self.unchecked_bytes = 0
         """A write up to this size cannot be refused for its size or for the client's role."""
         self.on_set = MethodType(fast_path.finish_set, self)  # One callback serves all lone SETs.
@@ -333,6 +333,10 @@ class RespConnection(ClientState, asyncio.Protocol):
 
     def drop_subscriptions(self) -> None:
         """End all subscriptions, without a reply."""
+        if self.proxied is not None and not self.closed:
+            for is_pattern in False, True:
+                for name in self.subscriptions.of(is_pattern):
+                    self.proxied.unsubscribed(name, is_pattern)
         self.server.pubsub.drop(self)
 
     def schedule_flush(self) -> None:

@@ -12,6 +12,8 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from retinue import clock
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
@@ -30,6 +32,7 @@ from retinue.resp.slowlog import UNTIL_REPLY
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
+    from retinue.resp.connections.leader_end import LeaderEnd
 
 log = logging.getLogger("retinue.resp.connection")
 
@@ -210,7 +213,7 @@ def _submit(connection: RespConnection, work: Work) -> None:
     """Give a write to the executor, behind the earlier commands of this connection. Raises `CommandError`."""
     node, is_barrier = connection.node, False
     leadership = node.replica.leadership
-    if (proxied := connection.proxied) is not None and (work := proxied.prepare_write(work)) is None:
+    if (proxied := connection.proxied) is not None and (work := _unless_recorded(connection, proxied, work)) is None:
         return
     if leadership is not None and not leadership.recovered and isinstance(work, (Atomic, KeySteps)):
         connection.has_failed_write = True
@@ -246,6 +249,22 @@ def _submit(connection: RespConnection, work: Work) -> None:
         proxied.circuit.positions[command] = proxied.circuit.position
     connection.add_slot(command, is_barrier=is_barrier)
     node.submit(connection.lane, command, is_limited=not connection.reply_budget.can_rewind)
+
+
+def _unless_recorded(connection: RespConnection, proxied: LeaderEnd, work: Work) -> Work:
+    """The work to submit for a write of a circuit; `None` if it has run on an earlier link, and has that reply."""
+    if (reply := proxied.replay()) is not None:
+        if isinstance(work, TransactionState):
+            work.repeat_client_commands(connection, reply)
+        connection.has_failed_write |= reply.startswith(b"-OOM ")
+        connection.send_reply(reply)
+        return None
+    if not isinstance(work, Blocking):
+        return work
+    if work.resolved is not None:
+        proxied.retry_as = work.resolved()
+        connection.write(b"")
+    return msgspec.structs.replace(work, timeout_s=proxied.rest_of_timeout_s(work.timeout_s))
 
 
 def _finish_flush(slot: Slot, result: Result) -> None:

@@ -1,0 +1,323 @@
+"""The leader's end of a link, without I/O. `circuits.py` drives it on a socket, and the simulator on virtual time.
+
+Requests run one round at a time. Output waits until every request that has started has its reply, or is blocked. So
+each frame is a point from which the circuit can be resumed: it has the position, the cursor, and the changes of the
+client's state, which the proxy keeps for the next leader.
+
+A link that resumes takes four steps: it restores the state, runs the requests of the `Resume` frame, commits the fence,
+and sends the messages that it has missed. `node/writes/circuits.py` has the rules of its writes.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Collection, Container, Generator, Iterable, Sized
+from functools import partial
+from typing import Protocol, cast
+
+import msgspec
+
+from retinue.node.tasks import Pause
+from retinue.node.writes.circuits import UNKNOWN_REPLY, Circuits, Link
+from retinue.node.writes.commands import Lane
+from retinue.resp.execution.transactions import PortableWatch
+from retinue.resp.keys import ReplyTask
+from retinue.resp.protocol import frames
+from retinue.resp.protocol.frames import Acknowledge, Closed, Replies, Resume, Round, frame, request
+from retinue.resp.pubsub import Subscriptions, Task
+
+HEADER_LIMIT_BYTES = 128 << 10
+
+RECORD_IS_GONE = "the record of its last writes may have been deleted, by a flush or after a long absence"
+MESSAGES_ARE_GONE = "it may have missed messages that are not kept"
+ENDED = "the node has ended it"
+
+Fill = Callable[[bytes], None]
+"""Sets a deferred reply."""
+
+
+class PortableState(msgspec.Struct, array_like=True):
+    """What a client has set up. `subscriptions`, `queued` and `is_failed` show whether `Resume` has restored it."""
+
+    token: bytes
+    protocol: int
+    database: int
+    name: str
+    library: dict[str, str]
+    is_watching: bool
+    subscriptions: int
+    queued: int
+    is_failed: bool
+    watch: PortableWatch | None = None
+
+
+class Connection(Link, Protocol):
+    """The Redis connection that runs the requests of a link."""
+
+    subscriptions: Subscriptions
+    closing: bool
+    last_command: str
+    has_failed_write: bool
+
+    @property
+    def slots(self) -> Sized:
+        """The replies that are pending."""
+
+    @property
+    def started_requests(self) -> int:
+        """How many requests have started on this connection."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request is waiting or running."""
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the only pending reply is that of a blocked command."""
+
+    @property
+    def is_authenticated(self) -> bool:
+        """Whether the client may do more than authenticate."""
+
+    @property
+    def may_subscribe(self) -> bool:
+        """Whether this node delivers messages."""
+
+    @property
+    def delivered_version(self) -> int:
+        """The version up to which the node has delivered all logged messages."""
+
+    def portable_state(self) -> PortableState:
+        """The client's state now."""
+
+    def restore(self, state: PortableState) -> None:
+        """Set the state that the client had on another link. Raises `ValueError`."""
+
+    def add_input(self, chunk: bytes) -> None:
+        """Run these requests. Once all have their replies, a link that resumes must call `LeaderEnd.fence`."""
+
+    def end_input(self) -> None:
+        """Let no command block from now on."""
+
+    def defer(self) -> Fill:
+        """Reserve the place of a reply, for which later requests wait."""
+
+    def after_deliveries(self, task: Task) -> None:
+        """Run a task after the deliveries of messages that have begun."""
+
+    def missed(
+        self, after: int, channels: Container[bytes], patterns: Iterable[bytes]
+    ) -> Generator[Pause, None, bytes | None]:
+        """What these subscriptions would have got since a cursor; `None` if some of it was not kept."""
+
+    def take_output(self) -> list[bytes]:
+        """Empty the output buffer."""
+
+    def send_frame(self, data: bytes) -> None:
+        """Send a frame."""
+
+    def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
+        """Send a frame, and close the connection."""
+
+
+class LeaderEnd:
+    """The rounds and positions of one link, and the reasons for which it closes its circuit."""
+
+    def __init__(self, connection: Connection, circuits: Circuits, circuit_id: bytes, number: int) -> None:
+        # The connection owns this object, and should be freed without the garbage collector.
+        self._connection = cast(Connection, weakref.proxy(connection))
+        self._circuits = circuits
+        self.circuit = circuits.open(self._connection, circuit_id, number)
+        self.lane = Lane(circuit=self.circuit)
+        self.round = Round(0)
+        self.resume: Resume | None = None
+        """Set until the circuit has resumed. Its output is dropped until then."""
+        self.is_receiving = False
+        """Whether a frame has arrived in part."""
+        self.retry_as: list[bytes] | None = None
+        """What the proxy should send instead of the blocked request, if it has to send that again."""
+        self._frames = frames.FrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
+        self._first_position = 0
+        """The position that the first request of the connection would have had in the current round."""
+        self._cursor = 0
+        """The version of the last message that it has got."""
+        self._reported_state = connection.portable_state()
+        self._subscription_changes: dict[bytes, bool] = {}
+        self._left_at: dict[bytes, int] = {}
+        """The cursor at the end of each subscription that a delayed round has ended."""
+
+    @property
+    def _position(self) -> int:
+        """That of the next request to start."""
+        return self._first_position + self._connection.started_requests
+
+    def _go_on_from(self, position: int) -> None:
+        self._first_position = position - self._connection.started_requests
+
+    # --- input ---
+
+    def receive(self, data: bytes) -> None:
+        """Handle the frames of the proxy. Raises `ValueError`."""
+        for header, chunk, is_last in self._frames.feed(data):
+            if self.circuit.is_live and not self.is_receiving:
+                self._begin(header)
+            if not self.circuit.is_live:
+                return
+            self.is_receiving = not is_last
+            self._connection.add_input(chunk)
+
+    def _begin(self, header: frames.ToLeader) -> None:
+        if isinstance(header, frames.End):
+            self.circuit.close(header.answered)
+            self._connection.cut()
+        elif isinstance(header, frames.EndOfInput):
+            self._connection.end_input()
+        elif self._connection.is_busy or self.resume is not None:
+            raise ValueError("the previous round has not ended")
+        elif isinstance(header, Round):
+            self._begin_round(header)
+        elif isinstance(header, Acknowledge):
+            self.circuit.acknowledge(self.lane, header.answered)
+        else:
+            self.resume = header
+            if header.state:
+                self._reported_state = msgspec.msgpack.decode(header.state, type=PortableState)
+                self._connection.restore(self._reported_state)
+
+    def _begin_round(self, header: Round) -> None:
+        self.round = header
+        self._go_on_from(header.first + header.is_empty)
+        self._connection.has_failed_write &= header.continues
+        if header.held_since is None:
+            self._left_at.clear()
+        self.circuit.begin_round(header.first)
+        if self._attach() and not self._circuits.has_horizons:
+            # Any round tries to write them, so that a client's handshake spares its first write the empty round.
+            wait = self.circuit.await_horizons if header.is_empty else self._circuits.write_horizons
+            wait(partial(self._connection.defer(), b""))
+        elif header.is_empty:
+            self._connection.defer()(b"")
+
+    def _attach(self) -> bool:
+        """Whether the link is that of its circuit now. It must be authenticated before it may end another."""
+        if not self._connection.is_authenticated:
+            return False
+        if not (is_newest := self._circuits.attach(self.circuit)):
+            self.circuit.cut()
+        return is_newest
+
+    def replay(self) -> bytes | None:
+        """Begin a write: its recorded reply, or `None` if it has to run. `UNKNOWN_REPLY` has closed the circuit."""
+        if (reply := self.circuit.replay(self._position)) == UNKNOWN_REPLY:
+            self.close(f"its {self._connection.last_command.upper()} may have run, but its reply was too large to keep")
+        return reply
+
+    def rest_of_timeout_s(self, timeout_s: float) -> float:
+        """How long a command may still block, since earlier links have waited too. 0 stands for no limit."""
+        return timeout_s and max(timeout_s - self.round.waited_ms / 1000, 0.001)
+
+    # --- subscriptions ---
+
+    def takes_messages(self, version: int) -> bool:
+        """Whether it gets the messages of this version now. While it resumes, it gets them from the log instead."""
+        if self.resume is None:
+            self._cursor = version or self._cursor
+        return self.resume is None
+
+    def subscribed(self, names: Collection[bytes], is_pattern: bool) -> ReplyTask:
+        """Note new subscriptions. Returns their messages since the request arrived, if a failover has delayed it."""
+        requests = [_subscription(name, is_pattern) for name in names]
+        self._subscription_changes |= dict.fromkeys(requests, True)
+        if self.round.held_since is None or self.resume is not None:
+            return b""
+        after = max([self.round.held_since, *(self._left_at.get(each, 0) for each in requests)])
+        channels, patterns = ((), names) if is_pattern else (names, ())
+        if (missed := (yield from self._connection.missed(after, channels, patterns))) is None:
+            self.close("a message for its new subscription was too large to keep")
+        return missed or b""
+
+    def unsubscribed(self, name: bytes, is_pattern: bool) -> None:
+        """Note the end of a subscription."""
+        self._subscription_changes[subscription := _subscription(name, is_pattern)] = False
+        if self.round.held_since is not None:
+            self._left_at[subscription] = self._connection.delivered_version
+
+    # --- resuming ---
+
+    def fence(self, fill: Fill) -> None:
+        """The requests of `Resume` have run. Go on if they have restored the state, and `fill` in missed messages."""
+        connection, reported, resume = self._connection, self._reported_state, self.resume
+        assert resume is not None
+        if not self.circuit.is_live or (reported.subscriptions and not connection.may_subscribe):
+            self.circuit.cut()
+        elif msgspec.structs.replace(connection.portable_state(), watch=reported.watch) != reported:
+            self.close("this leader has refused its subscriptions or its open transaction")
+        elif self._attach():
+            self.circuit.resume(self.lane, resume.answered, resume.since, partial(self._after_fence, resume, fill))
+        elif not connection.is_authenticated:
+            self._after_fence(resume, fill, is_safe=True)
+
+    def _after_fence(self, resume: Resume, fill: Fill, is_safe: bool) -> None:
+        if is_safe:
+            self._connection.after_deliveries(self._send_missed(resume, fill))
+        else:
+            self.close(RECORD_IS_GONE)
+
+    def _send_missed(self, resume: Resume, fill: Fill) -> Task:
+        own, missed = self._connection.subscriptions, b""
+        if own.needing_leader:
+            is_kept = self._circuits.has_messages_after(resume.cursor)
+            found = yield from self._connection.missed(resume.cursor, own.channels, own.patterns)
+            if not is_kept or found is None:
+                self.close(MESSAGES_ARE_GONE)
+                return
+            missed = found
+        self.resume, self._subscription_changes = None, {}
+        self._go_on_from(resume.answered)
+        self.circuit.has_written = True  # Until the next round: no frame may say otherwise of the unanswered one.
+        fill(missed)
+
+    # --- output ---
+
+    def flush(self) -> None:
+        """Send the output as one frame, unless a reply is pending."""
+        connection, circuit = self._connection, self.circuit
+        if not circuit.is_live or self.resume is not None:
+            connection.take_output()
+        elif (is_blocked := connection.is_blocked) or not connection.slots:
+            answered = self._position - is_blocked
+            circuit.positions.clear()
+            if circuit.unreplayed and min(circuit.unreplayed) < answered:
+                self.close("this leader has refused a write that an earlier one has run")
+            elif connection.closing:
+                self.close("" if connection.last_command == "quit" else ENDED, *connection.take_output())
+            else:
+                connection.send_frame(frame(self._header(answered, is_blocked), *connection.take_output()))
+
+    def _header(self, answered: int, is_blocked: bool) -> Replies:
+        circuit, cursor = self.circuit, max(self._cursor, self._connection.delivered_version)
+        header = Replies(answered, cursor, circuit.needs_acknowledgement, is_blocked and not circuit.has_written)
+        header.has_horizons = self._circuits.has_horizons
+        if (state := self._connection.portable_state()) != self._reported_state:
+            self._reported_state, header.state = state, msgspec.msgpack.encode(state)
+        if self._subscription_changes:
+            header.subscriptions, self._subscription_changes = self._subscription_changes, {}
+        header.retry_as, self.retry_as = self.retry_as if is_blocked else None, None
+        return header
+
+    # --- the end ---
+
+    def close(self, reason: str, *replies: bytes) -> None:
+        """End the circuit after these replies. The reason is empty if the client has asked for it."""
+        if self.circuit.is_live:
+            self.circuit.close(self.round.first, may_resume=self.circuit.has_written)
+            self._connection.send_last_frame(frame(Closed(reason), *replies), has_replies=bool(replies))
+
+    def connection_lost(self) -> None:
+        """The circuit may come back on another link."""
+        self.circuit.cut()
+        self.circuit.positions.clear()
+
+
+def _subscription(name: bytes, is_pattern: bool) -> bytes:
+    return request(b"PSUBSCRIBE" if is_pattern else b"SUBSCRIBE", name)

@@ -1,0 +1,197 @@
+"""The leader's end of a link. The proxy's own circuit talks to a node in this process, and the test loses frames."""
+
+from contextlib import ExitStack, closing
+
+import pytest
+
+from retinue.core.names import RECORDS_PREFIX
+from retinue.node.writes import circuits, messages
+from retinue.proxy.circuit import Circuit
+from retinue.resp.protocol import frames
+from tests.proxy.serving import ask
+from tests.resp.serving import Raw, encoded
+from tests.serving import Nodes
+from tests.waiting import wait_until
+
+ID = b"circuit-of-a-test"
+VALUE = "v" * 2000
+
+
+class Leader(ExitStack):
+    """A leader without followers, on a clock that the test advances."""
+
+    def __init__(self, host, folder):
+        super().__init__()
+        self.host, self.nodes = host, Nodes(host, folder, followers=(), write_quorum=0)
+        self.callback(self.nodes.stop)
+        self.start()
+
+    @property
+    def node(self):
+        return self.nodes.node(0)
+
+    def start(self, **settings):
+        self.nodes.start(0, **settings)
+        self.nodes.wait_for(0)
+
+    def restart(self, **settings):
+        self.nodes.stop()
+        self.start(**settings)
+
+    def connect(self):
+        return self.enter_context(closing(Raw(self.nodes[0].resp.port)))
+
+    def stored(self, prefix):
+        return self.node.replica.log.rows.internal_rows(prefix)
+
+    def pass_time_until(self, condition, step_ms):
+        wait_until(lambda: self.host.pass_time(step_ms / 1000) or condition())
+
+
+class Client:
+    """The ports of a circuit."""
+
+    cursor = now_ms = 0
+
+    def __init__(self, leader, id_=ID):
+        self.leader, self.circuit = leader, Circuit(id_, self)
+        self.output, self.reason = b"", None
+        self.connect()
+
+    def opening(self):
+        return self.circuit.opening(self.leader.node.cluster.cluster_id, self.leader.node.cluster.epoch)
+
+    def connect(self):
+        """Open a link, and return what the client has got once all its requests have replies."""
+        self.link = self.leader.connect()
+        self.link.send(self.opening())
+        assert self.link.line() == b"+OK"
+        self.circuit.opened()
+        return self.receive()
+
+    def ask(self, text):
+        self.send(text)
+        return self.receive()
+
+    def send(self, text):
+        for words in (each.encode().split() for each in text.split(";")):
+            self.circuit.waiting.add(words, encoded(*words), self.cursor)
+        self.circuit.advance()
+
+    def receive(self):
+        while self.reason is None and (self.circuit.has_requests or not self.circuit.is_ready):
+            data = self.link.read(1)
+            assert data, "the link was cut"
+            self.circuit.receive(data)
+        output, self.output = self.output, b""
+        return " ".join(output.decode().split())
+
+    def lose_replies(self, text):
+        """Run these commands, and lose the frame with their replies."""
+        self.send(text)
+        reader = frames.FrameReader(frames.TO_PROXY)
+        while not any(isinstance(header, frames.Replies) for header, _, _ in reader.feed(self.link.read(1))):
+            pass
+
+    def lose_link(self):
+        self.link.close()
+        self.circuit.lose_link()
+        wait_until(lambda: RECORDS_PREFIX + self.circuit.id.decode() not in self.leader.node.circuits.attached)
+
+    def send_to_leader(self, data):
+        self.link.send(data)
+
+    def send_to_client(self, *chunks):
+        self.output += b"".join(chunks)
+
+    def close(self, reason):
+        self.reason = reason
+
+
+@pytest.fixture
+def leader(fast_forward, tmp_path):
+    with Leader(fast_forward, tmp_path) as running:
+        yield running
+
+
+@pytest.fixture
+def client(leader):
+    client = Client(leader)
+    assert client.ask("SET n 0") == "+OK"
+    return client
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_lost_reply_comes_from_the_record(leader, client, is_restarted):
+    client.lose_replies(f"INCR n; SET large {VALUE}")
+    client.lose_link()
+    if is_restarted:
+        leader.restart()
+    assert client.connect() == ":1 +OK"
+    assert client.ask("GET n") == "$1 1"
+
+
+def test_a_write_that_has_run_does_not_get_the_refusal_of_the_next_leader(leader, client):
+    client.lose_replies(f"SET large {VALUE}")
+    client.lose_link()
+    leader.restart(value_limit_bytes=1000)
+    assert client.connect() == ""
+    assert "refused a write that an earlier one has run" in client.reason
+
+
+def test_an_open_transaction_that_the_next_leader_refuses_closes_the_circuit(leader, client):
+    assert client.ask(f"MULTI; SET large {VALUE * 1000}") == "+OK +QUEUED"
+    client.lose_link()
+    leader.restart(value_limit_bytes=1000, entry_limit_bytes=1 << 20)
+    client.connect()
+    assert "refused its subscriptions or its open transaction" in client.reason
+
+
+def test_a_write_whose_record_is_deleted_does_not_run_again(leader, client):
+    client.lose_replies("INCR n")
+    client.lose_link()
+    leader.pass_time_until(lambda: not leader.stored(RECORDS_PREFIX), circuits.KEEP_MS)
+    assert client.connect() == ""
+    assert "may have been deleted" in client.reason
+    assert ask(leader.connect(), "GET n") == "$1 1"
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_subscriber_gets_the_messages_that_it_has_missed_or_is_closed(leader, client, is_late):
+    assert client.ask("SUBSCRIBE news").endswith(":1")
+    client.lose_link()
+    assert ask(leader.connect(), "PUBLISH news hello") == ":0"
+    if is_late:
+        leader.pass_time_until(lambda: not leader.stored(messages.MESSAGES_PREFIX), messages.KEEP_MS)
+    assert client.connect().endswith("hello") != is_late
+    assert client.reason == ("it may have missed messages that are not kept" if is_late else None)
+
+
+def test_a_write_does_not_run_again_if_the_proxy_never_learns_that_the_node_has_closed_its_circuit(leader, client):
+    client_id = client.ask("CLIENT ID")[1:]
+    client.lose_replies("INCR n")
+    assert ask(leader.connect(), f"CLIENT KILL ID {client_id}") == ":1"
+    client.lose_link()
+    other = Client(leader, b"circuit-that-leaves")
+    assert other.ask("SET other 1") == "+OK"
+    other.circuit.leave()
+    leader.pass_time_until(lambda: not leader.stored(RECORDS_PREFIX + "circuit-that-leaves"), circuits.CLEANUP_MS)
+    assert client.connect() == ":1"
+
+
+def test_a_link_that_arrives_after_its_successor_runs_nothing(leader, client):
+    late, opening = leader.connect(), client.opening()
+    client.lose_link()
+    client.connect()
+    late.send(opening)
+    assert late.line() == b"+OK"
+    late.send(frames.frame(frames.Round(client.circuit.answered), encoded("INCR", "n")))
+    assert late.rest() == b""
+    assert client.ask("GET n") == "$1 0"
+
+
+def test_a_link_that_was_meant_for_an_earlier_leadership_is_refused(leader, client):
+    opening = client.opening()
+    leader.restart()
+    (late := leader.connect()).send(opening)
+    assert late.line() == b"-TRYAGAIN this node leads in another epoch"
