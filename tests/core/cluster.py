@@ -26,7 +26,6 @@ from retinue.core.events import (
     Outcome,
     PromoteRequested,
     Proposed,
-    RangeCut,
     ReadResult,
     Reason,
     Received,
@@ -245,11 +244,10 @@ class Cluster:
             for to in effect.to:
                 self.send(name, to, effect.message)
         elif isinstance(effect, SendRange):
-            message = self.disks[name].range_response(effect, self.range_bytes)
-            self.send(name, effect.to, message)
-            reached = effect.after + len(message.entries)
-            if effect.after < reached < effect.upto and isinstance(message, Append):
-                self.step(name, RangeCut(effect.to, reached))
+            entries = self.disks[name].read_range(effect.after, effect.upto, self.range_bytes)
+            self.send(name, effect.to, effect.message_with(entries))
+            if entries and (cut := effect.cut_after(entries)):
+                self.step(name, cut)
         elif isinstance(effect, SendSnapshot):
             self.send(name, effect.to, msgspec.structs.replace(effect.head, slices=[effect.state]))
             if self.links_are_fast:

@@ -21,6 +21,7 @@ from retinue.core.entries import (
 )
 from retinue.core.messages import (
     Append,
+    Fetched,
     LongStep,
     Message,
     Snapshot,
@@ -490,6 +491,17 @@ class SendRange(msgspec.Struct, frozen=True):
     after: int
     upto: int
     fetched: bool = False
+
+    def message_with(self, entries: list[Entry]) -> Append | Fetched:
+        """The message for the entries that the driver has read."""
+        if self.fetched:
+            return Fetched(self.epoch, self.after, entries)
+        return Append(self.epoch, self.start, self.commit, entries)
+
+    def cut_after(self, entries: list[Entry]) -> RangeCut | None:
+        """The event that the driver owes the core once it has sent these entries."""
+        reached = self.after + len(entries)
+        return None if self.fetched or reached >= self.upto else RangeCut(self.to, reached)
 
 
 class SendSnapshot(msgspec.Struct, frozen=True):

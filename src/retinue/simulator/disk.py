@@ -11,8 +11,7 @@ import copy
 import msgspec
 
 from retinue.core.entries import Image, Slice
-from retinue.core.events import Install, SaveSlice, SendRange
-from retinue.core.messages import Append, Fetched
+from retinue.core.events import Install, SaveSlice
 from retinue.storage.memory import MemoryStore
 
 
@@ -55,10 +54,3 @@ class SimulatedDisk(MemoryStore):
     def notice_loss(self, node_id: str) -> None:
         """Record that durable commits are lost. The node that starts on this disk detects that and takes a new id."""
         self.hard = self.hard.after_lost_commits(node_id)
-
-    def range_response(self, effect: SendRange, max_bytes: int) -> Append | Fetched:
-        """Build the message for `effect`: consecutive versions, up to `max_bytes` but at least one."""
-        found = self.read_range(effect.after, effect.upto, max_bytes)
-        if effect.fetched:
-            return Fetched(effect.epoch, effect.after, found)
-        return Append(effect.epoch, effect.start, effect.commit, found)

@@ -24,7 +24,6 @@ from retinue.core.events import (
     MetadataRequested,
     OpenLinks,
     Proposed,
-    RangeCut,
     Received,
     Renounced,
     Replicate,
@@ -396,14 +395,13 @@ class SimulatedNode:
                 network.reset_links(self.name)
 
     def _send_range(self, effect: SendRange) -> None:
-        message = self.disk.range_response(effect, self.cluster.setup.range_bytes)
-        if not isinstance(message, Append):
+        entries = self.disk.read_range(effect.after, effect.upto, self.cluster.setup.range_bytes)
+        if isinstance(message := effect.message_with(entries), Append):
+            self.cluster.network.send_range(self.name, effect.to, message)
+        else:
             self.cluster.network.send(self.name, effect.to, message)
-            return
-        self.cluster.network.send_range(self.name, effect.to, message)
-        reached = effect.after + len(message.entries)
-        if reached < effect.upto:
-            self.deliver(RangeCut(effect.to, reached))
+        if cut := effect.cut_after(entries):
+            self.deliver(cut)
 
     def _end_snapshot(self, incarnation: int, effect: SendSnapshot) -> None:
         """Send the last chunk of a snapshot, unless the stream is aborted. The state is read only now."""

@@ -41,7 +41,6 @@ from retinue.core.events import (
     OpenLinks,
     Paced,
     Proposed,
-    RangeCut,
     ReadResult,
     Reason,
     Received,
@@ -57,7 +56,7 @@ from retinue.core.events import (
     Tick,
     Write,
 )
-from retinue.core.messages import Ack, Append, Fetched, Heartbeat
+from retinue.core.messages import Ack, Append, Heartbeat
 from retinue.core.replica import Limits, Replica
 from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
 from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError, StoreDamaged
@@ -531,13 +530,12 @@ class Driver:
         except StorageError as error:
             self.fail(error)
             return
-        if effect.fetched:
-            self.peers.send(effect.to, Fetched(effect.epoch, effect.after, entries))
-            return
-        self.peers.send_range(effect.to, Append(effect.epoch, effect.start, effect.commit, entries), self.drawn)
-        reached = effect.after + len(entries)
-        if reached < effect.upto:
-            self.post(RangeCut(effect.to, reached))
+        if isinstance(message := effect.message_with(entries), Append):
+            self.peers.send_range(effect.to, message, self.drawn)
+        else:
+            self.peers.send(effect.to, message)
+        if cut := effect.cut_after(entries):
+            self.post(cut)
 
     # --- timers ---
 
