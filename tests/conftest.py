@@ -1,4 +1,4 @@
-"""Shared fixtures: nodes and a certificate. Long tests and Docker tests run only on request."""
+"""Shared fixtures: nodes and a certificate. Slow tests, campaigns and Docker tests run only on request."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from tests.clusters import machines, nodes, retinue_cluster, retinue_node, start
 from tests.fast_forward import FastForwardHost
 from tests.forking.spawning import ForkServers, can_fork
 from tests.inherited import UMASK, reset_environment, reset_signals
+from tests.selection import IS_LONG, SKIP_REASONS, Share, select
 from tests.serving import Host, Served, StartLeader, lone_leader
 
 reset_environment()
@@ -32,29 +33,27 @@ gc.set_threshold(50_000, 50, 50)  # halves the time of collecting the tests, whi
 atexit.register(gc.freeze)  # spares each worker a last collection of all its objects
 
 # Property tests have no time limits, and draw the same examples in every run; long runs draw new ones.
-hypothesis.settings.register_profile(
-    "retinue", hypothesis.settings.get_profile("ci"), derandomize=not os.environ.get("RETINUE_LONG")
-)
+hypothesis.settings.register_profile("retinue", hypothesis.settings.get_profile("ci"), derandomize=not IS_LONG)
 hypothesis.settings.load_profile("retinue")
 
-SKIPS_IN_CI = ("takes minutes", "only root may mount", "this kernel", "in the history of this checkout")
+SKIPS_IN_CI = (*SKIP_REASONS.values(), "only root may mount", "this kernel", "in the history of this checkout")
 
 collect_ignore = [] if os.environ.get("RETINUE_CONTAINERS") else ["containers"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--url", help="a node of a running cluster, which tests/test_integration.py then tests")
+    parser.addoption(
+        "--share",
+        type=Share.parse,
+        metavar="K/N",
+        help="run only the K-th of N parts of the slow tests; with --long, of the slow tests and the campaigns",
+    )
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     gc.freeze()
-    if os.environ.get("RETINUE_LONG"):
-        return
-    skipped = pytest.mark.skip(reason="takes minutes: ./run.sh test --long")
-    for item in items:
-        case = item.callspec.id if hasattr(item, "callspec") else None
-        if any(case not in marker.kwargs.get("unless", ()) for marker in item.iter_markers("long")):
-            item.add_marker(skipped)
+    select(config, items)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -93,8 +92,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _fork_servers() -> Iterator[None]:
-    if not can_fork() or os.environ.get("RETINUE_LONG"):
+def _fork_servers(pytestconfig: pytest.Config) -> Iterator[None]:
+    if not can_fork() or IS_LONG or pytestconfig.getoption("share"):
         yield
         return
     with closing(ForkServers()) as servers, mock.patch("os.posix_spawn", servers.posix_spawn):

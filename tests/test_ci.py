@@ -1,10 +1,13 @@
-"""In continuous integration, a missing program fails its tests instead of skipping them."""
+"""Which tests a run has, and which of them may be skipped in continuous integration."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.selection import SKIP_REASONS
 
 ROOT = Path(__file__).parents[1]
 
@@ -17,18 +20,47 @@ def test_tool():
 @pytest.mark.skipif(True, reason="needs a C compiler")
 def test_compiler(): ...
 
-@pytest.mark.skip(reason="takes minutes: ./run.sh test --long")
+@pytest.mark.long
+def test_campaign(): ...
+"""
+
+KINDS = """
+import pytest
+
+@pytest.mark.slow(unless=["0"])
+@pytest.mark.parametrize("number", range(12))
+def test_slow(number): ...
+
+@pytest.mark.long
 def test_campaign(): ...
 """
 
 
+def run_pytest(folder, tests, *options, **variables):
+    (folder / "test_some.py").write_text(tests)
+    environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"} | variables
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", "-W", "ignore", *options]
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+
+
 @pytest.mark.parametrize(("ci", "outcome"), [("true", "1 failed, 1 skipped, 1 error"), ("", "3 skipped")])
 def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, outcome):
-    (tmp_path / "test_some.py").write_text(TESTS)
-    environment = {"CI": ci, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest"]
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    done = run_pytest(tmp_path, TESTS, CI=ci)
     assert outcome in done.stdout.splitlines()[-1]
     assert bool(done.returncode) == bool(ci)
-    assert "    1  takes minutes: ./run.sh test --long\n" in done.stdout
+    assert f"    1  {SKIP_REASONS['long']}\n" in done.stdout
     assert ("    1  needs a C compiler\n" in done.stdout) != bool(ci)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_long", [False, True])
+def test_the_shares_have_each_test_once_that_a_default_run_skips(tmp_path, is_long):
+    shares = [
+        run_pytest(tmp_path, KINDS, "--share", share, "-rA", RETINUE_LONG="1" * is_long).stdout
+        for share in ("1/2", "2/2")
+    ]
+    first, second = (re.findall(r"PASSED test_some.py::(.*)", output) for output in shares)
+    wanted = [f"test_slow[{number}]" for number in range(1, 12)] + ["test_campaign"] * is_long
+    assert first
+    assert second
+    assert sorted(first + second) == sorted(wanted)

@@ -1,8 +1,8 @@
 """A faster `os.posix_spawn` for the tests on Linux, because most of the CPU time of a short-lived node is its imports.
 
 A program of retinue is forked from a server that has done the imports. It is still a process of its own, and a child
-of the tests. Whatever a subprocess starts, and every program in a run with --long, begins in a new interpreter.
-Only those starts can show a fault in the order of imports, or in the teardown of the interpreter.
+of the tests. Whatever a subprocess starts, and every program in a run with --long or --share, begins in a new
+interpreter. Only those starts can show a fault in the order of imports, or in the teardown of the interpreter.
 """
 
 import ctypes

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
 
 import msgspec
@@ -28,10 +27,7 @@ from retinue.simulator.faults import (
 from retinue.simulator.member_faults import draw_members
 from retinue.simulator.mutants import MUTANTS
 from retinue.simulator.simulation import Simulation
-
-LONG = os.environ.get("RETINUE_LONG") == "1"
-SEEDS = 20_000 if LONG else 20
-CHUNK = 200 if LONG else 20
+from tests.selection import campaign_seeds
 
 MUTANT_SEEDS = 400
 """Seeds within which a mutant must be caught."""
@@ -144,38 +140,38 @@ SCRIPTED = {"reads-stale-patches", "fence-commits-nothing"}
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_no_seed_violates_an_invariant(first: int) -> None:
+@pytest.mark.parametrize("seeds", [range(20), *campaign_seeds(20, 20_000, 200)], ids=str)
+def test_no_seed_violates_an_invariant(seeds: range) -> None:
     undecided = 0
-    for seed in range(first, first + CHUNK):
+    for seed in seeds:
         report = Simulation(seed).run()
         undecided += report.undecided
         assert not report.violations, f"./run.sh retinue simulate --seed {seed} --trace: {report.violations[:3]}"
         assert report.operations, f"seed {seed}: nothing happened"
-    assert undecided <= CHUNK // 20
+    assert undecided <= max(len(seeds) // 20, 1)
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
-def test_no_seed_with_member_changes_violates_an_invariant(first: int) -> None:
-    for seed in range(first, first + CHUNK):
+@pytest.mark.parametrize("seeds", [range(20), *campaign_seeds(20, 20_000, 200)], ids=str)
+def test_no_seed_with_member_changes_violates_an_invariant(seeds: range) -> None:
+    for seed in seeds:
         report = Simulation(seed, plan=plan_of(seed, draw_members)).run()
         assert not report.violations, f"./run.sh retinue simulate --members --seed {seed} --trace: {report.violations}"
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(0, SEEDS // 10, CHUNK))
-def test_no_seed_with_a_disk_that_is_set_back_violates_an_invariant(first: int) -> None:
-    for seed in range(first, first + CHUNK // 2):
+@pytest.mark.parametrize("seeds", [range(10), *campaign_seeds(10, 1_000, 100)], ids=str)
+def test_no_seed_with_a_disk_that_is_set_back_violates_an_invariant(seeds: range) -> None:
+    for seed in seeds:
         report = Simulation(seed, plan=draw_rolled_back(random.Random(f"plan {seed}"))).run()
         assert not report.violations, f"seed {seed}: {report.violations}"
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(0, SEEDS // 10, CHUNK))
-def test_no_seed_with_busy_collections_violates_an_invariant(first: int) -> None:
+@pytest.mark.parametrize("seeds", [range(5), *campaign_seeds(5, 500, 50)], ids=str)
+def test_no_seed_with_busy_collections_violates_an_invariant(seeds: range) -> None:
     delivered = 0
-    for seed in range(first, first + CHUNK // 4):
+    for seed in seeds:
         simulation = Simulation(seed, plan=plan_of(seed, draw_collections))
         assert not simulation.run().violations, f"./run.sh retinue simulate --collections --seed {seed} --trace"
         delivered += sum(run.is_blocking and run.result is not None for run in simulation.collections.runs.values())
@@ -183,10 +179,10 @@ def test_no_seed_with_busy_collections_violates_an_invariant(first: int) -> None
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(0, SEEDS // 10, CHUNK))
-def test_no_seed_with_circuits_violates_an_invariant(first: int) -> None:
+@pytest.mark.parametrize("seeds", [range(5), *campaign_seeds(5, 2_000, 50)], ids=str)
+def test_no_seed_with_circuits_violates_an_invariant(seeds: range) -> None:
     replies = resumptions = 0
-    for seed in range(first, first + CHUNK // 4):
+    for seed in seeds:
         simulation = Simulation(seed, plan=plan_of(seed, draw_circuits))
         assert not simulation.run().violations, f"./run.sh retinue simulate --circuits --seed {seed} --trace"
         replies += simulation.circuits.replies
@@ -288,7 +284,7 @@ def test_the_command_prints_how_to_replay_a_failure(capsys: pytest.CaptureFixtur
         (["--seed", "3"], 1),
         (["--seed", "3", "--seeds", "2"], 2),
         (["--seeds", "3"], 3),
-        (["--seeds", "16", "--seed", str(SEEDS), "--jobs", "2"], 16),
+        (["--seeds", "16", "--seed", "20", "--jobs", "2"], 16),
     ],
 )
 def test_the_command_runs_the_requested_number_of_seeds(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import sqlite3
 import tempfile
@@ -21,6 +20,7 @@ from retinue.simulator.disk import SimulatedDisk
 from retinue.storage.memory import AnyStore, MemoryStore
 from retinue.storage.store import Store
 from retinue.storage.tables import OLD_SLICES
+from tests.selection import IS_LONG
 from tests.storage.samples import batch, numbers, parts, put, state
 
 
@@ -231,7 +231,7 @@ class AgainstASimulatedDisk(RuleBasedStateMachine):
 
 TestAgainstASimulatedDisk = AgainstASimulatedDisk.TestCase
 TestAgainstASimulatedDisk.settings = settings(
-    max_examples=40 if os.environ.get("RETINUE_LONG") else 15,
+    max_examples=40 if IS_LONG else 15,
     stateful_step_count=20,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],

@@ -1,0 +1,29 @@
+name: Campaigns and slow tests
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  share:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        share: [1, 2, 3, 4, 5, 6, 7, 8]
+    container: # as in ci.yml
+      image: python:3.11-bookworm
+      options: --init --privileged --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --system --add safe.directory '*'
+      - run: apt-get -qq update && apt-get -qq install --no-install-recommends debootstrap systemd-container
+      - run: .ci/run --long --share ${{ matrix.share }}/8 -n 2 --durations=20
