@@ -48,7 +48,7 @@ usage() {
   test [--long] [--containers]
                             linters, type check and tests; --long adds the slow tests and the campaigns (hours), and
                             --containers the Compose tests
-  test --share K/N          only the K-th of N parts of the slow tests; with --long, of the campaigns too
+  test --share K/N          only the K-th of N parts of the slow tests; with --long, of all tests
   test --quick              the linter and the tests of the protocol, the store and the main requests, within a minute
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
   test tests/test_integration.py [--url URL]

@@ -47,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--share",
         type=Share.parse,
         metavar="K/N",
-        help="run only the K-th of N parts of the slow tests; with --long, of the slow tests and the campaigns",
+        help="run only the K-th of N parts of the slow tests; with --long, of all tests",
     )
 
 

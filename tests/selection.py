@@ -16,7 +16,7 @@ SKIP_REASONS = {
 
 
 class Share(NamedTuple):
-    """One of `count` parts of the tests that a default run skips. A test's id decides its part."""
+    """One of `count` parts of the slow tests, or with `--long` of all tests. A test's id decides its part."""
 
     number: int
     count: int
@@ -29,8 +29,8 @@ class Share(NamedTuple):
         return cls(int(number), int(count))
 
     def has(self, item):
-        kinds = ("slow", "long") if IS_LONG else ("slow",)
-        return kind_of(item) in kinds and zlib.crc32(item.nodeid.encode()) % self.count == self.number - 1
+        is_wanted = IS_LONG or kind_of(item) == "slow"
+        return is_wanted and zlib.crc32(item.nodeid.encode()) % self.count == self.number - 1
 
 
 def kind_of(item):

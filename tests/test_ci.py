@@ -54,13 +54,13 @@ def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, outcome):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_long", [False, True])
-def test_the_shares_have_each_test_once_that_a_default_run_skips(tmp_path, is_long):
+def test_each_test_is_in_one_share(tmp_path, is_long):
     shares = [
         run_pytest(tmp_path, KINDS, "--share", share, "-rA", RETINUE_LONG="1" * is_long).stdout
         for share in ("1/2", "2/2")
     ]
     first, second = (re.findall(r"PASSED test_some.py::(.*)", output) for output in shares)
-    wanted = [f"test_slow[{number}]" for number in range(1, 12)] + ["test_campaign"] * is_long
+    wanted = [f"test_slow[{number}]" for number in range(1, 12)] + ["test_slow[0]", "test_campaign"] * is_long
     assert first
     assert second
     assert sorted(first + second) == sorted(wanted)

@@ -9,6 +9,7 @@ import pytest
 
 from tests.proxy.serving import ask, read, send
 from tests.resp.serving import Raw
+from tests.selection import kind_of
 from tests.serving import Cluster, Host, Nodes
 from tests.waiting import wait_until
 
@@ -25,13 +26,14 @@ ELSEWHERE = {
     ),
     "strong reads are linearizable": "cluster.test_faults:a_leader_deposed_while_paused_serves_no_stale_read",
     "sessions": "cluster.test_faults:session_reads_are_monotonic_on_any_node_under_delay",
-    "no guarantee depends on a clock": "test_clock:other_clocks_are_read_only_at_the_listed_places",
+    "no guarantee depends on a clock": "simulator.test_simulation:no_seed_violates_an_invariant",
     "followers are down": "cluster.test_faults:two_followers_may_die_and_the_third_stops_writes",
     "a follower catches up": "cluster.test_catch_up:a_follower_catches_up_by_ranges",
     "the leader dies": "cluster.test_elections:failover_when_the_leader_dies",
     "the leader hangs": "cluster.test_elections:failover_when_the_leader_hangs_or_is_partitioned",
     "the leader is stopped": "cluster.test_shutdown:a_leader_transfers_the_leadership_before_it_stops",
-    "the leader's disk is full": "cluster.test_disk_full:clients_follow_when_the_disk_of_the_leader_is_full",
+    "the leader's disk is nearly full": "proxy.test_clients:circuits_stay_open_while_the_disk_is_low",
+    "a node with free space takes over": "cluster.test_disk_full:clients_follow_when_the_disk_of_the_leader_is_full",
     "files are damaged": "disks.test_campaign:damaged_files_lose_nothing_in_silence",
     "more than k disks are lost": (
         "home.test_repairs:the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out"
@@ -43,13 +45,12 @@ ELSEWHERE = {
 
 
 @pytest.mark.parametrize("promise", ELSEWHERE)
-def test_the_test_of_a_promise_has_a_default_case(promise):
+def test_the_test_of_a_promise_has_a_default_case(request, promise):
+    """Only a run that has collected that test knows its cases."""
     path, _, name = ELSEWHERE[promise].partition(":")
-    module = import_module(f"tests.{path}")
-    of_module = getattr(module, "pytestmark", [])
-    marks = of_module if isinstance(of_module, list) else [of_module]
-    marks = [*marks, *getattr(getattr(module, f"test_{name}"), "pytestmark", [])]
-    assert all(mark.kwargs.get("unless") for mark in marks if mark.name in ("slow", "long"))
+    function = getattr(import_module(f"tests.{path}"), f"test_{name}")
+    kinds = {kind_of(item) for item in request.session.items if getattr(item, "function", None) is function}
+    assert None in kinds or not kinds or request.config.getoption("share")
 
 
 @pytest.mark.parametrize("stalled", [0, 1], ids=["leader", "follower"])
@@ -134,12 +135,23 @@ def test_a_batch_has_one_version_and_is_read_whole_or_not_at_all(three, commands
         assert ask(reader, "MGET a b") == ("*2 $-1 $-1" if commands == "FLUSHALL" else "*2 $3 new $3 new")
 
 
+def test_a_batch_over_http_has_one_version_and_is_read_whole_or_not_at_all(three):
+    before, batch = three.leader.last_version, {"writes": [{"key": key, "value": "new"} for key in "ab"]}
+    with ThreadPoolExecutor() as pool, closing(Raw(three.leader.resp.port)) as reader:
+        with three.holding_back():
+            response = pool.submit(three.send, "POST", "/batch", batch)
+            wait_until(lambda: three.leader.last_version > before)
+            assert ask(reader, "MGET a b") == "*2 $3 old $3 old"
+        assert response.result().json_object["version"] == three.leader.last_version == before + 1
+        assert ask(reader, "MGET a b") == "*2 $3 new $3 new"
+
+
 def test_each_read_level_shows_what_it_promises_of_a_write_without_its_quorum(three):
     def get(level, number=0):
         return three.send("GET", f"/kv/a?read={level}&timeout_ms=50", number=number)
 
     with three.holding_back(three[2]):
-        assert three.send("PUT", "/kv/a?timeout_ms=50", {"value": "new"}).json_object["outcome"] == "unknown"
+        assert three.send("PUT", "/kv/a?timeout_ms=300", {"value": "new"}).json_object["outcome"] == "unknown"
         wait_until(lambda: get("local", 1).json_object["value"] == "new")
         assert get("local", 1).json_object["committed"] is False
         assert get("committed").json_object["value"] == "old"

@@ -1,4 +1,4 @@
-name: Campaigns and slow tests
+name: All tests, with the campaigns
 
 on:
   schedule:

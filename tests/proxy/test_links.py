@@ -1,11 +1,12 @@
 """The leader's end of a link. The proxy's own circuit talks to a node in this process, and the test loses frames."""
 
 from contextlib import ExitStack, closing
+from unittest import mock
 
 import pytest
 
 from retinue.core.names import RECORDS_PREFIX
-from retinue.node.writes import circuits, messages
+from retinue.node.writes import circuits, messages, pop_receipts
 from retinue.proxy.circuit import Circuit
 from retinue.resp.protocol import frames
 from tests.proxy.serving import ask
@@ -42,7 +43,10 @@ class Leader(ExitStack):
         return self.enter_context(closing(Raw(self.nodes[0].resp.port)))
 
     def stored(self, prefix):
-        return self.node.replica.log.rows.internal_rows(prefix)
+        async def find():
+            return self.node.replica.log.rows.internal_rows(prefix)
+
+        return self.host.run(find())
 
     def pass_time_until(self, condition, step_ms):
         wait_until(lambda: self.host.pass_time(step_ms / 1000) or condition())
@@ -167,16 +171,49 @@ def test_a_subscriber_gets_the_messages_that_it_has_missed_or_is_closed(leader, 
     assert client.reason == ("it may have missed messages that are not kept" if is_late else None)
 
 
-def test_a_write_does_not_run_again_if_the_proxy_never_learns_that_the_node_has_closed_its_circuit(leader, client):
-    client_id = client.ask("CLIENT ID")[1:]
-    client.lose_replies("INCR n")
-    assert ask(leader.connect(), f"CLIENT KILL ID {client_id}") == ":1"
+def kill_unnoticed(leader, client):
+    """The node closes the circuit, and the proxy sees only a broken link."""
+    assert ask(leader.connect(), f"CLIENT KILL ADDR {':'.join(map(str, client.link.socket.getsockname()))}") == ":1"
     client.lose_link()
+
+
+def wait_for_cleanup(leader):
     other = Client(leader, b"circuit-that-leaves")
     assert other.ask("SET other 1") == "+OK"
     other.circuit.leave()
     leader.pass_time_until(lambda: not leader.stored(RECORDS_PREFIX + "circuit-that-leaves"), circuits.CLEANUP_MS)
+
+
+def test_a_write_before_an_unnoticed_close_runs_once(leader, client):
+    client.lose_replies("INCR n")
+    kill_unnoticed(leader, client)
+    wait_for_cleanup(leader)
     assert client.connect() == ":1"
+
+
+def test_a_write_after_an_unnoticed_close_runs_once(leader, client):
+    wait_for_cleanup(leader)  # The next one is due only after the circuit is back.
+    assert client.ask("GET n") == "$1 0"
+    kill_unnoticed(leader, client)
+    client.connect()
+    client.lose_replies("INCR n")
+    client.lose_link()
+    wait_for_cleanup(leader)
+    assert client.connect() == ":1"
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_a_job_before_an_unnoticed_close_is_delivered_once(leader, client, comes_back):
+    producer = leader.connect()
+    assert ask(producer, "RPUSH jobs first") == ":1"
+    client.send("BLPOP jobs 0")
+    with mock.patch.object(client, "send_to_leader"):  # The acknowledgement is lost.
+        assert client.receive().endswith("first")
+    kill_unnoticed(leader, client)
+    if comes_back:
+        client.connect()
+    leader.pass_time_until(lambda: not leader.node.executor.pop_receipts.is_busy, pop_receipts.ORPHAN_MS)
+    assert ask(producer, "LLEN jobs") == (":0" if comes_back else ":1")
 
 
 def test_a_link_that_arrives_after_its_successor_runs_nothing(leader, client):

@@ -94,7 +94,7 @@ class RespServer:
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
         self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
-        """The last circuits that were closed while their proxy did not read. It learns that when it resumes them."""
+        """The last circuits that were closed while their proxy did not read. It learns that if it resumes them here."""
         self._keepalives = Keepalives(self.connections)
         self.port = settings.resp_port
         self.commands_per_s = 0.0

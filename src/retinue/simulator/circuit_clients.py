@@ -16,7 +16,6 @@ from retinue.core.events import Effect, Event, Started
 from retinue.core.replica import Replica
 from retinue.node.writes.executor import Executor
 from retinue.proxy.circuit import Circuit
-from retinue.resp.connections.leader_end import MESSAGES_ARE_GONE, RECORD_IS_GONE
 from retinue.resp.protocol.frames import request
 from retinue.simulator.circuit_links import DISK_FULL, MESSAGE, NULL, OK, SimulatedLink, Stream
 from retinue.simulator.cluster import SimulatedCluster
@@ -305,7 +304,7 @@ class _Client:
 
     def close(self, reason: str) -> None:
         self._time.note(self.name, f"is closed: {reason}")
-        if reason not in (RECORD_IS_GONE, MESSAGES_ARE_GONE) or not self._workload.plan.circuit_keep_ms:
+        if not self._workload.plan.circuit_keep_ms:
             self._proxy.fail("a failover is a pause", f"{self.name} is closed: {reason}")
             return
         self._workload.closures += 1

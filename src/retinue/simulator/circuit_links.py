@@ -25,8 +25,8 @@ from retinue.node.writes.commands import Flush, Writes
 from retinue.node.writes.messages import Published
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
-from retinue.resp.connections.leader_end import Fill, LeaderEnd, PortableState
-from retinue.resp.protocol.frames import Resume
+from retinue.resp.connections.leader_end import MESSAGES_ARE_GONE, RECORD_IS_GONE, Fill, LeaderEnd, PortableState
+from retinue.resp.protocol.frames import TO_PROXY, Closed, FrameReader, ToProxy
 from retinue.resp.pubsub import Subscriptions, Task
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.virtual_time import VirtualTime
@@ -300,11 +300,20 @@ class SimulatedLink:
 
     def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
         """Close after this frame. Only a circuit that needs something from behind a horizon may be closed."""
-        resume = self.end.resume
-        if resume is None or not any(_is_behind(resume, each) for each in (self._horizons_at_start, self._horizons())):
-            self._node.cluster.oracle.report("a failover is a pause", f"{self.end.circuit.id.decode()} is closed")
+        ((header, _, _),) = FrameReader(TO_PROXY).feed(data)
+        if not any(self._is_behind(header, each) for each in (self._horizons_at_start, self._horizons())):
+            self._node.cluster.oracle.report("a failover is a pause", f"{self.end.circuit.id.decode()} gets {header}")
         self._to_proxy(data)
         self.cut()
+
+    def _is_behind(self, header: ToProxy, horizons: Horizons | None) -> bool:
+        if (resume := self.end.resume) is None:
+            return False
+        if header == Closed(RECORD_IS_GONE) and resume.since is not None:
+            return horizons is None or horizons.records > resume.since
+        if header == Closed(MESSAGES_ARE_GONE) and self.subscriptions:
+            return horizons is None or horizons.messages > resume.cursor
+        return False
 
     def _horizons(self) -> Horizons | None:
         row = self._executor.replica.read_committed(HORIZONS_NAME)
@@ -327,9 +336,3 @@ class SimulatedLink:
 
 def _encoded(messages: Iterable[tuple[bytes, bytes | None]], channels: Container[bytes]) -> bytes:
     return b"".join(MESSAGE + (payload or b"") + END for channel, payload in messages if channel in channels)
-
-
-def _is_behind(resume: Resume, horizons: Horizons | None) -> bool:
-    if horizons is None:
-        return True
-    return horizons.messages > resume.cursor if resume.since is None else horizons.records > resume.since

@@ -6,11 +6,13 @@ from collections.abc import Callable, Sequence
 
 from retinue.core.entries import Content
 from retinue.core.events import Result
+from retinue.core.leader import Leadership
 from retinue.node.writes.batch import State
 from retinue.node.writes.circuits import Circuit, Circuits, Fence
-from retinue.node.writes.commands import Command, LaneOwner, Writes
+from retinue.node.writes.commands import Command, Lane, LaneOwner, Writes
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
+from retinue.node.writes.step import StepRunner
 from retinue.proxy.rounds import Kind, Rounds
 from retinue.resp.connections.leader_end import Fill, LeaderEnd
 from retinue.resp.protocol.frames import Resume
@@ -64,10 +66,14 @@ class _LaneGoesOn(Circuit):
 
 
 @mutant("nothing more of a link runs once it is cut", draw_circuits)
-class _CutLinksRun(LeaderEnd):
-    def connection_lost(self) -> None:
-        self.lane.circuit = None
-        super().connection_lost()
+class _CutLinksRun(StepRunner):
+    def _run_command(self, lane: Lane, state: State, leadership: Leadership, is_first: bool) -> Command | None:
+        if not isinstance(circuit := lane.circuit, Circuit) or circuit.is_live:
+            return super()._run_command(lane, state, leadership, is_first)
+        circuit._has_ended = False
+        command = super()._run_command(lane, state, leadership, is_first)
+        circuit._has_ended = True
+        return command
 
 
 @mutant("a link ends the older link of its circuit", draw_circuits)

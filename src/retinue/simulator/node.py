@@ -156,7 +156,6 @@ class SimulatedNode:
         self._requests = Requests(call_id_step=-1)
         host, limits = cluster.part(SimulatedHost)(self), StepLimits(_DEFAULT_SETTINGS)
         self.executor = cluster.part(Executor)(host, self.replica, self._requests, setup.write_timeout_ms, limits)
-        self.expiry = self.executor.expiry
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
         self.time.after(self.time.random.random() * setup.tick_ms, self._tick, self.incarnation)
 

@@ -216,18 +216,22 @@ class Circuit:
             self._circuits.detach(self, is_closed=False)
             self._link.cut()
 
-    def close(self, answered: int, *, may_resume: bool = False) -> None:
-        """End the circuit, whose client has the replies before this position.
+    def dismiss(self) -> None:
+        """End the circuit against its client's will. The proxy may miss that and resume it, so nothing is forgotten."""
+        if self.pop_receipt:
+            self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
+        self._has_ended = True
+        self._circuits.detach(self, is_closed=False)
 
-        A proxy that misses the end `may_resume` a round that has written. Then the record is kept, as after a cut.
-        """
+    def close(self, answered: int) -> None:
+        """End the circuit: its client has left, with the replies before this position."""
         if self.is_live:
             if self.pop_receipt and self.position < answered:
                 self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
             elif self.pop_receipt:
                 self._circuits.pop_receipts.give_back(self.pop_receipt)
             self._has_ended = True
-            self._circuits.detach(self, is_closed=not may_resume)
+            self._circuits.detach(self, is_closed=True)
 
 
 class _Rewrite:

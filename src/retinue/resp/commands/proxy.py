@@ -1,4 +1,4 @@
-"""The command with which `retinue proxy` begins a link. `resp/connections/circuits.py` has the rest."""
+"""The command with which `retinue proxy` begins a link. `resp/connections/leader_end.py` has the rest."""
 
 from __future__ import annotations
 

@@ -137,8 +137,8 @@ class LeaderEnd:
         self.retry_as: list[bytes] | None = None
         """What the proxy should send instead of the blocked request, if it has to send that again."""
         self._frames = frames.FrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
-        self._first_position = 0
-        """The position that the first request of the connection would have had in the current round."""
+        self._offset = 0
+        """The difference between a request's position and its number on this connection."""
         self._cursor = 0
         """The version of the last message that it has got."""
         self._reported_state = connection.portable_state()
@@ -149,10 +149,10 @@ class LeaderEnd:
     @property
     def _position(self) -> int:
         """That of the next request to start."""
-        return self._first_position + self._connection.started_requests
+        return self._offset + self._connection.started_requests
 
     def _go_on_from(self, position: int) -> None:
-        self._first_position = position - self._connection.started_requests
+        self._offset = position - self._connection.started_requests
 
     # --- input ---
 
@@ -286,7 +286,7 @@ class LeaderEnd:
             connection.take_output()
         elif (is_blocked := connection.is_blocked) or not connection.slots:
             answered = self._position - is_blocked
-            circuit.positions.clear()
+            circuit.positions.clear()  # Its commands have finished, and may hold large values.
             if circuit.unreplayed and min(circuit.unreplayed) < answered:
                 self.close("this leader has refused a write that an earlier one has run")
             elif connection.closing:
@@ -309,14 +309,18 @@ class LeaderEnd:
 
     def close(self, reason: str, *replies: bytes) -> None:
         """End the circuit after these replies. The reason is empty if the client has asked for it."""
-        if self.circuit.is_live:
-            self.circuit.close(self.round.first, may_resume=self.circuit.has_written)
-            self._connection.send_last_frame(frame(Closed(reason), *replies), has_replies=bool(replies))
+        if not self.circuit.is_live:
+            return
+        if reason:
+            self.circuit.dismiss()
+        else:
+            self.circuit.close(self.round.first)
+        self._connection.send_last_frame(frame(Closed(reason), *replies), has_replies=bool(replies))
 
     def connection_lost(self) -> None:
         """The circuit may come back on another link."""
         self.circuit.cut()
-        self.circuit.positions.clear()
+        self.circuit.positions.clear()  # Its commands refer to the connection, which makes a cycle.
 
 
 def _subscription(name: bytes, is_pattern: bool) -> bytes:
