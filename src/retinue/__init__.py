@@ -13,6 +13,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from retinue._moved import OldPathFinder
+from retinue._version import __version__
 
 if TYPE_CHECKING:
     from retinue import errors as errors
@@ -39,7 +40,6 @@ __all__ = [
     "__version__",
     "redis_access",
 ]
-__version__ = "0.16.0"
 
 _MODULES = {
     "AsyncClient": "client.asynchronous",

@@ -15,7 +15,7 @@ from tests.releases.recorded import HERE, RELEASES, unpack
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_version_is_above_that_of_every_recorded_release(release: str, tmp_path: Path) -> None:
     results = json.loads((unpack(release, "results", tmp_path) / "quorum" / "results.json").read_text())
-    assert Version(__version__) > Version(results["versions"]["retinue"]), "raise __version__ in retinue/__init__.py"
+    assert Version(__version__) > Version(results["versions"]["retinue"]), "raise __version__ in retinue/_version.py"
 
 
 def test_the_package_is_built_with_that_version() -> None:

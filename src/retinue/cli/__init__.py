@@ -14,7 +14,7 @@ import sys
 import traceback
 from collections.abc import Collection, Sequence
 
-from retinue import __version__
+from retinue._version import __version__
 from retinue.cli import (
     access,
     backup,

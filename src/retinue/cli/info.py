@@ -6,7 +6,7 @@ import argparse
 import os
 import platform
 
-from retinue import __version__
+from retinue._version import __version__
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand, warn_of_unknown_variables
 from retinue.errors import EXIT_DONE

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue import __version__
 from retinue import status as status_schemas
+from retinue._version import __version__
 from retinue.client.exchange import JSON_LINES
 from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
 from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from retinue import __version__, clock
+from retinue import clock
+from retinue._version import __version__
 from retinue.core.names import DATABASES
 from retinue.platforms import IS_MACOS
 from retinue.resp.protocol.replies import array, integer, leader_address, strings, text

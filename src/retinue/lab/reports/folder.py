@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 import psutil
 
-from retinue import __version__
+from retinue._version import __version__
 from retinue.errors import SettingsError
 from retinue.files import make_directory, replace_file
 from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings

@@ -8,7 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from retinue import __version__, clock
+from retinue import clock
+from retinue._version import __version__
 from retinue.core.quorum import promises_needed
 from retinue.core.standing import Verdict
 from retinue.core.takeover import Takeover
