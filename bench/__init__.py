@@ -1,1 +1,1 @@
-"""Manually run benchmarks: comparison with other systems (`peers.py`), delay accuracy, memory and scaling."""
+"""Benchmarks. The modules at this level are the commands, and `README.md` is their index."""

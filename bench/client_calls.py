@@ -21,7 +21,7 @@ if __name__ == "__main__":
     sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from bench.lockstep import dumped, start_callgrind
-from bench.workloads import VALUE
+from bench.workloads.commands import VALUE
 from retinue import Client, LocalCluster
 
 KEYS = [f"key:{number:012}" for number in range(200)]

@@ -21,9 +21,9 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-from bench.generator import Load
-from bench.generator import run as run_load
-from bench.harness import at_least, console, new_table, run_command
+from bench.harness.running import at_least, console, new_table, run_command
+from bench.load.generator import Load
+from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
 from bench.systems.retinue import Retinue
 from retinue import AsyncClient, Client

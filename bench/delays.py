@@ -32,9 +32,9 @@ if __name__ == "__main__":
 
 import uvloop
 
-from bench.harness import BENCH_DIR, at_least, console, new_table, optional_plot, run_command
-from bench.results import Case, Measured, Outcome, at_most
-from bench.rounds import Plan
+from bench.comparison.rounds import Plan
+from bench.harness.results import Case, Measured, Outcome, at_most
+from bench.harness.running import BENCH_DIR, at_least, console, new_table, optional_plot, run_command
 from bench.systems.contract import Tools
 from retinue.core.events import Outcome as WriteOutcome
 from retinue.errors import EXIT_DONE, ClusterError
@@ -181,7 +181,7 @@ def main(argv: Sequence[str]) -> int:
         results = measure(tools.data, CASES, arguments.seconds, pause_ms=arguments.pause_ms, synced=arguments.synced)
         _show(results)
         with optional_plot(arguments.plot):
-            from bench import plots
+            from bench.harness import plots
 
             plots.write(plots.delays(results), arguments.plot)
         return EXIT_DONE

@@ -21,11 +21,11 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-from bench.harness import at_least, console, new_table, run_command
-from bench.size import longest_pause, memory_bytes
+from bench.harness.probes import longest_pause, memory_bytes
+from bench.harness.running import at_least, console, new_table, run_command
 from bench.systems.contract import HOST, Tools
 from bench.systems.retinue import resp_port
-from bench.workloads import command
+from bench.workloads.commands import command
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError

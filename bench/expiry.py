@@ -18,8 +18,8 @@ from urllib.parse import urlsplit
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-from bench.harness import at_least
-from bench.workloads import VALUE, command
+from bench.harness.running import at_least
+from bench.workloads.commands import VALUE, command
 from retinue import LocalCluster
 
 PIPELINE = 1000

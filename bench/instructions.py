@@ -27,7 +27,7 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-from bench.harness import CHECKOUT, console, new_table
+from bench.harness.running import CHECKOUT, console, new_table
 from retinue.errors import EXIT_DONE, EXIT_FAILED
 
 WORKING_TREE = "this checkout"

@@ -22,10 +22,10 @@ if __name__ == "__main__":
 
 import msgspec
 
-from bench.harness import at_least, console, new_table, optional_plot, run_command
-from bench.jobs_faults import KINDS, Fault, schedule
-from bench.jobs_run import SYSTEMS, Run, measure_all
-from bench.jobs_tally import Tally
+from bench.harness.running import at_least, console, new_table, optional_plot, run_command
+from bench.queues.faults import KINDS, Fault, schedule
+from bench.queues.run import SYSTEMS, Run, measure_all
+from bench.queues.tally import Tally
 from retinue.errors import EXIT_DONE, EXIT_FAILED
 from retinue.lab.reports.folder import describe_host
 
@@ -89,9 +89,10 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
         _write(faults, runs, arguments.json)
     if arguments.plot:
         with optional_plot(arguments.plot):
-            from bench import jobs_plot, plots
+            from bench.harness import plots
+            from bench.queues import plot
 
-            plots.write(jobs_plot.outcomes(runs), arguments.plot)
+            plots.write(plot.outcomes(runs), arguments.plot)
     return EXIT_DONE if is_clean else EXIT_FAILED
 
 

@@ -17,10 +17,10 @@ if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
 from bench.elements import adding, started
-from bench.harness import at_least, console, new_table, run_command
-from bench.size import memory_bytes
+from bench.harness.probes import memory_bytes
+from bench.harness.running import at_least, console, new_table, run_command
 from bench.systems.contract import Tools
-from bench.workloads import command
+from bench.workloads.commands import command
 from retinue.errors import EXIT_DONE
 from retinue.settings import MIB
 

@@ -25,7 +25,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from bench.harness import at_least, console, new_table, run_command
+from bench.harness.running import at_least, console, new_table, run_command
 from bench.systems.contract import HOST, Tools
 from retinue import LocalCluster
 from retinue.cluster.ports import free_ports

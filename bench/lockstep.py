@@ -3,8 +3,7 @@
     python bench/lockstep.py [--sharded] [WORKLOAD ...]      # Python calls per operation, as JSON
 
 `bench/instructions.py` runs this under callgrind, also on other commits. So it uses only what all since a018815 have.
-Clients take turns in rounds: all send a request, then all read their reply. `bench/workloads.py` and
-`bench/workloads_jobs.py` have the rounds.
+Clients take turns in rounds: all send a request, then all read their reply. `bench/workloads/` has the rounds.
 """
 
 from __future__ import annotations
@@ -36,8 +35,8 @@ if __name__ == "__main__":
     sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import retinue
-from bench.workloads import COMMANDS, KEYS, SCRIPT, VALUE, Round, command, set_key
-from bench.workloads_jobs import JOBS
+from bench.workloads.commands import COMMANDS, KEYS, SCRIPT, VALUE, Round, command, set_key
+from bench.workloads.jobs import JOBS
 from retinue.cluster.ports import free_ports
 from retinue.core import entries
 from retinue.links.link import Link

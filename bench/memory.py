@@ -20,11 +20,11 @@ if __name__ == "__main__":
 
 import msgspec
 
-from bench.generator import Load
-from bench.generator import run as run_load
-from bench.harness import at_least, console, new_table, run_command
-from bench.results import Outcome, at_most
-from bench.rounds import Plan
+from bench.comparison.rounds import Plan
+from bench.harness.results import Outcome, at_most
+from bench.harness.running import at_least, console, new_table, run_command
+from bench.load.generator import Load
+from bench.load.generator import run as run_load
 from bench.systems.contract import Tools
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster

@@ -24,10 +24,10 @@ if __name__ == "__main__":
 import msgspec
 from msgspec.structs import replace
 
-from bench.generator import Load, LoadResult, paced_number
-from bench.generator import run as run_load
-from bench.harness import at_least, console, new_table, run_command
-from bench.results import MET, NOT_MET
+from bench.harness.results import MET, NOT_MET
+from bench.harness.running import at_least, console, new_table, run_command
+from bench.load.generator import Load, LoadResult, paced_number
+from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools, cpu_seconds
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports

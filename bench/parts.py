@@ -9,10 +9,11 @@ longer, because six processes share the CPU caches.
 
 from __future__ import annotations
 
+import argparse
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 if __name__ == "__main__":
@@ -21,7 +22,7 @@ if __name__ == "__main__":
 from rich import box
 from rich.table import Table
 
-from bench.harness import console
+from bench.harness.running import console
 from retinue.core.entries import Change, Entry, HardState, Image, merge_changes
 from retinue.core.events import Event, LinkUp, Proposed, Received, SaveEntries, Started, Write
 from retinue.core.messages import Ack, Append, Promise, Seal
@@ -104,8 +105,9 @@ PARTS: tuple[tuple[str, Callable[[int], float]], ...] = (
 )
 
 
-def main() -> None:
+def main(argv: Sequence[str] = ()) -> None:
     """Measure and print."""
+    argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args(argv)
     table = Table("µs a write", *(f"groups of {group}" for group in GROUPS), box=box.SIMPLE_HEAD)
     for name, measure in PARTS:
         best_s = [min(measure(group) for _ in range(ROUNDS)) for group in GROUPS]
@@ -114,4 +116,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(sys.argv[1:])

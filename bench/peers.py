@@ -26,10 +26,10 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 
 from bench import delays, memory, scaling
-from bench.goals import SYSTEMS, all_goals
-from bench.harness import at_least, console, new_table, optional_plot, run_command
-from bench.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
-from bench.rounds import Plan, count_measurements, run_goals
+from bench.comparison.goals import SYSTEMS, all_goals
+from bench.comparison.rounds import Plan, count_measurements, run_goals
+from bench.harness.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
+from bench.harness.running import at_least, console, new_table, optional_plot, run_command
 from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.lab.reports.folder import describe_host
@@ -59,7 +59,7 @@ def _run(arguments: argparse.Namespace, tools: Tools) -> int:
         arguments.markdown.write_text(as_markdown(outcomes), encoding="utf-8")
     if arguments.plot:
         with optional_plot(arguments.plot):
-            from bench import plots
+            from bench.harness import plots
 
             plots.write(plots.compared(outcomes), arguments.plot)
     return EXIT_DONE if all(outcome.verdict == MET for outcome in outcomes) else EXIT_FAILED

@@ -22,12 +22,12 @@ import msgspec
 from rich.console import Console
 from rich.progress import track
 
-from bench.generator import Load
-from bench.generator import run as run_load
-from bench.harness import BENCH_DIR, at_least, console, new_table, optional_plot, run_command
+from bench.comparison.rounds import Plan
+from bench.harness.results import Curve, Outcome, Point, at_most
+from bench.harness.running import BENCH_DIR, at_least, console, new_table, optional_plot, run_command
+from bench.load.generator import Load
+from bench.load.generator import run as run_load
 from bench.memory import fill
-from bench.results import Curve, Outcome, Point, at_most
-from bench.rounds import Plan
 from bench.systems.contract import Tools, cpu_seconds
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
@@ -157,7 +157,7 @@ def main(argv: Sequence[str]) -> int:
         curves = measure(tools, arguments.seconds, arguments.rounds, _sizes(arguments))
         _show(curves)
         with optional_plot(arguments.plot):
-            from bench import plots
+            from bench.harness import plots
 
             plots.write(plots.scaling(curves), arguments.plot)
         return EXIT_DONE

@@ -12,13 +12,11 @@ from __future__ import annotations
 import argparse
 import asyncio
 import shutil
-import socket
 import sys
-import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 
 if __name__ == "__main__":
@@ -26,9 +24,10 @@ if __name__ == "__main__":
 
 import msgspec
 
-from bench.generator import Load
-from bench.generator import run as run_load
-from bench.harness import at_least, console, new_table, run_command
+from bench.harness.probes import longest_pause, memory_bytes
+from bench.harness.running import at_least, console, new_table, run_command
+from bench.load.generator import Load
+from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
@@ -40,7 +39,6 @@ from retinue.lab.targets.redis import RedisConnection
 
 SIZES = (100_000, 1_000_000, 10_000_000)
 TIMEOUT_S = 1200.0
-PING_INTERVAL_S = 0.002
 
 
 class Measured(msgspec.Struct, kw_only=True):
@@ -131,35 +129,6 @@ class Redis(Servers, Subject):
     def pid(self, number: int) -> int:
         """The process of a server."""
         return self.processes[self.names[number]].pid
-
-
-def memory_bytes(pid: int, field: str = "VmRSS") -> int:
-    """The resident set of a process; with `VmHWM`, its peak."""
-    status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    return int(status[field].split()[0]) * 1024
-
-
-@contextmanager
-def longest_pause(port: int, pauses_ms: dict[str, float], phase: str) -> Iterator[None]:
-    """Record the longest wait for a `PING` during the block."""
-    done = threading.Event()
-    pauses_ms[phase] = 0.0
-
-    def ping(connection: socket.socket) -> None:
-        while not done.wait(PING_INTERVAL_S):
-            began_s = time.perf_counter()
-            connection.sendall(b"PING\r\n")
-            connection.recv(1024)
-            pauses_ms[phase] = max(pauses_ms[phase], (time.perf_counter() - began_s) * 1000)
-
-    with socket.create_connection((HOST, port)) as connection:
-        thread = threading.Thread(target=ping, args=[connection])
-        thread.start()
-        try:
-            yield
-        finally:
-            done.set()
-            thread.join()
 
 
 async def wait_for_keys(port: int, keys: int) -> None:

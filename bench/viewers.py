@@ -24,9 +24,9 @@ import msgspec
 from rich.console import Console
 from rich.progress import track
 
-from bench.generator import Load
-from bench.generator import run as run_load
-from bench.harness import at_least, console, run_command
+from bench.harness.running import at_least, console, run_command
+from bench.load.generator import Load
+from bench.load.generator import run as run_load
 from bench.systems.contract import Tools, cpu_seconds
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports

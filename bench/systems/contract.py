@@ -13,8 +13,8 @@ from pathlib import Path
 import msgspec
 import psutil
 
-from bench.generator import WARM_UP_S, Load, LoadResult
-from bench.generator import run as run_load
+from bench.load.generator import WARM_UP_S, Load, LoadResult
+from bench.load.generator import run as run_load
 from retinue.errors import ClusterError
 from retinue.lab.targets.engines.servers import Servers
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from bench.generator import LoadResult, build
+from bench.load.generator import LoadResult, build
 from bench.systems.contract import Tools, Work
 from bench.systems.redis import REPLICAS, Redis
 from bench.systems.retinue import Retinue

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work
 from retinue.lab.targets.engines.etcd import EtcdServers
 

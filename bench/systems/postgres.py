@@ -14,7 +14,7 @@ import subprocess
 
 import msgspec
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work, result_of
 from retinue.errors import ClusterError
 from retinue.lab.targets.engines.postgres import PostgresServers, PostgresTarget

@@ -16,7 +16,7 @@ from types import TracebackType
 
 import msgspec
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 from bench.systems.contract import HOST, KEYS, Engine, Tools, Work, result_of
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError

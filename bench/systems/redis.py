@@ -8,7 +8,7 @@ three replicas. In both cases writes are safe only as long as the primary is not
 
 from __future__ import annotations
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work
 from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
 

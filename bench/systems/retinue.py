@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 from bench.systems.contract import System, Tools, Work
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports

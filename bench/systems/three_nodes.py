@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from bench import jobs_load
-from bench.generator import LoadResult
-from bench.proxy_process import running_proxy
+from bench.load.generator import LoadResult
+from bench.systems import job_load
 from bench.systems.contract import HOST, Engine, Tools, Work
+from bench.systems.proxy_process import running_proxy
 from bench.systems.retinue import Retinue
 from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
 
@@ -20,8 +20,8 @@ class ThreeRetinues(Retinue):
 
     def measure(self, work: Work) -> LoadResult:
         """Run jobs or commands."""
-        if work.what in jobs_load.LIBRARIES:
-            return jobs_load.run(work, self.port, self.folder)
+        if work.what in job_load.LIBRARIES:
+            return job_load.run(work, self.port, self.folder)
         return super().measure(work)
 
 
@@ -58,6 +58,6 @@ class ThreeValkeys(Engine):
 
     def measure(self, work: Work) -> LoadResult:
         """Run jobs or commands."""
-        if work.what in jobs_load.LIBRARIES:
-            return jobs_load.run(work, self.servers.ports[0], self.servers.folder)
+        if work.what in job_load.LIBRARIES:
+            return job_load.run(work, self.servers.ports[0], self.servers.folder)
         return self.load(work, f"resp-{work.what}-waitaof", self.servers.ports[0])

@@ -9,14 +9,15 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from bench.harness import CHECKOUT
+from bench.harness.running import CHECKOUT
 
 WITHOUT_MATPLOTLIB = """
 import sys
 sys.modules["matplotlib"] = None
-from bench import harness, peers
-with harness.optional_plot("unused.png"):
-    from bench import plots
+from bench import peers
+from bench.harness import running
+with running.optional_plot("unused.png"):
+    from bench.harness import plots
 """
 
 
@@ -35,7 +36,7 @@ def test_there_is_no_import_cycle() -> None:
         ".".join(file.relative_to(CHECKOUT).with_suffix("").parts).removesuffix(".__init__"): set(imported_names(file))
         for file in (CHECKOUT / "bench").rglob("*.py")
     }
-    assert "bench.plots" in graph["bench.peers"], "imports inside functions must count"
+    assert "bench.harness.plots" in graph["bench.peers"], "imports inside functions must count"
     graphlib.TopologicalSorter(graph).prepare()  # Raises `CycleError`, which names the cycle.
 
 

@@ -7,16 +7,18 @@ from collections import Counter
 import pytest
 import redis
 
-from bench import jobs, jobs_load, jobs_plot
-from bench.jobs_apps import DEFAULTS, App
-from bench.jobs_faults import KINDS, schedule
-from bench.jobs_program import ACKNOWLEDGED, ERRORS, RUNS, STOP, noted
-from bench.jobs_run import DATABASES, SYSTEMS, Run
-from bench.jobs_tally import Tally, count, missing_jobs, stalls_s
+from bench import jobs
+from bench.queues import plot
+from bench.queues.apps import DEFAULTS, App
+from bench.queues.faults import KINDS, schedule
+from bench.queues.program import ACKNOWLEDGED, ERRORS, RUNS, STOP, noted
+from bench.queues.run import DATABASES, SYSTEMS, Run
+from bench.queues.tally import Tally, count, missing_jobs, stalls_s
+from bench.systems import job_load
 from bench.systems.contract import Work
 from tests.waiting import wait_until
 
-NOTHING = {name: [] for name in jobs_plot.TOTALS} | {"acknowledged": 9, "longest_wait_s": 1.0, "logged_errors": 0}
+NOTHING = {name: [] for name in plot.TOTALS} | {"acknowledged": 9, "longest_wait_s": 1.0, "logged_errors": 0}
 NOTHING |= {"refused": 0, "worker_exits": 0}
 EMPTY_REPORT = '{"machine": {}, "versions": {}, "faults": [], "runs": []}'
 
@@ -52,7 +54,7 @@ def test_the_plot_shows_running_totals_of_all_libraries_and_the_longest_stalls()
         Tally(system="valkey", library="celery", stalls_s=[1, 3, 4], **NOTHING | {"lost": [1], "exits": [2]}),
     ]
     run = Run(system="valkey", configuration="", seconds=1, faults=2, idle_faults=0, load=0, tallies=tallies)
-    drawn = [list(axes.lines[0].get_ydata()) for axes in jobs_plot.outcomes([run]).axes]
+    drawn = [list(axes.lines[0].get_ydata()) for axes in plot.outcomes([run]).axes]
     assert drawn == [[0, 0, 0], [0, 0, 1], [0, 2, 3], [0, 0, 0], [1, 1, 2], [3, 7]]
 
 
@@ -114,7 +116,7 @@ def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
 @pytest.mark.parametrize(("library", "results"), [("celery", "celery-task-meta-*"), ("rq", "rq:results:*")])
 def test_the_rate_of_jobs_counts_those_that_stored_a_result(library, results, retinue_node, tmp_path):
     port = retinue_node.leader.redis_address[1]
-    measured = jobs_load.run(Work(what=library, connections=1, seconds=0.2), port, tmp_path)
+    measured = job_load.run(Work(what=library, connections=1, seconds=0.2), port, tmp_path)
     with redis.Redis(port=port) as client:
-        assert len(client.keys(results)) == measured.all == measured.count + jobs_load.WARM_UP_JOBS
-    assert measured.count >= jobs_load.BURST
+        assert len(client.keys(results)) == measured.all == measured.count + job_load.WARM_UP_JOBS
+    assert measured.count >= job_load.BURST

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 from msgspec.structs import replace
 
-from bench.generator import Load, build, paced_number, run
+from bench.load.generator import Load, build, paced_number, run
 from bench.overload import MODES, Plan, measure
 from bench.systems.contract import Tools
 from retinue import LocalCluster

@@ -7,10 +7,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from bench import peers, plots, scaling
+from bench import peers, scaling
 from bench.delays import CASES
-from bench.generator import LoadResult
-from bench.results import MET, NOT_MET, SKIPPED, Curve, Measured, Outcome, Point, at_most
+from bench.harness import plots
+from bench.harness.results import MET, NOT_MET, SKIPPED, Curve, Measured, Outcome, Point, at_most
+from bench.load.generator import LoadResult
 
 
 def curve(costs_us: dict[int, float]) -> Curve:

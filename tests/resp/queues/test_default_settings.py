@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.jobs_faults import KINDS, Fault, inject, schedule
-from bench.jobs_retinue import retinue
-from bench.jobs_run import measure_all
+from bench.queues.faults import KINDS, Fault, inject, schedule
+from bench.queues.retinue import retinue
+from bench.queues.run import measure_all
 from tests.waiting import wait_until
 
 CLIENTS = Path(__file__).parents[1] / "clients"

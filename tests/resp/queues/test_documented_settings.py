@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 import pytest
 import redis
 
-from bench.jobs_apps import App
+from bench.queues.apps import App
 from retinue.errors import ClusterError
 from tests.resp.queues.versions import OLDER_VERSIONS
 from tests.tls.encrypted import application_url

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis.asyncio
 
-from bench.jobs_apps import App
+from bench.queues.apps import App
 from tests.manual import code_blocks, marked_part
 from tests.tls.encrypted import application_url
 

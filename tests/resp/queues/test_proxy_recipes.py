@@ -6,8 +6,8 @@ import time
 
 import pytest
 
-from bench.jobs_apps import PROXY, App
-from bench.proxy_process import running_proxy
+from bench.queues.apps import PROXY, App
+from bench.systems.proxy_process import running_proxy
 from tests.manual import code_blocks, marked_part
 from tests.tls.encrypted import application_url
 from tests.waiting import wait_until

@@ -12,7 +12,7 @@ import redis
 from dramatiq.brokers.redis import RedisBroker
 from huey.exceptions import RetryTask
 
-from bench.jobs_apps import App
+from bench.queues.apps import App
 from retinue import LocalCluster
 from retinue.errors import ClusterError
 from tests.resp.queues.test_full_store import LIMIT_BYTES, count_accepted

@@ -14,18 +14,18 @@ from pathlib import Path
 
 import msgspec
 
-from bench import jobs_valkey
-from bench.jobs_apps import DEFAULTS, App
-from bench.jobs_faults import POLL_S, Fault, Store, inject
-from bench.jobs_program import ACKNOWLEDGED, RESULT_TIMEOUT_S, RUNS, STOP
-from bench.jobs_retinue import retinue
-from bench.jobs_tally import Tally, count, missing_jobs
+from bench.queues import valkey
+from bench.queues.apps import DEFAULTS, App
+from bench.queues.faults import POLL_S, Fault, Store, inject
+from bench.queues.program import ACKNOWLEDGED, RESULT_TIMEOUT_S, RUNS, STOP
+from bench.queues.retinue import retinue
+from bench.queues.tally import Tally, count, missing_jobs
 from retinue.errors import ClusterError
 
 SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[Store]]] = {
     "retinue": retinue,
-    "valkey": partial(jobs_valkey.valkey, jobs_valkey.LIKE_RETINUE),
-    "valkey-default": partial(jobs_valkey.valkey, jobs_valkey.DEFAULTS),
+    "valkey": partial(valkey.valkey, valkey.LIKE_RETINUE),
+    "valkey-default": partial(valkey.valkey, valkey.DEFAULTS),
 }
 DATABASES = {"celery": 1, "rq": 2, "dramatiq": 0}
 

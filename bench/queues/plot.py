@@ -9,7 +9,7 @@ from typing import Any
 from matplotlib.figure import Figure
 from matplotlib.ticker import LogLocator, MaxNLocator, NullLocator
 
-from bench.jobs_run import Run
+from bench.queues.run import Run
 from retinue.lab.reports.figures import INK, new_axes, new_figure, series_style, title
 
 SERIES = {

@@ -1,4 +1,4 @@
-"""The application behind the recipes in examples/queues and bench/jobs_defaults, which import it as `myapp`.
+"""The application behind the recipes in examples/queues and bench/queues/defaults, which import it as `myapp`.
 
 It has one job, and a producer. The job's argument is its name, whose beginning says what it does. Each run is logged
 beside this file.

@@ -17,7 +17,7 @@ import uvloop
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from bench.jobs_faults import POLL_S, UNANSWERED_S, Store, require
+from bench.queues.faults import POLL_S, UNANSWERED_S, Store, require
 from bench.systems.contract import HOST
 from retinue.cluster.ports import free_ports
 from retinue.lab.targets.engines.programs import program

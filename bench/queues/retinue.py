@@ -13,9 +13,9 @@ from typing import Any
 
 import redis
 
-from bench.jobs_faults import TIMEOUT_S, UNANSWERED_S, Store, require
-from bench.proxy_process import Proxy, own_environment, running_proxy
+from bench.queues.faults import TIMEOUT_S, UNANSWERED_S, Store, require
 from bench.systems.contract import HOST
+from bench.systems.proxy_process import Proxy, own_environment, running_proxy
 from retinue import __version__, tokens
 from retinue.client.blocking import call
 from retinue.client.cluster_url import ClusterUrl

@@ -12,7 +12,7 @@ import json
 import uuid
 from collections.abc import Callable, Sequence
 
-from bench.workloads import NUMBER, OK, STRING, Exchange, Round, Workload, call, transaction
+from bench.workloads.commands import NUMBER, OK, STRING, Exchange, Round, Workload, call, transaction
 
 ZERO, ONE, NULL = rb":0\r\n", rb":1\r\n", rb"_\r\n"
 START_S = 1_800_000_000

@@ -1,4 +1,4 @@
-"""The workloads of `bench/lockstep.py`: what its clients send in each round, and the replies that they expect."""
+"""Single commands and pipelines as workloads, and the types that describe a workload."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import FuncFormatter, LogLocator, NullFormatter
 
-from bench.results import Curve, Measured, Outcome
+from bench.harness.results import Curve, Measured, Outcome
 from retinue.lab.reports.figures import GRID, INK, new_axes, new_figure, png, series_style, title
 
 SMALLEST_MS = 0.01

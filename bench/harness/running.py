@@ -1,4 +1,4 @@
-"""Benchmark harness: a data directory on the checkout's disk, the load generator, output helpers and cleanup."""
+"""Running a benchmark: a data directory on the checkout's disk, the load generator, output helpers and cleanup."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from bench.generator import build
+from bench.load.generator import build
 from bench.systems.contract import Tools
 from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_FAILED, ClusterError, RetinueError
 
-CHECKOUT = Path(__file__).resolve().parents[1]
+CHECKOUT = Path(__file__).resolve().parents[2]
 BENCH_DIR = CHECKOUT / ".bench"
 _NEEDED_BYTES = 4 << 30
 _WIDTH = 150
@@ -90,7 +90,7 @@ def at_least(minimum: int | float) -> Callable[[str], int | float]:
 
 @contextmanager
 def optional_plot(file: Path) -> Iterator[None]:
-    """Wrap a block that imports `bench.plots` and writes `file`; without matplotlib, print a note and continue."""
+    """Wrap a block that imports `plots` and writes `file`; without matplotlib, print a note and continue."""
     try:
         yield
     except ModuleNotFoundError as error:

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 from bench.systems.contract import HOST, Work, result_of
 from retinue.cluster import processes
 from retinue.errors import ClusterError

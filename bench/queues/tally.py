@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from bench.jobs_apps import App
-from bench.jobs_program import ACKNOWLEDGED, ERRORS, noted
+from bench.queues.apps import App
+from bench.queues.program import ACKNOWLEDGED, ERRORS, noted
 
 _ERROR_LINE = re.compile(r"^.*(?:Error\b|ERROR|CRITICAL|Could not connect).*$", re.MULTILINE)
 

@@ -8,9 +8,9 @@ from contextlib import ExitStack
 
 import msgspec
 
-from bench.generator import LoadResult
-from bench.goals import SYSTEMS, Goal, Side
-from bench.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
+from bench.comparison.goals import SYSTEMS, Goal, Side
+from bench.harness.results import FAILED, MET, NOT_MET, SKIPPED, Outcome
+from bench.load.generator import LoadResult
 from bench.systems.contract import System, Tools, Work
 from retinue.errors import RetinueError
 from retinue.lab.targets.engines.programs import ProgramMissing

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from bench.generator import LoadResult
+from bench.load.generator import LoadResult
 
 MET, NOT_MET, SKIPPED, FAILED = "met", "not met", "skipped", "failed"
 

@@ -19,11 +19,11 @@ from typing import Self
 import msgspec
 import psutil
 
-from bench import jobs_program
+from bench.queues import program
 from retinue.cluster import processes
 from retinue.errors import ClusterError
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/queues.md"
 SUPERVISOR_POLL_S = 0.2
 STOP_TIMEOUT_S = 60.0
@@ -42,7 +42,7 @@ class Recipes(msgspec.Struct, frozen=True):
 SENTINEL = Recipes(ROOT / "examples" / "queues", "RETINUE_URL")
 PROXY = Recipes(SENTINEL.folder / "proxy", "REDIS_URL")
 DEFAULTS = Recipes(
-    Path(__file__).with_name("jobs_defaults"), "REDIS_URL", "traffic", ("--worker-ttl", "--maintenance-interval")
+    Path(__file__).with_name("defaults"), "REDIS_URL", "traffic", ("--worker-ttl", "--maintenance-interval")
 )
 
 
@@ -83,8 +83,8 @@ class App:
         self._lock = threading.RLock()
         self._ended = threading.Event()
         shutil.copytree(recipes.folder, folder)
-        shutil.copy(jobs_program.__file__, folder / "myapp.py")
-        for log in jobs_program.LOGS:
+        shutil.copy(program.__file__, folder / "myapp.py")
+        for log in program.LOGS:
             (folder / log).touch()
         if isinstance(store, str):
             self.environment[recipes.variable] = store
@@ -135,7 +135,7 @@ class App:
 
     def runs(self) -> dict[str, list[float]]:
         """When each job began, by name."""
-        return jobs_program.noted(self.folder / jobs_program.RUNS)
+        return program.noted(self.folder / program.RUNS)
 
     def is_producing(self) -> bool:
         """Whether the producer is still running."""
@@ -143,7 +143,7 @@ class App:
 
     def release(self) -> None:
         """Let the jobs `held...` end."""
-        (self.folder / jobs_program.RELEASE).touch()
+        (self.folder / program.RELEASE).touch()
 
     def log(self, process: str) -> str:
         """The standard error of the `worker` or the `producer`."""

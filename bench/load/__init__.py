@@ -1,0 +1,1 @@
+"""The load generator: a C program, and the module that builds and runs it."""
