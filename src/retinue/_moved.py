@@ -1,5 +1,8 @@
 """Old import paths. Each resolves to its current module or object, with a `DeprecationWarning`.
 
+The tables are frozen: an internal name that moves gets no new alias. An existing alias stays as long as its code does,
+so update its target when that code moves.
+
 Paths are relative to `retinue`. In `NAMES`, the module of an old name may itself be a key of `MODULES`, and a new name
 may have moved again.
 """

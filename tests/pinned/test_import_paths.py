@@ -1,4 +1,7 @@
-"""Old import paths of modules, classes and functions still resolve. A name leaves the list only with its code."""
+"""The aliases of `_moved.py` still resolve. One leaves `import_paths.txt` only with its code, and none is added.
+
+`tests/releases/test_interface.py` keeps the public names.
+"""
 
 import importlib
 import pickle
