@@ -11,6 +11,7 @@ from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.lab.experiments.delay_variables import read_delays
+from tests.lab.plots import without_rendering
 
 PERF = "retinue lab quorum --preset=classic --writes=3 --warm-up=0 --quorums=1"
 
@@ -22,7 +23,7 @@ def environment(variables):
 @pytest.fixture
 def run(tmp_path, monkeypatch, capsys):
     def run(variables, command, exit_code=0):
-        with monkeypatch.context() as patch:
+        with monkeypatch.context() as patch, without_rendering():
             for name, value in environment(variables).items():
                 patch.setenv(name, value)
             assert cli.main([*shlex.split(command)[1:], f"--out={tmp_path}"]) == exit_code
@@ -92,12 +93,14 @@ def test_an_error_names_the_variable(run, variables, message):
     assert message in run(variables, f"{PERF} --simulated", exit_code=2).err
 
 
+@pytest.mark.long(unless=["delays"])
 @pytest.mark.parametrize(
     ("variables", "delays"),
     [
         ("MIN_DELAY=50 MAX_DELAY=0.8s RETINUE_DELAY_DISTRIBUTION=exp", "exponential delay from 50 ms, mean 800 ms"),
         ("DISTANCES=1,20", "2 followers, distances 1, 20 ms"),
     ],
+    ids=["delays", "distances"],
 )
 def test_the_recorded_command_repeats_the_run_without_the_variables(run, variables, delays):
     printed = run(variables, f"{PERF} --simulated")

@@ -15,6 +15,7 @@ from retinue.cluster.local import Cluster
 from retinue.lab.experiments.quorum import WRITE, Quorum, QuorumSample, QuorumSettings
 from retinue.lab.options import Delivery, NetworkConditions
 from retinue.lab.targets.retinue import local_cluster
+from tests.lab.plots import without_rendering
 from tests.lab.simulating import rows_of, run_simulated
 from tests.waiting import in_loop
 
@@ -48,6 +49,7 @@ def test_a_distance_too_short_to_measure_only_reveals_slow_writes(latencies_ms: 
     assert Quorum().report(SETTINGS, samples).summary.verdicts["latency_as_theory"].answer == answer
 
 
+@without_rendering()
 @pytest.mark.parametrize(("option", "clients"), [("", 1), ("--concurrency=3", 3)])
 def test_distances_override_the_delays_and_concurrency_of_a_preset(tmp_path: Path, option: str, clients: int) -> None:
     words = f"quorum --simulated --preset=band --distances-ms=1,20 --writes=5 --out={tmp_path} {option}"
@@ -106,6 +108,7 @@ def test_the_distances_of_a_running_cluster_are_measured_and_stay(
     assert [far.request(name, "GET", "/config").json() for name in far.names] == before
 
 
+@without_rendering()
 def test_where_theory_does_not_cover_the_links_others_have_to_be_chosen(
     far: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

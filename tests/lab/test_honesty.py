@@ -25,6 +25,7 @@ from retinue.lab.experiments.quorum import Quorum, QuorumSample, QuorumSettings
 from retinue.lab.measuring import Plan, measure
 from retinue.lab.reports import folder as folders
 from retinue.lab.targets.opening import Where
+from tests.lab.plots import without_rendering
 from tests.lab.serving import RouteResult, proxy, serving, store_routes
 
 QUICK = {
@@ -73,7 +74,8 @@ def simulated(tmp_path_factory: pytest.TempPathFactory) -> Runner:
 
 def test_every_run_draws_a_new_seed(simulated: Runner, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     first = saved(simulated("quorum"))
-    second = saved(new_run(tmp_path, "quorum", "--simulated", *QUICK["quorum"]))
+    with without_rendering():
+        second = saved(new_run(tmp_path, "quorum", "--simulated", *QUICK["quorum"]))
     assert second["seed"] != first["seed"] == 1
     assert second["samples"] != first["samples"]
     assert f"--seed {second['seed']}" in capsys.readouterr().out
@@ -81,7 +83,8 @@ def test_every_run_draws_a_new_seed(simulated: Runner, tmp_path: Path, capsys: p
 
 
 def test_a_seed_repeats_a_run(simulated: Runner, tmp_path: Path) -> None:
-    again = new_run(tmp_path, "staleness", "--simulated", *QUICK["staleness"], "--seed=1")
+    with without_rendering():
+        again = new_run(tmp_path, "staleness", "--simulated", *QUICK["staleness"], "--seed=1")
     assert saved(again)["samples"] == saved(simulated("staleness"))["samples"]
 
 
@@ -206,6 +209,7 @@ def bad_server(fates: str) -> Iterator[list[str]]:
         yield [f"--url={url}", f"--followers={other}", "--dialect=set", "--write-quorum=1", "--delivery=independent"]
 
 
+@without_rendering()
 @pytest.mark.long(unless=["quorum: failed", "faults: kept lost"])
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: f"{bad.experiment}: {bad.fates}")
 def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
@@ -246,6 +250,7 @@ class WithoutReport(Quorum):
         raise ZeroDivisionError
 
 
+@without_rendering()
 def test_a_summary_that_fails_loses_nothing(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     plan = Plan(
         experiment=WithoutReport(),

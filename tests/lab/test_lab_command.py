@@ -21,6 +21,7 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.lab.experiments import EXPERIMENTS
 from retinue.lab.options import PRESETS, parse
+from tests.lab.plots import without_rendering
 from tests.waiting import wait_until
 
 QUICK = ["lab", "quorum", "--simulated", "--writes", "30"]
@@ -61,6 +62,7 @@ def test_a_run_ends_with_its_table_and_the_path_of_its_report(
         assert name in printed.out.splitlines()[-2]
 
 
+@without_rendering()
 def test_json_is_one_document_on_standard_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main([*QUICK, "--quorums", "3", "--out", str(tmp_path), "--json"]) == 0
     printed = capsys.readouterr()
@@ -71,6 +73,7 @@ def test_json_is_one_document_on_standard_output(tmp_path: Path, capsys: pytest.
     assert document["summary"]["violations"] == []
 
 
+@without_rendering()
 def test_options_go_before_the_preset(tmp_path: Path) -> None:
     assert cli.main([*QUICK, "--preset=band", "--writes=5", "--quorums=4", "--memory", f"--out={tmp_path}"]) == 0
     folder = only_folder(tmp_path)
@@ -213,6 +216,7 @@ def test_runs_are_listed_compared_and_reported_again(tmp_path: Path, capsys: pyt
     assert (runs[0] / "report.html").read_text() == before
 
 
+@without_rendering()
 def test_a_violation_is_exit_code_7(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main([*QUICK, "--quorums", "2", "--out", str(tmp_path)]) == 0
     folder = only_folder(tmp_path)
@@ -252,7 +256,7 @@ def endless_run(cluster: Cluster, out: Path) -> subprocess.Popen[str]:
     command = [sys.executable, "-m", "retinue", "lab", "quorum", f"--url={cluster.url('leader')}", *options]
     before = version()
     process = subprocess.Popen(command, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    wait_until(lambda: process.poll() is not None or version() > before + 200, "its writes are acknowledged", 60)
+    wait_until(lambda: process.poll() is not None or version() > before + 200, "its writes are acknowledged", 60, 0.1)
     return process
 
 

@@ -30,6 +30,7 @@ from retinue.lab.results import NO, UNDECIDED, YES, Summary, Verdict
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.opening import Where
 from retinue.simulator.virtual_time import run_virtually
+from tests.lab.plots import without_rendering
 from tests.lab.serving import serving, store_routes
 
 
@@ -165,6 +166,7 @@ def test_without_followers_latency_confirms_a_restart() -> None:
     assert restarted(Hidden(fixed_quorum=3), (1, 5)).answer == UNDECIDED
 
 
+@pytest.mark.long(unless=["1-3000", "100-300", "1000-30"])
 @pytest.mark.parametrize("busy_ms", [30, 300, 3000])
 @pytest.mark.parametrize("max_delay_ms", [1, 100, 1000])
 def test_a_busy_machine_neither_refutes_a_restart_nor_confirms_a_useless_one(busy_ms: int, max_delay_ms: int) -> None:
@@ -199,6 +201,7 @@ def test_a_stated_delay_of_0_is_known() -> None:
     assert summary.tables[0].title.endswith("no simulated delay")
 
 
+@without_rendering()
 def test_a_rebuilt_report_keeps_the_unknown_delay_and_the_restarts(tmp_path: Path) -> None:
     with serving(store_routes("POST /set", "GET /get/{key}", "GET /all")) as url:
         where = [f"--url={url}", "--dialect=set", "--restart=true {quorum}"]

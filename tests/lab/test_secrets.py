@@ -6,6 +6,7 @@ import logging
 import pytest
 
 from retinue import cli
+from tests.lab.plots import without_rendering
 from tests.lab.serving import serving, store_routes
 
 CLOSED = "127.0.0.1:1"
@@ -90,6 +91,7 @@ def test_a_url_in_the_environment(run, monkeypatch):
     assert run("verify")[0] == 2
 
 
+@without_rendering()
 def test_commands_that_succeed(run, cluster, tmp_path):
     leader, *followers = (cluster.url(name).replace("//", "//me:SECRET,SECRET@") for name in cluster.names)
     where = (f"--url={leader}", "--followers", ",".join(followers))
@@ -106,6 +108,7 @@ def test_commands_that_succeed(run, cluster, tmp_path):
     assert run("lab", "report", str(results.parent))[0] == 0
 
 
+@without_rendering()
 def test_a_restart_command_and_a_token_that_a_server_echoes(run, monkeypatch, tmp_path):
     monkeypatch.setenv("RETINUE_TOKEN", "SECRET")
     routes = store_routes("POST /write", "GET /read", "GET /dump")

@@ -8,6 +8,7 @@ import pytest
 from retinue import LocalCluster, cli
 from tests.exercise.processes import running
 from tests.exercise.variants import draw
+from tests.lab.plots import without_rendering
 
 QUORUM = "quorum --writes=3 --warm-up=0 --quorums=1"
 
@@ -41,6 +42,7 @@ def test_in_the_simulator(lab, line):
     assert lab(line, "--simulated") == SIMULATED[line]
 
 
+@without_rendering()
 def test_on_a_running_cluster(lab):
     with LocalCluster(nodes=3) as cluster:
         url = f"--url={cluster.leader.url}"
