@@ -111,19 +111,6 @@ tests:
             exp_annotations:
               summary: "The certificate of a has under 14 days left: renew its tls_cert_file."
 
-  - interval: 1h
-    input_series:
-      - {series: 'retinue_last_backup_timestamp_seconds{job="retinue",instance="a"}', values: "0 3600"}
-      - {series: 'retinue_last_backup_timestamp_seconds{job="retinue",instance="b"}', values: "0x28"}
-    alert_rule_test:
-      - {alertname: RetinueNoBackup, eval_time: 27h}
-      - alertname: RetinueNoBackup
-        eval_time: 27h15m
-        exp_alerts:
-          - exp_labels: {job: retinue, severity: warning}
-            exp_annotations:
-              summary: "retinue has no backup from the last 26 hours: run retinue backup."
-
   - interval: 1m
     input_series:
       - {series: 'retinue_damaged{job="retinue",instance="a"}', values: "0 1x6"}

@@ -12,17 +12,18 @@ from retinue.client.blocking import call
 
 HERE = Path(__file__).parent
 RULES = HERE.parents[1] / "examples" / "alerts.yml"
+CASES = (HERE / "alert_cases.yml", HERE / "alert_cases_of_hours.yml")
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
-@pytest.mark.parametrize("words", [("check", "rules", RULES), ("test", "rules", HERE / "alert_cases.yml")])
+@pytest.mark.parametrize("words", [("check", "rules", RULES), ("test", "rules", *CASES)])
 def test_promtool_accepts_the_rules_and_their_cases(words):
     done = subprocess.run(["promtool", *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_every_rule_has_a_case():
-    cases = re.findall(r"- alertname: (\w+)", (HERE / "alert_cases.yml").read_text())
+    cases = re.findall(r"- alertname: (\w+)", "".join(file.read_text() for file in CASES))
     assert set(re.findall(r"alert: (\w+)", RULES.read_text())) == set(cases)
 
 

@@ -21,13 +21,15 @@ OPERATIONS: dict[str, Any] = {
 }
 
 
-@pytest.mark.parametrize("peers", [None, (), ("follower1", "follower2")])
-def test_every_schema_is_valid(peers: tuple[str, ...] | None) -> None:
-    text = describe(ROUTES, peers, 5).decode()
-    schemas = json.loads(text)["components"]["schemas"]
-    for schema in schemas.values():
-        Draft202012Validator.check_schema(schema)
-    assert set(re.findall('"#/components/schemas/([^"]+)"', text)) <= schemas.keys()
+def test_every_schema_is_valid() -> None:
+    distinct = set()
+    for peers in None, (), ("follower1", "follower2"):
+        text = describe(ROUTES, peers, 5).decode()
+        schemas = json.loads(text)["components"]["schemas"]
+        assert set(re.findall('"#/components/schemas/([^"]+)"', text)) <= schemas.keys()
+        distinct.update(map(json.dumps, schemas.values()))
+    for schema in distinct:
+        Draft202012Validator.check_schema(json.loads(schema))
 
 
 def test_every_route_is_described_and_nothing_else() -> None:

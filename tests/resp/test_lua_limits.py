@@ -181,8 +181,8 @@ def test_a_large_value_needs_a_few_times_its_size(same: str, mib: int) -> None:
 
 def test_the_heap_goes_back_to_the_system() -> None:
     sandbox, before = new_sandbox(), psutil.Process().memory_info().rss
-    script = "local t = {} for i = 1, 4e5 do t[i] = {i, i .. ''} end local s = 'x' for _ = 1, 25 do s = s .. s end"
-    assert evaluate(sandbox, script) == b"$-1\r\n"
+    script = "local t = {} for i = 1, 5e4 do t[i] = {unpack(ARGV)} end local s = 'x' for _ = 1, 25 do s = s .. s end"
+    assert evaluate(sandbox, script, *[b""] * 80) == b"$-1\r\n"
     assert psutil.Process().memory_info().rss - before < 20 << 20
 
 
@@ -233,8 +233,8 @@ def _store(arguments: list[bytes], _version: int) -> bytes:
 @pytest.mark.parametrize("runs", [150, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
 def test_memory_runs_out_anywhere(runs: int) -> None:
     """The arguments fill the memory up to a random margin, so that each run fails at another allocation."""
-    sandbox, rng = new_sandbox(script_bytes=HEAP_BYTES), random.Random(runs)
-    ballast = bytes(HEAP_BYTES - 2**16)
+    sandbox, rng = new_sandbox(script_bytes=2**21), random.Random(runs)
+    ballast = bytes(2**21 - 2**16)
     for run in range(runs):
         script = f"""local kept = {{[0] = {{}}}} for i = 1, 200 do kept[0][i] = i end
             for i = 1, 1e9 do kept[i] = {ALLOCATORS[run % len(ALLOCATORS)]} end"""
