@@ -228,7 +228,7 @@ def consecutive_ports(count):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.long(unless=["0", "1", "2"])
+@pytest.mark.long(unless=["0", "1"])
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_write_reaches_another_directory_or_is_lost_from_its_own(seed, tmp_path, monkeypatch, capsys):
     with closing(Run(seed, tmp_path, monkeypatch, capsys)) as run:

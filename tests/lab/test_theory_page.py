@@ -125,11 +125,11 @@ def test_numbers_in_the_text() -> None:
     assert f"{allowed:.0f}" in numbers("tolerance")
 
 
-def test_closed_loop() -> None:
-    for clients, row in zip((1, 10), table("closed-loop"), strict=True):
-        means = []
-        for quorum in QUORUMS:
-            load = Load(writes=320, quorum=quorum, followers=N, in_order=True, clients=clients)
-            drawn = simulated(delay_dist("uniform", 0.0, 100.0), load)
-            means.append(f"{(drawn.acked_ms - drawn.begun_ms)[:, 20:].mean():.0f}")
-        assert row == [str(clients), *means]
+@pytest.mark.long(unless=["3"])
+@pytest.mark.parametrize("quorum", QUORUMS)
+def test_closed_loop(quorum: int) -> None:
+    for clients, (name, *cells) in zip((1, 10), table("closed-loop"), strict=True):
+        load = Load(writes=320, quorum=quorum, followers=N, in_order=True, clients=clients)
+        drawn = simulated(delay_dist("uniform", 0.0, 100.0), load)
+        assert (name, len(cells)) == (str(clients), N)
+        assert cells[quorum - 1] == f"{(drawn.acked_ms - drawn.begun_ms)[:, 20:].mean():.0f}"

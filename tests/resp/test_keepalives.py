@@ -17,7 +17,7 @@ ENDLESS = "redis.call('PING') while true do end"
 BRIEF = "for i = 1, 3000000 do end"
 
 
-@pytest.fixture(params=[True, pytest.param(False, marks=pytest.mark.long)], ids=["tls", "plain"])
+@pytest.fixture(params=[True, False], ids=["tls", "plain"])
 def url(request, tmp_path):
     """A node whose steps may outlast the client's five seconds. The client's timeout passes only in real time."""
     with LocalCluster(1, directory=tmp_path, tls=request.param, resp=True, step_limit_ms=6000) as cluster:
@@ -42,9 +42,8 @@ def evaluate_like_bullmq(url):
     asyncio.run(run())
 
 
-@pytest.mark.parametrize(
-    "step", [pytest.param(evaluate, marks=pytest.mark.long), evaluate_read_only, evaluate_like_bullmq]
-)
+@pytest.mark.long(unless=["tls-evaluate_like_bullmq"])
+@pytest.mark.parametrize("step", [evaluate, evaluate_read_only, evaluate_like_bullmq])
 def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
     def count(operation):
         calls = 0
