@@ -203,7 +203,7 @@ def has_compose() -> bool:
     return bool(shutil.which("docker")) and subprocess.run(version, capture_output=True, check=False).returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("command", [command for command in COMMANDS if SLOW.match(command)])
 def test_the_slow_commands(terminal: Terminal, command: str) -> None:

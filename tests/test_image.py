@@ -55,7 +55,7 @@ def environment(service, secrets):
 # --- the health check ---
 
 
-@pytest.mark.long(unless=["true"])
+@pytest.mark.slow(unless=["true"])
 @pytest.mark.parametrize("tls", ["false", "true"])
 def test_the_check_fails_with_the_reason_of_the_node(start, secrets, tls):
     port, absent = map(str, free_ports(2))

@@ -138,7 +138,7 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     assert "Nothing was running." in shell("stop").stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_other_subcommands(shell: Shell, tmp_path: Path) -> None:
     usage = shell("help").stdout
     assert "restart [NODE]" in usage
@@ -210,13 +210,13 @@ def small_checkout(place: Path) -> Path:
     return place
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_verify_installs_nothing_beyond_the_packages_of_a_node(tmp_path: Path) -> None:
     done = Shell(small_checkout(tmp_path / "copy") / "run.sh", tmp_path)("retinue", "verify")
     assert done.stdout == "hello\n", done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_foreign_environments_and_variables_neither_break_setup_nor_are_modified(tmp_path: Path) -> None:
     checkout = small_checkout(tmp_path / "copy")
     another = tmp_path / "another project"
@@ -259,7 +259,7 @@ def write_wheel(directory: Path, name: str, *metadata: str) -> str:
     return f"{name}==1 --hash=sha256:{hashlib.sha256(file.read_bytes()).hexdigest()}\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lock_file_installs_even_if_its_packages_gained_dependencies(tmp_path: Path) -> None:
     """An extra of a locked package needs an unlisted one, so resolving the lock file again would fail."""
     checkout = small_checkout(tmp_path / "copy")
@@ -284,7 +284,7 @@ def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
     assert " passed in " in done.stdout.splitlines()[-1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["requirements/runtime.txt", "requirements/lab.txt", "requirements/dev.txt"])
 def test_the_oldest_pip_of_python_3_11_installs_the_locks(tmp_path: Path, name: str) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
@@ -299,7 +299,7 @@ def test_the_oldest_pip_of_python_3_11_installs_the_locks(tmp_path: Path, name: 
         assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_fresh_copy_sets_itself_up_once_and_again_after_a_move(tmp_path: Path) -> None:
     checkout = small_checkout(tmp_path / "a copy")
     environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}

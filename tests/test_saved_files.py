@@ -119,7 +119,7 @@ HUGE = {
 }
 
 
-@pytest.mark.long(unless=["put --file", "backup"])
+@pytest.mark.slow(unless=["put --file", "backup"])
 @pytest.mark.parametrize("case", HUGE)
 def test_three_gigabytes_are_refused_with_one_of_memory(file, case):
     words, start, reason = HUGE[case]

@@ -76,7 +76,7 @@ def fill(client: redis.Redis, count: int) -> None:
         client.expire(key, 5000)
 
 
-@pytest.mark.parametrize("source", [VALKEY, pytest.param(REDIS, marks=pytest.mark.long)], indirect=True)
+@pytest.mark.parametrize("source", [VALKEY, pytest.param(REDIS, marks=pytest.mark.slow)], indirect=True)
 def test_a_read_only_user_imports_everything_and_leaves_no_password(source, options, monkeypatch, capsys) -> None:
     expected = {}
     for database, count in ((0, 2000), (1, 3), (15, 1)):
@@ -191,7 +191,7 @@ def test_no_error_has_the_password(source, options, capsys) -> None:
     assert "put its password into REDISCLI_AUTH" in printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_import_can_be_repeated(source, options, number, capsys) -> None:
     source.mset(dict.fromkeys(range(20_000), 1))
@@ -203,7 +203,7 @@ def test_an_interrupted_import_can_be_repeated(source, options, number, capsys) 
     assert "20000 keys" in capsys.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_import_into_a_home(source, machines) -> None:
     source.set("color", "blue")
     given = machines.options("a")

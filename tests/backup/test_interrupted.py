@@ -20,7 +20,7 @@ from tests.waiting import wait_until
 
 BACKUP = Path(__file__).with_name("format1.jsonl")
 KEYS = 7
-SIGNALS = [signal.SIGKILL, *(pytest.param(each, marks=pytest.mark.long) for each in (signal.SIGINT, signal.SIGTERM))]
+SIGNALS = [signal.SIGKILL, *(pytest.param(each, marks=pytest.mark.slow) for each in (signal.SIGINT, signal.SIGTERM))]
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def test_half_a_local_restore_is_not_started_and_can_be_repeated(options, number
     assert_restored(options)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_advice_starts_complete_data_with_the_settings_of_its_restore(options, capsys) -> None:
     Cluster(Path("data"), [int(options[3])], {"write_quorum": "0"}).restore(BACKUP)
     Path("data/leader/restoring").mkdir()  # as a kill just after the database was moved leaves it
@@ -70,7 +70,7 @@ def test_the_advice_starts_complete_data_with_the_settings_of_its_restore(option
     assert_restored(options)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("once", ["cluster.json", "leader/retinue.db", "leader/retinue.db-wal"])
 def test_a_local_restore_is_finished_from_any_point(options, number, once, capsys) -> None:
@@ -80,7 +80,7 @@ def test_a_local_restore_is_finished_from_any_point(options, number, once, capsy
     assert_restored(options)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("once", ["secret", "data/restoring/retinue.db-wal", "node.json", "node.log"])
 def test_a_restore_into_a_home_is_finished_from_any_point(machines, number, once) -> None:

@@ -40,7 +40,7 @@ def counted(script, *options):
     return json.loads(subprocess.check_output([sys.executable, "-P", BENCH / script, *options], timeout=100))
 
 
-@pytest.mark.long(unless=["sharded table"])
+@pytest.mark.slow(unless=["sharded table"])
 @pytest.mark.parametrize("options", [[], ["--sharded"]], ids=["small table", "sharded table"])
 def test_each_operation_keeps_its_budget_on_each_role(options):
     calls = counted("lockstep.py", *options)

@@ -67,7 +67,7 @@ def test_a_run_is_shown_only_beside_one_with_the_same_faults(tmp_path, capsys):
         assert message in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("library", DATABASES)
 def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(library, retinue_node, tmp_path):
     def tally():
@@ -96,7 +96,7 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
     assert not before.is_clean
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(1500)
 def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", "")  # The benchmark changes it.
@@ -112,7 +112,7 @@ def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
     assert plot.read_bytes().startswith(b"\x89PNG")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("library", "results"), [("celery", "celery-task-meta-*"), ("rq", "rq:results:*")])
 def test_the_rate_of_jobs_counts_those_that_stored_a_result(library, results, retinue_node, tmp_path):
     port = retinue_node.leader.redis_address[1]

@@ -122,7 +122,7 @@ def test_an_open_loop_keeps_its_pace_and_reports_the_acknowledged_writes(generat
         assert paced_number(conn("GET", f"key:{0:012}").split()[1]) >= result.acknowledged[0] > 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", MODES)
 def test_an_overloaded_cluster_keeps_its_leader_and_its_writes(generator: Path, tmp_path: Path, protocol: str) -> None:
     plan = Plan(seconds=3, factor=10, connections=100, nodes=3, memory=True, keys=20_000)

@@ -88,7 +88,7 @@ def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(
     expect(page.locator("#quorums")).to_be_visible()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_after_a_story_the_view_waits_for_the_first_write_and_not_for_a_key_of_the_picture(client, address, open_page):
     client.mset(dict.fromkeys(PAINTED, 1))
     reader = open_page(address)
@@ -103,7 +103,7 @@ def test_after_a_story_the_view_waits_for_the_first_write_and_not_for_a_key_of_t
     listed(page).to_have_text(["canvas/logo"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_data_can_be_added_to_the_printed_address_and_to_that_of_an_open_page(address, open_page):
     reader = open_page(f"{address}#data")
     page = reader.page
@@ -114,7 +114,7 @@ def test_data_can_be_added_to_the_printed_address_and_to_that_of_an_open_page(ad
     expect(page.locator("#data")).to_be_visible()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_free_play_follows_a_simulated_story_and_the_view(address, open_page):
     reader = open_page(address)
     reader.begin("Copies")
@@ -126,14 +126,14 @@ def test_free_play_follows_a_simulated_story_and_the_view(address, open_page):
     reader.reads("Each write waits for the fastest of two")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_free_play_beside_a_single_node_is_simulated(start_leader, open_page):
     reader = open_page(f"{start_leader().http.url}/#free")
     reader.reads("Each write waits for")
     expect(reader.page.locator("#source")).to_contain_text("simulated")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_far_follower_lags_until_the_write_arrives(cluster, client, address, open_page):
     page = open_page(f"{address}#data").page
     lag = expect(page.locator("#replicas .lag").last)
@@ -148,7 +148,7 @@ def test_a_far_follower_lags_until_the_write_arrives(cluster, client, address, o
         cluster.leader("PATCH", "/config", {"links": None}).checked()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client, address, open_page):
     odd = {"../a%2F#": "<img src=x>", "<b>x</b>": b"\xff\x00", "a\u202eb": "y" * 100_000, "z" * 5000: "long"}
     client.mset(odd)
@@ -174,7 +174,7 @@ def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client,
     expect(page.locator("#commands-by")).to_have_text(re.compile(r"\(0 HTTP, \d+ Redis\)"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_leaders_own_page_shows_which_followers_have_acknowledged(cluster, client, open_page):
     cluster.leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
     cluster.leader("PUT", "/kv/size?db=4", {"value": "large"}).checked()
@@ -184,7 +184,7 @@ def test_a_leaders_own_page_shows_which_followers_have_acknowledged(cluster, cli
     expect(page.locator("#replicas .old")).to_contain_text("not acknowledged")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_has_the_operators_name_and_a_follower_shows_its_own_value(host, start_leader, browser):
     leader, port = start_leader(), free_ports(1)[0]
     leader("PUT", "/kv/color", {"value": "blue"}).checked()
@@ -202,7 +202,7 @@ def test_a_node_has_the_operators_name_and_a_follower_shows_its_own_value(host, 
         host.stop(follower)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
     with LocalCluster(3, tls=True, require_token=True) as nodes, nodes.client() as store:
         store.put("color", "blue")
@@ -228,7 +228,7 @@ def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
             page.close()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_page_whose_token_is_revoked_shows_nothing_of_the_data(browser):
     with LocalCluster(2, tls=True, require_token=True) as nodes, redis.from_url(nodes.redis_url) as client:
         client.rpush("jobs", "first")
@@ -250,7 +250,7 @@ def read_token(nodes):
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_of_an_older_release_are_named(tmp_path, browser):
     settings = {"write_quorum": "1", "failover_ms": "0"}
     nodes = RecordedCluster(tmp_path / "cluster", free_ports(3), settings, release="323a153")
@@ -270,7 +270,7 @@ def test_nodes_of_an_older_release_are_named(tmp_path, browser):
         nodes.stop()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_page_shows_the_refusal_that_a_write_gets(nodes, open_page):
     nodes.start(1, 2, 0)
     nodes.wait_for(2)

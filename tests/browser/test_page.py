@@ -32,14 +32,14 @@ def test_texts_of_a_cluster_cannot_become_elements() -> None:
     assert [name for name, text in scripts.items() if makes_markup.search(text)] == []
 
 
-@pytest.mark.long(unless=["390-844", "1280-720"])
+@pytest.mark.slow(unless=["390-844", "1280-720"])
 @pytest.mark.parametrize(
     ("width", "height"),
     [
         (390, 844),
         (1024, 768),
         (1280, 720),
-        *(pytest.param(*size, marks=pytest.mark.long) for size in ((768, 1024), (1100, 800), (1920, 1080))),
+        *(pytest.param(*size, marks=pytest.mark.slow) for size in ((768, 1024), (1100, 800), (1920, 1080))),
     ],
 )
 def test_fits_every_screen(files: str, open_page: OpenPage, width: int, height: int) -> None:
@@ -88,7 +88,7 @@ def test_without_motion_writes_appear_complete(files: str, open_page: OpenPage) 
         reader.page.wait_for_timeout(100)
 
 
-@pytest.mark.long(unless=["light"])
+@pytest.mark.slow(unless=["light"])
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 def test_axe_finds_nothing(files: str, open_page: OpenPage, scheme: str) -> None:
     reader = open_page(files, color_scheme=scheme)

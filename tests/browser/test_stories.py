@@ -34,7 +34,7 @@ def dashboard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         assert process.stop(cluster.data_dir)
 
 
-@pytest.fixture(params=["simulated", pytest.param("processes", marks=pytest.mark.long)])
+@pytest.fixture(params=["simulated", pytest.param("processes", marks=pytest.mark.slow)])
 def reader(request: pytest.FixtureRequest, open_page: OpenPage) -> Reader:
     address: str = request.getfixturevalue("files" if request.param == "simulated" else "dashboard")
     return open_page(address)
@@ -48,7 +48,7 @@ def near(median_ms: int, *, theory_ms: int, error_ms: int) -> bool:
     return abs(median_ms - theory_ms) <= 5 * error_ms
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_is_nearly_always_early_and_one_late(reader: Reader) -> None:
     reader.press("Begin")
     reader.reads("Paint on the leader")
@@ -82,7 +82,7 @@ def test_the_page_pauses_when_a_client_gets_its_response(reader: Reader) -> None
     expect(reader.page.locator("li.behind")).to_have_count(4)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_dead_followers_were_slack(reader: Reader) -> None:
     reader.begin("Slack")
     reader.press("Show me")
@@ -121,7 +121,7 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
     reader.reads("Each write waits for the third of five.")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_fire_warns_of_a_key_in_any_database(dashboard: str, open_page: OpenPage) -> None:
     url, _, token = dashboard.partition("/#token=")
     call(url, "PUT", "/kv/session?db=2", {"value": "mine"}, token=token).checked()
@@ -133,7 +133,7 @@ def test_the_fire_warns_of_a_key_in_any_database(dashboard: str, open_page: Open
         call(url, "DELETE", "/kv/session?db=2", token=token).checked()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_abandoned_story_does_not_continue_in_the_next(reader: Reader) -> None:
     reader.begin("Fire")
     reader.reads("Then the room burns")
@@ -148,7 +148,7 @@ def test_an_abandoned_story_does_not_continue_in_the_next(reader: Reader) -> Non
     assert "Paint on the leader" in reader.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("reader", ["processes"], indirect=True)
 def test_latency_of_real_processes_follows_theory(reader: Reader) -> None:

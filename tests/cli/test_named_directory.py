@@ -87,7 +87,7 @@ def test_a_restored_store_has_its_one_node_and_takes_a_new_limit_as_advised(run,
 
 
 @pytest.mark.parametrize(
-    ("option", "followers"), [("--follower-count=1", 1), pytest.param("--write-quorum=3", 5, marks=pytest.mark.long)]
+    ("option", "followers"), [("--follower-count=1", 1), pytest.param("--write-quorum=3", 5, marks=pytest.mark.slow)]
 )
 def test_a_restore_has_the_followers_asked_for_and_they_keep_their_role_when_stopped(run, other, option, followers):
     run(f"backup file --url {other.url('leader')}")

@@ -142,7 +142,7 @@ def strike(client, operation, strikes, errors):
     return locks, raised
 
 
-@pytest.mark.long(unless=["with_lock-calls"])
+@pytest.mark.slow(unless=["with_lock-calls"])
 @pytest.mark.parametrize("kind", ["calls", *range(len(ERRORS))])
 @pytest.mark.parametrize("operation", OPERATIONS)
 def test_an_exception_at_any_line_comes_out_unchanged(leader, operation, kind):
@@ -161,7 +161,7 @@ def test_an_exception_at_any_line_comes_out_unchanged(leader, operation, kind):
     wait_until(lambda: all("retinue lock" not in thread.name for thread in threading.enumerate()))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("tls", [False, True])
 @pytest.mark.parametrize("operation", [put, watch, with_lock])
 def test_an_exception_in_the_standard_library_comes_out_unchanged(host, tmp_path, leader, operation, tls):
@@ -178,7 +178,7 @@ def test_an_exception_in_the_standard_library_comes_out_unchanged(host, tmp_path
         wait_until(lambda: not client.scan("lock/"), f"none of {len(kept[0])} locks stays taken")
 
 
-@pytest.mark.long(unless=["put-calls"])
+@pytest.mark.slow(unless=["put-calls"])
 @pytest.mark.parametrize("places", ["calls", "lines"])
 @pytest.mark.parametrize("operation", OPERATIONS)
 def test_a_handler_may_use_the_client_at_any_line(leader, operation, places):
@@ -197,7 +197,7 @@ def test_a_handler_may_use_the_client_at_any_line(leader, operation, places):
     assert len(versions) == strikes.count - 1 > 15
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("use", ["release", "same object", "same name", "close"])
 def test_a_handler_may_use_the_interrupted_lock_at_any_line(leader, use):
     def handler():
@@ -289,7 +289,7 @@ async def wait_for_async_lock(client, key, locks):
     assert not await client.lock("fixed", LONG_S).acquire(timeout=0.03)
 
 
-@pytest.mark.long(unless=["put_async-calls", "with_async_lock-calls"])
+@pytest.mark.slow(unless=["put_async-calls", "with_async_lock-calls"])
 @pytest.mark.parametrize("kind", ["calls", *range(len(IN_TASKS))])
 @pytest.mark.parametrize("operation", [put_async, queued_reads, watch_async, with_async_lock, wait_for_async_lock])
 def test_an_exception_at_any_line_of_a_task_comes_out_unchanged(leader, operation, kind):
@@ -332,7 +332,7 @@ def test_an_exception_at_any_line_of_a_task_comes_out_unchanged(leader, operatio
     asyncio.run(main())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit])
 @pytest.mark.parametrize("operation", [put_async, watch_async, with_async_lock])
 def test_an_exit_at_any_line_ends_the_loop_and_leaves_the_client_usable(leader, operation, kind):

@@ -39,7 +39,7 @@ def campaign(cluster: RecordedCluster, seed: int, schedules: int, write_quorum: 
     print(f"{len(load.history)} operations, {load.acknowledged()} acknowledged writes")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_short_campaign(cluster: RecordedCluster) -> None:
     campaign(cluster, 2, 3)
 

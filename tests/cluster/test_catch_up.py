@@ -44,7 +44,7 @@ def write_many(url: str, count: int, value_bytes: int = 100) -> None:
     write_concurrently(url, 32, write)
 
 
-@pytest.mark.long(unless=["killed"])
+@pytest.mark.slow(unless=["killed"])
 @pytest.mark.parametrize("fault", ["killed", "cut off"])
 def test_a_follower_catches_up_by_ranges(retinue_cluster: LocalCluster, fault: str) -> None:
     cluster, absent = retinue_cluster, retinue_cluster.followers[-1]
@@ -77,7 +77,7 @@ def write_large(cluster: Cluster, clients: int, until: Callable[[int], bool]) ->
     write_concurrently(cluster.url("leader"), clients, write)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_follower_catches_up_on_large_values_while_more_are_written(cluster: RecordedCluster) -> None:
     """Ranges are limited in bytes: the next must not wait for a timer, or the writers outrun the follower."""
     cluster.kill("follower5")
@@ -102,7 +102,7 @@ def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_m
     wait_for_agreement(cluster, 60)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_memory_is_bounded_while_a_follower_is_cut_off_and_it_gets_a_snapshot(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=2, write_quorum=1, log_retention=1000, peer_timeout_ms=2000)
     check_absent_follower(cluster, 6000, 20_000, 64)

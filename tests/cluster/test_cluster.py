@@ -109,7 +109,7 @@ def test_a_file_that_blocks_a_node_directory_is_reported(tmp_path: Path) -> None
         Cluster(tmp_path, free_ports(1)).start()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_write_quorum_setting_applies_only_when_it_has_changed(tmp_path: Path) -> None:
     ports = free_ports(4)
 

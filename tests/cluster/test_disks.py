@@ -42,7 +42,7 @@ def damage(cluster: Cluster, name: str) -> None:
     log.write_bytes(content)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_wiped_followers_come_back_as_learners_and_are_admitted(cluster: RecordedCluster) -> None:
     for number in range(50):
         put(cluster, f"key{number}", number)
@@ -78,7 +78,7 @@ def test_a_wiped_leader_does_not_bootstrap_over_its_followers_and_reports_why(cl
     assert reason_of(cluster, "leader") == ""
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_cluster: StartCluster) -> None:
     """With a write quorum of all followers one promise is enough to lead, so the leader's own proves nothing."""
     cluster = start_cluster(followers=2, write_quorum=2)
@@ -97,7 +97,7 @@ def test_a_wiped_leader_does_not_bootstrap_while_the_others_are_down(start_clust
     wait_until(lambda: b"blue" in dump(cluster, "leader"), "the leader replicates everything")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_three_nodes_are_lost_right_after_a_write_and_come_back_with_new_disks(cluster: RecordedCluster) -> None:
     lost = ["leader", "follower4", "follower5"]
     put(cluster, "kept", "blue")
@@ -178,7 +178,7 @@ def test_a_lone_node_continues_with_its_remaining_data_when_the_operator_accepts
     assert get(cluster, "color") == "blue"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_directory_of_another_member_or_cluster_is_refused(start_cluster: StartCluster) -> None:
     cluster, other = start_cluster(followers=2, write_quorum=1, failover_ms=0), start_cluster(followers=1)
     put(cluster, "color", "blue")

@@ -11,6 +11,7 @@ from retinue.checking.history import OperationOutcome
 from tests.cluster.verification import led, put, status, verify, wait_for_agreement
 from tests.cluster.workload import Load
 from tests.clusters import RecordedCluster, StartCluster
+from tests.selection import scaled
 from tests.waiting import wait_until
 
 
@@ -35,7 +36,7 @@ def gaps_ms(
     return gaps
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_next_leader_simulates_the_same_delays(start_cluster: StartCluster) -> None:
     cluster = start_cluster(leader_returns=False)
     change = {"min_delay_ms": 20, "max_delay_ms": 40, "links": {"follower5": {"min_ms": 70, "max_ms": 70}}}
@@ -81,12 +82,12 @@ def test_failover_when_the_leader_dies(start_cluster: StartCluster) -> None:
 @pytest.mark.timeout(3600)
 def test_a_hundred_leaders_die(start_cluster: StartCluster) -> None:
     cluster = start_cluster(leader_returns=False)
-    gaps = gaps_ms(cluster, 100, cluster.kill, lambda name: cluster.start([name]))
+    gaps = gaps_ms(cluster, scaled(100), cluster.kill, lambda name: cluster.start([name]))
     assert gaps[-1] < 10_000
     verify(cluster, cluster.history)
 
 
-@pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.long)])
+@pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster, times: int) -> None:
     cluster = start_cluster(leader_returns=False)
     gaps_ms(cluster, times, cluster.pause, cluster.resume)

@@ -125,7 +125,7 @@ async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: Recor
 # --- the leader is lost, or another node is promoted ---
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_are_killed_and_restarted_under_load(cluster: RecordedCluster) -> None:
     with cluster.workload() as load:
         for names in (["leader"], ["leader"], cluster.names):
@@ -166,7 +166,7 @@ def test_leadership_transfers_under_load(cluster: RecordedCluster) -> None:
     assert b"as leader" not in logged
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: RecordedCluster) -> None:
     left = ("follower1", "follower2")
     for name in ("leader", "follower3", "follower4", "follower5"):
@@ -263,7 +263,7 @@ def processes_of(cluster: Cluster) -> list[int]:
     return found
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(cluster: RecordedCluster) -> None:
     assert len(processes_of(cluster)) == 6
     with cluster.workload() as load, closing(socket.create_connection(("127.0.0.1", cluster.ports[0]))) as idle:

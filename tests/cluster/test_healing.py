@@ -174,7 +174,7 @@ def test_bad_rows_on_two_nodes_lose_nothing_although_the_third_lags(start_cluste
     assert [status(cluster, name)["node_id"] for name in cluster.names] == ids, "all have kept their votes"
 
 
-@pytest.mark.parametrize("has_checkpoint", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("has_checkpoint", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_the_only_two_copies_heal_each_other_if_their_bad_rows_differ(start_cluster, has_checkpoint):
     cluster = start_cluster(1, write_quorum=1)
     with connect(cluster.ports[0]) as client:
@@ -220,7 +220,7 @@ def test_a_node_heals_from_a_later_epoch_and_without_its_database_only_when_the_
     assert [each.name for each in cluster.node_dir("leader").iterdir() if each.is_dir()] == ["damaged"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_accepted_loss_brings_back_two_nodes_that_have_lost_their_databases(start_cluster):
     cluster = start_cluster(2, write_quorum=1)
     fill(cluster)
@@ -276,7 +276,7 @@ def test_the_last_copy_is_left_unchanged_by_every_start(start_cluster):
         assert (cluster.node_dir("leader") / "retinue.db").read_bytes() == before
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_without_space_serves_from_memory_and_heals_when_some_is_freed(start_cluster, tmp_path):
     disk = tmp_path / "cluster0" / "leader"
     disk.mkdir(parents=True)

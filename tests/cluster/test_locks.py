@@ -104,7 +104,7 @@ def paused_holder(counter):
     assert token in counter.refused
 
 
-@pytest.mark.parametrize("kills", [1, pytest.param(10, marks=(pytest.mark.long, pytest.mark.timeout(600)))])
+@pytest.mark.parametrize("kills", [1, pytest.param(10, marks=(pytest.mark.slow, pytest.mark.timeout(600)))])
 def test_a_fenced_resource_sees_no_stale_write(retinue_cluster, kills):
     def kill_leader():
         leader = retinue_cluster.wait_for_leader()

@@ -136,7 +136,7 @@ def wait_for_work(node, step):
     wait_until(lambda: step.done() or sum(process.cpu_times()[:2]) > before_s + 0.15, "the step runs", 100)
 
 
-@pytest.mark.long(unless=["SET"])
+@pytest.mark.slow(unless=["SET"])
 @pytest.mark.parametrize("kind", STEPS)
 def test_a_step_and_its_catch_up_disturb_nobody(kind, tmp_path):
     prepare, step, measure, expected = STEPS[kind]
@@ -153,7 +153,7 @@ def test_a_step_and_its_catch_up_disturb_nobody(kind, tmp_path):
             assert measure(client) == measure(replica) == expected
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["leader at work", "leader sending", "follower"])
 @pytest.mark.parametrize("kind", STEPS)
 def test_a_step_is_all_or_nothing_if_a_node_is_killed(kind, victim, tmp_path):
@@ -197,14 +197,14 @@ def test_a_step_outlasts_the_timeouts_of_peers_and_a_killed_leader_is_still_repl
             assert other.get("big") is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_writes_wait_for_the_script_of_a_follower_that_they_need(tmp_path):
     settings = {"write_quorum": 2, "step_limit_ms": 6000, "peer_timeout_ms": 3000}
     with three(tmp_path, **settings) as cluster, connect(cluster.followers[1]) as client, undisturbed(cluster):
         endless(client.eval_ro, "while true do end")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_message_disturbs_nobody(tmp_path):
     with three(tmp_path) as cluster, connect(cluster.leader) as client, client.pubsub() as subscriber:
         subscriber.subscribe("channel")
@@ -214,7 +214,7 @@ def test_a_large_message_disturbs_nobody(tmp_path):
             assert len(subscriber.get_message(timeout=100)["data"]) == 20 * MIB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("delay_ms", [0, 200])
 def test_many_large_values_pass_a_frozen_follower_and_reach_it_later(delay_ms, tmp_path):
     with three(tmp_path, max_delay_ms=delay_ms, peer_timeout_ms=200_000) as cluster, ThreadPoolExecutor(6) as pool:
@@ -228,7 +228,7 @@ def test_many_large_values_pass_a_frozen_follower_and_reach_it_later(delay_ms, t
             assert replica.get("c") == value
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("holder", [0, 1])
 @pytest.mark.parametrize("write_quorum", [1, 2], ids=["committed", "undecided"])
 def test_a_take_over_brings_along_the_largest_entry(write_quorum, holder, tmp_path):

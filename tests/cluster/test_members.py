@@ -64,7 +64,7 @@ def machine(folder):
         processes.wait([process], 10)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_grows_from_one_to_five_and_loses_its_leader_under_load(operate):
     retinue = operate(0, write_quorum="majority")
     cluster, history = retinue.cluster, []
@@ -87,7 +87,7 @@ def test_a_cluster_grows_from_one_to_five_and_loses_its_leader_under_load(operat
     verify(cluster, history)
 
 
-@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_an_interrupted_addition_keeps_its_node_and_a_repeat_adds_no_other(operate, restarts):
     retinue = operate(1, write_quorum=1, failover_ms=60_000, peer_timeout_ms=60_000)
     cluster = retinue.cluster
@@ -152,7 +152,7 @@ def test_a_dead_machine_is_replaced_under_a_new_address_under_load(operate, tmp_
         verify(cluster, history)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_refusals_change_nothing(operate, start_cluster):
     retinue, other = operate(1, write_quorum=1), start_cluster(0)
     before = retinue.members()
@@ -206,7 +206,7 @@ def test_a_node_that_was_removed_while_it_was_down_does_not_block_a_start(start_
     assert b"key" in dump(cluster, "follower1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_with_fixed_distances_can_be_managed_after_a_change(operate):
     retinue = operate(2, write_quorum=1, distances_ms="1,2")
     retinue("member", "remove", "follower1", "--write-quorum", "1")

@@ -14,7 +14,7 @@ from retinue.settings import MIB
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 CAP_BYTES = 400 * MIB
 SETTINGS = {"synchronous": "OFF", "write_timeout_ms": "20000", "min_free_bytes": "0"}

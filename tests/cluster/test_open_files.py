@@ -39,7 +39,7 @@ def writes(cluster: Cluster) -> bool:
     return False
 
 
-@pytest.mark.long(unless=["H"])
+@pytest.mark.slow(unless=["H"])
 @pytest.mark.parametrize("limit", ["S", "H"])
 def test_a_follower_reconnects_despite_idle_clients(limit: str, tmp_path: Path) -> None:
     cluster = start_with(limit, tmp_path)

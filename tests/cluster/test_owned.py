@@ -13,7 +13,7 @@ from tests.waiting import wait_until
 COMMANDS = {"lab": ("lab quorum --followers=1 --writes=5000 --out=.", 2), "dashboard": ("dashboard --port={port}", 6)}
 
 
-@pytest.mark.long(unless=["lab"])
+@pytest.mark.slow(unless=["lab"])
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_killed_command_leaves_no_nodes_and_no_data(name, tmp_path):
     line, nodes = COMMANDS[name]

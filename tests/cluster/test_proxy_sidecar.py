@@ -60,7 +60,7 @@ def test_a_proxy_that_cannot_start_is_a_warning_and_without_the_redis_protocol_t
     assert (json.loads(restarted.out)["proxy"], restarted.err, PROXY.read(tmp_path)) == (None, "", None)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_each_cluster_has_its_own_proxy(tmp_path):
     with Cluster(tmp_path / "a", free_ports(1)) as first, Cluster(tmp_path / "b", free_ports(1)) as second:
         try:
@@ -72,7 +72,7 @@ def test_each_cluster_has_its_own_proxy(tmp_path):
             PROXY.stop(second.data_dir)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_may_give_the_port_of_the_proxy_to_a_node(retinue, tmp_path):
     PROXY.write(tmp_path, before := ProxyRecord(free_ports(1)[0]))
     assert before.url() in retinue("start", *one_node()).out

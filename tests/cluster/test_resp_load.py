@@ -112,7 +112,7 @@ def check(cluster: Cluster, load: RespLoad) -> None:
     assert dump.keys() <= {op.key for op in load.history}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_follower_is_frozen_under_full_load_and_catches_up(cluster: RecordedCluster) -> None:
     """The leader drops the link, and buffers nothing for it."""
     with RespLoad(cluster, "frozen") as load:

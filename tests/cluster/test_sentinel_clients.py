@@ -65,20 +65,20 @@ def follow(cluster: LocalCluster, folder: Path, failovers: int, *command: str, *
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("failovers", [1, pytest.param(FAILOVERS, marks=(pytest.mark.long, FOUR_SYNCED_NODES))])
+@pytest.mark.parametrize("failovers", [1, pytest.param(FAILOVERS, marks=(pytest.mark.slow, FOUR_SYNCED_NODES))])
 def test_redis_py_follows_the_leader(retinue_cluster: LocalCluster, tmp_path: Path, failovers: int) -> None:
     follow(retinue_cluster, tmp_path, failovers, sys.executable, str(CLIENTS / "sentinel_redis_py.py"))
 
 
 @FOUR_SYNCED_NODES
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_our_own_client_follows_the_leader(retinue_cluster: LocalCluster, tmp_path: Path) -> None:
     follow(retinue_cluster, tmp_path, FAILOVERS, sys.executable, "-c", OWN_CLIENT, ",".join(retinue_cluster.urls))
 
 
 @FOUR_SYNCED_NODES
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("library", ["ioredis", "redis"])
 def test_clients_of_node_js_follow_the_leader(retinue_cluster: LocalCluster, tmp_path: Path, library: str) -> None:

@@ -207,10 +207,10 @@ def run_and_check(cluster, prefix, max_delay_ms, faults, writes):
 @pytest.mark.parametrize(
     ("max_delay_ms", "faults", "writes"),
     [
-        pytest.param(0, 0, 1500, marks=pytest.mark.long),
+        pytest.param(0, 0, 1500, marks=pytest.mark.slow),
         (20, 1, 200),
-        pytest.param(20, 0, 300, marks=pytest.mark.long),
-        pytest.param(0, 1, 400, marks=pytest.mark.long),
+        pytest.param(20, 0, 300, marks=pytest.mark.slow),
+        pytest.param(0, 1, 400, marks=pytest.mark.slow),
     ],
 )
 def test_the_history_is_linearizable_across_keys_and_a_watch_replays_it(cluster, max_delay_ms, faults, writes):

@@ -54,7 +54,7 @@ async def watch(cluster: Cluster, first: str, since: int, received: Changes) -> 
                 return
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @in_loop
 async def test_watchers_see_exactly_the_committed_writes(start_cluster: StartCluster) -> None:
     cluster = start_cluster(followers=3, write_quorum=2)

@@ -49,7 +49,7 @@ def test_our_own_compose_file_passes(tmp_path):
         (100, None, "python"),
         (101, "lost sends", "perl"),
         (102, "followers share a container", "python"),
-        *(pytest.param(seed, fault, "python", marks=pytest.mark.long) for seed, fault in enumerate(FAULTS, 200)),
+        *(pytest.param(seed, fault, "python", marks=pytest.mark.slow) for seed, fault in enumerate(FAULTS, 200)),
     ],
 )
 def test_a_variant_gives_its_finding(tmp_path, seed, fault, language):

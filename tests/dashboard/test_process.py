@@ -175,7 +175,7 @@ def test_it_keeps_its_address_and_ends_with_its_cluster(
         wait_until(lambda: not processes.alive(found), "the dashboard has ended")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_without_options_it_starts_a_temporary_cluster(tmp_path: Path) -> None:
     with dashboard(TMPDIR=str(tmp_path)) as (port, token), closing(Watching(port, token)) as page:
         tick = page.until(lambda tick: all(node["state"] == "up" for node in tick["nodes"]))

@@ -193,7 +193,7 @@ def test_a_quorum_that_cannot_be_changed_now_is_restored_later(healed: Live) -> 
     wait_for_config(healed, original, "the quorum is restored")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_restore_waits_for_a_leader(healed: Live) -> None:
     """A remaining follower reports the write quorum of its settings, not the cluster's current one."""
     wait_for_config(healed, {"write_quorum": 2}, "earlier tests are over")

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.releases.recorded import source_of
+from tests.selection import campaign_seeds
 
 
 def campaign(folder, *words):
@@ -19,14 +20,13 @@ def campaign(folder, *words):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.long(unless=["0-4"])
-@pytest.mark.parametrize(("first", "count"), [(0, 4), *((first, 50) for first in range(1000, 1500, 50))])
-def test_damaged_files_lose_nothing_in_silence(tmp_path, first, count):
-    done = campaign(tmp_path, first, "--count", count)
+@pytest.mark.parametrize("seeds", [range(4), *campaign_seeds(1000, 500, 50)], ids=str)
+def test_damaged_files_lose_nothing_in_silence(tmp_path, seeds):
+    done = campaign(tmp_path, seeds.start, "--count", len(seeds))
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 44])
 def test_the_campaign_finds_the_losses_of_an_earlier_release(tmp_path, seed):
     source_of("323a153")  # Skips the test in a shallow checkout.

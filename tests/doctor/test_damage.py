@@ -124,7 +124,7 @@ def test_a_local_cluster_without_a_leader_names_its_lost_commits(tmp_path):
             cluster.wait_for_leader(timeout_s=0.1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_fails_soon_without_a_source_and_a_failing_disk_is_replaced(start_cluster, doctor, finds):
     cluster = start_cluster(2, write_quorum=1)
     url, data_dir = cluster.url("leader"), cluster.node_dir("follower1")
@@ -149,7 +149,7 @@ def test_a_start_fails_soon_without_a_source_and_a_failing_disk_is_replaced(star
     assert doctor(url, "--wait", "30")[0] == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_running_node_shows_its_scrubs_and_its_healing(start_cluster, doctor, capsys):
     cluster = start_cluster(0, scrub_interval_s=0.1)
     url = cluster.url("leader")
@@ -164,7 +164,7 @@ def test_a_running_node_shows_its_scrubs_and_its_healing(start_cluster, doctor, 
     assert doctor(url)[0] == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     three(machines)
@@ -198,7 +198,7 @@ def test_two_wrecked_homes_heal_from_the_third_by_the_printed_advice(machines):
     assert "has caught up" in machines.run("b", "resync", "--yes")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("damaged_again", ["", "b", "abc"])
 def test_the_advice_finds_the_only_files_that_have_the_last_writes(machines, damaged_again):
@@ -234,7 +234,7 @@ def test_the_advice_finds_the_only_files_that_have_the_last_writes(machines, dam
     assert [machines.run(name, "get", key).strip() for key in ("color", "shape")] == ["ultramarine", "round"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_last_home_is_salvaged_by_the_printed_advice(machines):
     machines.create("a", "init")
     for color in "ultramarine", "blue":
@@ -265,7 +265,7 @@ def test_an_only_home_starts_with_a_warning_after_its_database_was_put_back(mach
     machines.run("a", "put", "color", "new")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_home_that_has_lost_commits_starts_with_a_warning_and_can_be_promoted(machines):
     machines.create("a", "init")
     for value in ("kept", "ultramarine", "later"):

@@ -202,7 +202,7 @@ def test_the_doctor_and_the_metrics_follow_member_changes(start_cluster, serve, 
     assert "was removed" in finds(f"{new},{url}", ("address", None))["address", None]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_silent_leader_a_wrong_port_a_full_disk_and_another_cluster(start_cluster, serve, finds):
     cluster = start_cluster(2, write_quorum=1)
     url = cluster.url("leader")
@@ -220,7 +220,7 @@ def test_a_silent_leader_a_wrong_port_a_full_disk_and_another_cluster(start_clus
     cluster.resume("leader")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("tls", [True, False])
 def test_a_read_token_goes_to_listed_members_only_over_tls(doctor, tmp_path, monkeypatch, tls):
     file = tmp_path / "tokens"
@@ -235,7 +235,7 @@ def test_a_read_token_goes_to_listed_members_only_over_tls(doctor, tmp_path, mon
         assert (", encrypted; 1 may fail" if tls else "only to the addresses in --url") in doctor(cluster.url)[1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["e345ee1"])
 def test_a_rolling_upgrade_is_not_held_up_by_its_mixed_releases(start_cluster, old_source, doctor, monkeypatch):  # noqa: F811
     with monkeypatch.context() as patched:

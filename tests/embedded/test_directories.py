@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import os
 import random
 import shutil
 import signal
@@ -20,9 +19,10 @@ from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from tests.embedded.programs import processes_of, program
+from tests.selection import scaled
 from tests.waiting import wait_until
 
-SEEDS = int(os.environ.get("DIRECTORY_SEEDS", "30"))
+SEEDS = scaled(30)
 STEPS, MAX_DIRECTORIES = 12, 3
 WRITER = """
 import sys, retinue

@@ -121,7 +121,7 @@ def test_configure_cures_a_cluster_that_takes_no_writes(retinue_cluster):
     assert len({node.client().status()["trusted"] for node in cluster.nodes}) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_reset_after_a_member_change_or_without_the_directory(retinue_cluster):
     cluster = retinue_cluster
     for words in (["add"], ["remove", "follower2"], None):
@@ -135,7 +135,7 @@ def test_a_reset_after_a_member_change_or_without_the_directory(retinue_cluster)
         assert len(cluster.nodes) == len(cluster.client().status()["members"]) == 3
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_resets_leak_no_memory(retinue_node):
     node = psutil.Process(retinue_node.leader.pid)
     before_bytes = node.memory_info().rss

@@ -68,7 +68,7 @@ GEVENT = "from gevent import monkey; monkey.patch_all()"
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="counts threads in /proc")
-@pytest.mark.long(unless=["plain", "gevent"])
+@pytest.mark.slow(unless=["plain", "gevent"])
 @pytest.mark.parametrize(
     ("preamble", "options"),
     [("", {}), (GEVENT, {}), ("", {"nodes": 3, "tls": True, "require_token": True})],
@@ -156,7 +156,7 @@ def test_a_deployment_deletes_the_environment_and_the_link_of_the_first_program(
                 assert connection.eval("return cjson.encode({1})", 0) == b"[1]"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_keeps_its_quorum_while_it_moves_to_another_environment(directory, tmp_path):
     python = install(release := tmp_path / "release")
     with program(directory, HOLDER.replace("directory=", "3, directory="), python) as old:
@@ -207,7 +207,7 @@ def test_a_store_goes_on_as_before_if_the_new_arguments_do_not_start(directory):
         assert "host" not in Cluster.load(directory).settings
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_temporary_cluster_is_cleaned_up_by_a_replaced_supervisor(directory):
     with program(directory, HOLDER.replace("directory=sys.argv[1]", "").replace("redis_url", "directory")) as holder:
         temporary = Path(holder.stdout.readline().strip())

@@ -35,7 +35,7 @@ def test_a_copy_gets_other_ports_and_a_moved_or_replaced_directory_keeps_them(di
 
 
 @pytest.mark.skipif(not shutil.which("rsync"), reason="needs rsync")
-@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.slow)])
 def test_rsync_moves_a_store_in_two_passes(directory, tmp_path, nodes):
     rsync = ["rsync", "-a", f"{directory}/", moved := tmp_path / "moved"]
     with LocalCluster(nodes, directory=directory, require_token=True) as store:
@@ -86,7 +86,7 @@ def test_the_port_of_a_node_that_is_down_stays_claimed(directory, tmp_path):
         store.nodes[0].start()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_copy_whose_members_have_changed_runs_beside_the_original(directory, tmp_path):
     with LocalCluster(2, directory=directory, tls=True):
         run_subcommand(directory, "member", "add")

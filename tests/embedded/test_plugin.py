@@ -134,7 +134,7 @@ def test_the_addresses_work_after_any_fault(urls, request, fault):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_session_fixture_outlasts_the_faults_of_its_tests(run_pytest, tmp_path):
     (tmp_path / "test_suite.py").write_text(BUILT_ONCE)
     output, _ = run_pytest().communicate()
@@ -186,7 +186,7 @@ def test_waits(retinue_node):
 """
 
 
-@pytest.mark.long(unless=["SIGINT-0"])
+@pytest.mark.slow(unless=["SIGINT-0"])
 @pytest.mark.parametrize("workers", [0, 2])
 @pytest.mark.parametrize("name", ["SIGINT", "SIGKILL"])
 def test_nothing_is_left_when_pytest_is_ended(run_pytest, tmp_path, name, workers):

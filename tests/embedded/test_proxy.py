@@ -77,7 +77,7 @@ def test_there_is_no_proxy_without_the_redis_protocol():
         cluster.proxy_url  # noqa: B018 - it starts the proxy
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_proxy_waits_for_a_stopped_node_and_follows_the_members():
     with LocalCluster() as cluster, redis.from_url(cluster.proxy_url, socket_timeout=30) as connection:
         url, record = cluster.proxy_url, PROXY.running(cluster.directory)
@@ -94,7 +94,7 @@ def test_the_proxy_waits_for_a_stopped_node_and_follows_the_members():
         assert increment(url) == 4
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_proxy_follows_a_new_peer_secret():
     with LocalCluster(3, tls=True, require_token=True) as cluster:
         assert increment(cluster.proxy_url) == 1

@@ -10,7 +10,7 @@ from retinue import LocalCluster
 from tests.waiting import wait_until
 
 
-@pytest.mark.long(unless=["1-False", "1-True"])
+@pytest.mark.slow(unless=["1-False", "1-True"])
 @pytest.mark.parametrize("is_protected", [False, True])
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_idle_connections_go_on_with_their_state(nodes, is_protected):
@@ -35,7 +35,7 @@ def test_idle_connections_go_on_with_their_state(nodes, is_protected):
             runner.run(client.aclose())
 
 
-@pytest.mark.parametrize("route", ["redis_url", pytest.param("proxy_url", marks=pytest.mark.long)])
+@pytest.mark.parametrize("route", ["redis_url", pytest.param("proxy_url", marks=pytest.mark.slow)])
 def test_connections_that_depend_on_the_old_cluster_are_closed(retinue_node, route):
     pool = redis.ConnectionPool.from_url(getattr(retinue_node, route), protocol=2, socket_timeout=20)
     connections = []
@@ -59,7 +59,7 @@ def ping(connection):
     connection.read_response()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_sentinel_client_leaves_a_node_that_no_longer_leads(retinue_cluster):
     with redis.Sentinel(retinue_cluster.sentinels).master_for("mymaster") as client:
         retinue_cluster.leader.stop()

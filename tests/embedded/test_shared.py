@@ -25,7 +25,7 @@ from tests.embedded.programs import HOLDER, crash, processes_of, program, run_su
 from tests.waiting import wait_until
 
 
-@pytest.mark.long(unless=["2"])
+@pytest.mark.slow(unless=["2"])
 @pytest.mark.parametrize("count", [2, 20])
 def test_programs_that_start_together_share_one_store_until_the_last_is_killed(directory, count):
     with ExitStack() as stack:
@@ -62,7 +62,7 @@ def test_what_dies_is_started_again_but_not_what_a_test_has_killed(directory):
     assert not processes_of(directory), "the last holder waits for the end"
 
 
-@pytest.mark.long(unless=["plain"])
+@pytest.mark.slow(unless=["plain"])
 @pytest.mark.parametrize("is_secured", [False, True], ids=["plain", "TLS and tokens"])
 def test_faults_and_cures_work_on_nodes_that_the_supervisor_has_restarted(directory, is_secured):
     def get(node, path):
@@ -118,7 +118,7 @@ def test_arguments_that_conflict_with_the_running_store(directory):
         store.client().put("a", 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_store_recovers_when_all_its_processes_are_killed(directory):
     with LocalCluster(directory=directory) as store:
         url = store.proxy_url
@@ -138,7 +138,7 @@ def test_the_store_recovers_when_all_its_processes_are_killed(directory):
         assert store.proxy_url == url
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["paused node", "dead supervisor", "removed directory"])
 def test_nothing_outlives_the_last_holder(directory, fault):
     with program(directory, HOLDER.replace("redis_url", "proxy_url")) as holder:
@@ -186,7 +186,7 @@ def test_a_forked_child_holds_the_store_which_inherits_no_socket(directory, befo
         assert parent.stdout.readline() == "True\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_store_moves_with_a_warning_if_its_port_is_taken(directory, caplog):
     with LocalCluster(directory=directory) as store:
         store.client().put("a", 1)
@@ -199,7 +199,7 @@ def test_a_store_moves_with_a_warning_if_its_port_is_taken(directory, caplog):
         assert f"moves from {urlsplit(url).port} to {urlsplit(store.url).port}" in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("subcommand", [["nodes"], ["restart", "leader"]])
 def test_the_copy_of_a_running_store_leaves_the_original_alone(directory, tmp_path, subcommand):
     with LocalCluster(directory=directory) as store:
@@ -212,7 +212,7 @@ def test_the_copy_of_a_running_store_leaves_the_original_alone(directory, tmp_pa
         assert (processes_of(directory), store.client().get("a").value) == (running, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_subcommands_act_on_the_store_and_their_nodes_end_with_it(directory):
     with LocalCluster(directory=directory) as store:
         store.client().put("a", 1)
@@ -231,7 +231,7 @@ def test_subcommands_act_on_the_store_and_their_nodes_end_with_it(directory):
     assert not any(map(processes.alive, restarted))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_of_the_command_is_not_shared(directory):
     with Cluster(directory, free_ports(1)) as cluster:
         with pytest.raises(ClusterError, match=f"in use by a running cluster.*{cluster.url('leader')}"):
@@ -241,7 +241,7 @@ def test_a_cluster_of_the_command_is_not_shared(directory):
         assert store.url == cluster.url("leader")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_cannot_start_is_tried_until_it_can(directory):
     with LocalCluster(directory=directory) as store:
         node, log = store.nodes[0], directory / "supervisor.log"
@@ -254,7 +254,7 @@ def test_a_node_that_cannot_start_is_tried_until_it_can(directory):
         store.wait_for_leader()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_holder_in_another_container_is_refused(directory):
     unshare = ["unshare", "--map-root-user", "--net"]
     with suppress(FileNotFoundError):
@@ -279,7 +279,7 @@ retinue.LocalCluster(directory=sys.argv[1]).start()
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_nodes_that_were_never_recorded_give_way(directory):
     with LocalCluster(3, directory=directory) as store:
         urls = store.urls
@@ -289,7 +289,7 @@ def test_nodes_that_were_never_recorded_give_way(directory):
         assert store.urls == urls
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_holder_of_a_removed_directory_leaves_the_next_store_alone(directory):
     with LocalCluster(directory=directory) as old:
         shutil.rmtree(directory)

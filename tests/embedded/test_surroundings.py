@@ -46,7 +46,7 @@ with freezegun.freeze_time(sys.argv[1], real_asyncio=True):
 """
 
 
-@pytest.mark.long(unless=["2012-01-14"])
+@pytest.mark.slow(unless=["2012-01-14"])
 @pytest.mark.parametrize("date", ["2012-01-14", "2099-01-14"])
 def test_timeouts_end_under_freezegun(date):
     subprocess.run([sys.executable, "-c", FROZEN, date], check=True, timeout=90)

@@ -24,7 +24,7 @@ from tests.embedded.programs import processes_of
 from tests.platforms.test_installing import ROOT, run
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 FILES = {
     "store.py": """

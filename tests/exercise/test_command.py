@@ -62,7 +62,7 @@ def test_a_running_server(tmp_path, capsys):
     assert not Tags(report).names & {"script", "img"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault", [None, "lost sends", "old value wins", "sends one by one", "waits for all", "sends queue in a pool"]
 )
@@ -103,7 +103,7 @@ def test_bad_options(words, message, capsys):
     assert message in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_plot_draws_both_analyses(tmp_path):
     variant = variants.draw(7)
     with running(variant, 3, 100) as where:

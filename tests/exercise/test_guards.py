@@ -183,7 +183,7 @@ def test_links_whose_real_path_is_too_long_to_follow(top, monkeypatch):
         accepted(top, compose(f"env_file: .deep/{'s/' * 18}out"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("case", RESOLVED)
 def test_refused_with_every_compose(top, real_compose, case):
     with pytest.raises(SettingsError, match=r"^Refused.*(outside\.env|project/|builds with)") as refused:
@@ -191,7 +191,7 @@ def test_refused_with_every_compose(top, real_compose, case):
     assert SECRET not in refused.value.detail
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("case", HARMLESS)
 def test_accepted_with_every_compose(top, real_compose, case):
     config = accepted(top, HARMLESS[case]).config

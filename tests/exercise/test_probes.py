@@ -11,10 +11,11 @@ from retinue.exercise.probes.subject import Subject, pools_at
 from retinue.lab.targets.foreign.discovery import DiscoveryOptions
 from tests.exercise.processes import check_all, findings_of, found, processes_of
 from tests.exercise.variants import FAULTS, HOSTILE, PERL_FAULTS, QUIRKS, draw
+from tests.selection import scaled
 
 ONLY_IN_DOCKER = "followers share a container"
 SWITCHES = [None, *(name for name in FAULTS if name != ONLY_IN_DOCKER)]
-RUNS = 20
+RUNS = scaled(20)
 
 
 def mismatches(variants, at_once):
@@ -36,7 +37,7 @@ def with_faults(variant, *names):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.long(unless=["common"])
+@pytest.mark.slow(unless=["common"])
 @pytest.mark.parametrize("chosen", [(0, 3), (1, 2)], ids=["common", "slow to show"])
 def test_a_correct_solution_passes_and_faults_are_told_apart(chosen):
     cold = replace(draw(4), quirk="slow first write")
@@ -55,7 +56,7 @@ def test_a_check_that_runs_out_of_time_blames_nobody():
     assert all("no fault of the solution" in each.evidence and each.advice for each in findings)
 
 
-@pytest.mark.long(unless=["responds last"])
+@pytest.mark.slow(unless=["responds last"])
 @pytest.mark.parametrize("faults", [(), ("success without quorum",)], ids=["responds last", "responds first"])
 def test_the_copies_of_a_blocked_leader_are_seen(faults):
     """The five delays add up, so the copies are overdue by the time that the leader sends them."""
@@ -117,21 +118,21 @@ def labels(variant, *names, **options):
     return [by_name[name] for name in names]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_followers_that_cannot_be_read_are_no_evidence():
     variant = replace(draw(1), quirk="followers serve no reads")
     assert labels(variant, "leader counted", "quorum ignored") == ["undecided"] * 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_failure_that_short_delays_hide_is_not_ok():
     name = "a dead follower fails writes"
     assert labels(replace(draw(1), faults=((name, "noticed late"),)), name) != ["ok"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("followers", "fault"), [(3, "leader counted"), (4, "leader counted"), (3, "quorum ignored")])
 def test_fewer_followers(followers, fault):

@@ -26,28 +26,28 @@ def check(tmp_path, capsys):
     return run
 
 
-@pytest.mark.long(unless=["when overtaken"])
+@pytest.mark.slow(unless=["when overtaken"])
 @pytest.mark.parametrize("form", ["when overtaken", "at random"])
 def test_some_writes_fail_with_all_nodes_up(check, form):
     project, probes = check(form)
     assert project["faults"] == ["writes fail"], probes["writes fail"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_failed_write_is_neither_ok_nor_a_defect(check):
     project, probes = check("once")
     assert (project["result"], project["notes"]) == ("undecided", ["failure only in the body"])
     assert probes["writes fail"]["verdict"] == "undecided"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_followers_without_reads_hide_no_failed_writes(check):
     project, probes = check("when overtaken", quirk="followers serve no reads", api=replace(draw(11).api, delete=None))
     assert project["faults"] == ["writes fail"]
     assert probes["delete not sent"]["verdict"] == "skipped"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_failed_write_is_visible_only_while_some_followers_run():
     name = "failed write is visible"

@@ -102,7 +102,7 @@ def test_refusals_change_nothing_and_an_interrupted_join_goes_on(machines) -> No
     assert "b has joined: 2 nodes" in machines.create("b", "join", ticket)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_members_come_and_go(machines) -> None:
     machines.create("a", "init")
     joins = machines.join_at_once(machines.invite("a", "--uses", "4"), "b", "c", "d", "e", "f")
@@ -119,7 +119,7 @@ def test_members_come_and_go(machines) -> None:
     assert machines.members(b) == (["a", b, "g"], 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_machine_joins_during_a_rotation_which_then_voids_tickets(machines) -> None:
     ticket = machines.create("a", "init").split()[-1]
     machines.run("a", "rotate")
@@ -131,7 +131,7 @@ def test_a_machine_joins_during_a_rotation_which_then_voids_tickets(machines) ->
     assert "c has joined: 3 nodes" in machines.create("c", "join", machines.invite("b"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_restore_into_a_home_in_the_foreground(machines, alone) -> None:
     with Client(alone.http.url) as client:
         client.put("restored/flags", {"beta": True})
@@ -159,7 +159,7 @@ def test_restore_into_a_home_in_the_foreground(machines, alone) -> None:
     assert node.returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_serve_tells_systemd_when_it_listens(machines) -> None:
     machines.create("a", "init")
     machines.run("a", "stop")
@@ -185,7 +185,7 @@ def test_a_directory_with_other_files_is_left_alone(machines, name) -> None:
     assert "not a node's home" in machines.run("a", "status", code=2)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_home_of_a_removed_member_does_not_pass_for_joined(machines) -> None:
     ticket = machines.create("a", "init").split()[-1]
     machines.create("b", "join", ticket)
@@ -194,7 +194,7 @@ def test_the_home_of_a_removed_member_does_not_pass_for_joined(machines) -> None
     assert "run `retinue leave" in machines.create("b", "join", machines.invite("a"), code=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_does_not_need_a_redis_port_that_is_turned_off(machines) -> None:
     machines.create("a", "init")
     machines.run("a", "stop")

@@ -48,7 +48,7 @@ def test_a_damaged_node_resyncs_a_clone_removes_nobody_and_the_leader_leaves(mac
     assert "a has joined: 3 nodes" in machines.create("a", "join", machines.invite("b"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_members_leave_down_to_the_last(machines, monkeypatch) -> None:
     three(machines)
     identity = addresses.new_identity("d", "127.0.0.1", machines.options("d")[-2])

@@ -37,7 +37,7 @@ def isolated(folder: Path, script: str) -> str:
     return done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_behind_nat_is_reached_from_its_machine(tmp_path) -> None:
     script = """retinue init --background --name a --address 198.19.0.1
         retinue put k v; retinue backup - | retinue backup --check -; retinue doctor"""
@@ -46,7 +46,7 @@ def test_a_node_behind_nat_is_reached_from_its_machine(tmp_path) -> None:
     assert "1 of 1 node" in printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_address_that_is_gone_is_named_and_a_mounted_home_is_left(tmp_path) -> None:
     script = """mkdir home; mount -t tmpfs tmpfs home; ip address add 198.19.0.1/32 dev lo
         retinue init --background --address 198.19.0.1; ip address del 198.19.0.1/32 dev lo
@@ -57,7 +57,7 @@ def test_an_address_that_is_gone_is_named_and_a_mounted_home_is_left(tmp_path) -
     assert "Stopped" in printed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_listens_wherever_its_name_resolves(tmp_path) -> None:
     probe = (
         "import socket; [socket.create_connection((h, p)) for h in ('::1', '127.0.0.1') for p in (8000, 9000, 6400)]"
@@ -70,7 +70,7 @@ def test_a_node_listens_wherever_its_name_resolves(tmp_path) -> None:
     assert "has joined: 2 nodes" in isolated(tmp_path, script)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_store_opens_without_a_directory_for_temporary_files(tmp_path) -> None:
     fill = "create table pad(x); insert into pad values (zeroblob(5e6)), (zeroblob(2e7)); delete from pad where rowid=2"
     program = f"""
@@ -127,7 +127,7 @@ def test_a_local_cluster_precedes_the_default_home(machines, plain, monkeypatch)
     assert "is stopped" in plain("get", "k", code=4)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_backup_file_of_a_home_stays_with_it_after_a_recovery(machines, plain) -> None:
     machines.create("lost", "join", machines.invite("retinue"))
     plain("put", "k", "v")
@@ -162,7 +162,7 @@ def test_a_trial_restore_does_not_end_the_backups_of_the_home(machines, plain, m
     assert process.running(home) not in (None, node)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_leaves_a_node_to_another_supervisor(machines) -> None:
     home = machines.home("a")
     with subprocess.Popen([*RETINUE, "init", "--home", home.path, *machines.options("a")[:-1], "--foreground"]) as node:

@@ -86,7 +86,7 @@ def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(mach
     assert "has not joined: run `retinue leave" in machines.create("a", "join", ticket, code=1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("release", [None, "323a153"])
 def test_old_members_stay_out_after_rotations_and_can_join_anew(machines, monkeypatch, tmp_path, release) -> None:
@@ -111,7 +111,7 @@ def test_old_members_stay_out_after_rotations_and_can_join_anew(machines, monkey
     machines.run("a", "put", "after", "1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_survivor_with_less_data_names_the_other(machines) -> None:
     three(machines)
@@ -184,7 +184,7 @@ def test_a_database_that_another_program_has_open_stays(tmp_path) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_machine_moves_then_all_and_a_clone_may_not(machines) -> None:
     three(machines)
     assert "is not an address" in machines.run("b", "move", "b=10.0.0.2", code=2)
@@ -205,7 +205,7 @@ def test_one_machine_moves_then_all_and_a_clone_may_not(machines) -> None:
     assert machines.run("b", "get", "color") == "blue"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_former_member_learns_of_a_recovery_at_a_new_address(machines) -> None:
     three(machines)
     machines.kill("a"), machines.kill("b")
@@ -266,7 +266,7 @@ def test_a_refused_move_leaves_the_node_running(machines) -> None:
     machines.run("a", "put", "color", "blue")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_wiped_node_at_another_members_old_address_does_not_take_its_name(machines) -> None:
     three(machines)
     machines.run("b", "stop"), machines.kill("c")
@@ -281,7 +281,7 @@ def test_a_wiped_node_at_another_members_old_address_does_not_take_its_name(mach
     assert "3 of 3 nodes" in machines.run("b", "doctor", "--wait", "60")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_advice_names_the_machine_that_is_to_leave(machines) -> None:
     three(machines)
     machines.run("c", "leave", "--force", "--yes")

@@ -20,7 +20,7 @@ def advice(message: str, beginning: str) -> list[str]:
     return shlex.split(re.search(f"`({beginning}[^`]*)`", message)[1])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_ends_with_advice_if_the_node_is_locked_out_or_slow(machines, monkeypatch) -> None:
     home = machines.home("a")
     machines.create("a", "init")
@@ -36,7 +36,7 @@ def test_a_start_ends_with_advice_if_the_node_is_locked_out_or_slow(machines, mo
     assert f"(pid {process.running(home).pid})" in machines.capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_waits_beyond_its_timeout_for_a_busy_node(machines, monkeypatch, tmp_path) -> None:
     machines.create("a", "init")
     (tmp_path / "sitecustomize.py").write_text("import time\nwhile time.process_time() < 3: pass")
@@ -60,7 +60,7 @@ def test_a_start_ends_with_advice_if_the_node_is_paused(machines, monkeypatch) -
     assert process.running(home) == node
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_start_says_what_it_waits_for_and_how_long(machines) -> None:
     machines.create("a", "init")
     node = process.running(machines.home("a"))
@@ -73,7 +73,7 @@ def test_a_start_says_what_it_waits_for_and_how_long(machines) -> None:
     assert start.returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_without_a_majority_leaves_the_node_running(machines) -> None:
     machines.create("b", "join", machines.create("a", "init").split()[-1])
     machines.kill("b")

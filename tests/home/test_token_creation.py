@@ -18,7 +18,7 @@ from tests.waiting import wait_until
 CREATE = ("token", "create", "--role", "write", "--name", "app")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT, signal.SIGTERM])
 def test_the_advice_after_an_interruption_leads_to_a_working_token(machines, number) -> None:
     machines.create("a", "init")
@@ -52,7 +52,7 @@ def follow_the_advice(machines) -> None:
         assert client.put("k", 1).committed
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_token_that_does_not_fit_on_the_disk_leaves_no_file(tmp_path) -> None:
     file = tmp_path / "tokens"
     words = ["token", "create", "--role", "read", "--file", str(file)]

@@ -476,7 +476,7 @@ def test_requests_behind_an_unread_response_use_little_memory(host: Host, start_
     ],
     ids=["fast path read", "fast path write", "through uvicorn"],
 )
-@pytest.mark.long(unless=["fast path read", "through uvicorn"])
+@pytest.mark.slow(unless=["fast path read", "through uvicorn"])
 def test_a_long_pipeline_is_read_no_faster_than_it_is_served(start_leader: StartLeader, sent: bytes) -> None:
     served, count = start_leader(), 1000
     served("PUT", "/kv/limits", b"a")

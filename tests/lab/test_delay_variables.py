@@ -93,7 +93,7 @@ def test_an_error_names_the_variable(run, variables, message):
     assert message in run(variables, f"{PERF} --simulated", exit_code=2).err
 
 
-@pytest.mark.long(unless=["delays"])
+@pytest.mark.slow(unless=["delays"])
 @pytest.mark.parametrize(
     ("variables", "delays"),
     [

@@ -28,7 +28,7 @@ RUNS = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "verdict", "options"), RUNS)
 def test_links_in_order_are_compared_with_their_own_theory(name: str, verdict: str, options: dict[str, Any]) -> None:
     experiment = load(name)
@@ -121,7 +121,7 @@ def test_clients_that_write_together_may_be_a_little_off_theory(clients: int, of
     assert Quorum().report(settings, samples).summary.verdicts["latency_as_theory"].answer == answer
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_lag_behind_links_in_order_is_as_expected() -> None:
     settings = ConsistencySettings(**LINKS_IN_ORDER, quorums=(1,), rounds=5, moments=2)
     [row] = rows_of(Consistency().report(settings, run_simulated(Consistency(), settings)).summary)

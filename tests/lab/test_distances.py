@@ -87,7 +87,7 @@ def run(cluster: Cluster, out: Path, words: str) -> int:
     return cli.main(["lab", name, "--url", cluster.url("leader"), "--out", str(out), *options])
 
 
-@pytest.mark.long(unless=["others"])
+@pytest.mark.slow(unless=["others"])
 @pytest.mark.parametrize(
     ("options", "distances_ms", "max_delay_ms"),
     [("", [30, 5], 0), ("--distances-ms=1,7", [1, 7], 0), ("--max-delay-ms=9", [], 9)],

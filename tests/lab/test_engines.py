@@ -51,8 +51,8 @@ def measured(capsys: pytest.CaptureFixture[str], *words: str) -> dict[str, objec
     return document
 
 
-@pytest.mark.long(unless=["valkey", "etcd"])
-@pytest.mark.long
+@pytest.mark.slow(unless=["valkey", "etcd"])
+@pytest.mark.slow
 def test_latency_grows_with_the_quorum(
     engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,7 +74,7 @@ def test_latency_grows_with_the_quorum(
     assert not [path for path in out.iterdir() if path.name.startswith("retinue-engine")]
 
 
-@pytest.mark.long(unless=["valkey"])
+@pytest.mark.slow(unless=["valkey"])
 @pytest.mark.parametrize("engine", ["valkey", "postgres", "etcd"])
 def test_each_replica_has_its_distance(engine: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     options = ["--distances-ms", "200,5", "--writes", "5", "--concurrency", "1", "--memory", "--out", str(tmp_path)]
@@ -124,7 +124,7 @@ def runs(pid: int) -> bool:
         return False
 
 
-@pytest.mark.long(unless=["postgres"])
+@pytest.mark.slow(unless=["postgres"])
 def test_servers_end_with_a_program_that_is_killed(engine: str, tmp_path: Path) -> None:
     command = [sys.executable, "-c", KILLED, engine, str(tmp_path)]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -140,7 +140,7 @@ def test_servers_end_with_a_program_that_is_killed(engine: str, tmp_path: Path) 
     assert not {made_by for _, _, _, _, made_by, *_ in memory} & {*pids}
 
 
-@pytest.mark.long(unless=["valkey"])
+@pytest.mark.slow(unless=["valkey"])
 @pytest.mark.parametrize("name", PROMOTING)
 def test_promoting_the_wrong_replica_loses_a_write_but_not_on_retinue(
     name: str, capsys: pytest.CaptureFixture[str]

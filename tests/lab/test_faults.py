@@ -210,7 +210,7 @@ def test_the_median_latency_counts_only_commits() -> None:
     assert median_latency_ms([]) == 0
 
 
-@pytest.mark.long(unless=["0.001", "0.05", "0.6"])
+@pytest.mark.slow(unless=["0.001", "0.05", "0.6"])
 @pytest.mark.parametrize("after_s", [0.001, 0.05, 0.3, 0.6, 1.0])
 def test_probes_that_are_cancelled_leave_nothing_running(after_s: float) -> None:
     async def cancel(target: SimulatedTarget) -> None:

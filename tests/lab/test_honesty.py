@@ -88,7 +88,7 @@ def test_a_seed_repeats_a_run(simulated: Runner, tmp_path: Path) -> None:
     assert saved(again)["samples"] == saved(simulated("staleness"))["samples"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_real_nodes_draw_other_delays_in_every_run(tmp_path: Path) -> None:
     options = ["--followers=1", "--memory", "--writes=10", "--warm-up=0", "--max-delay-ms=20"]
     runs = [saved(new_run(tmp_path, "quorum", *options))["samples"] for _ in range(2)]
@@ -107,7 +107,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_that_responds_300_ms_late_is_reported(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -124,7 +124,7 @@ def test_a_cluster_that_responds_300_ms_late_is_reported(
     assert float(added[1].replace(",", "")) == pytest.approx(row["overhead p50 (ms)"], abs=0.1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Cluster, tmp_path: Path) -> None:
     # Half of the writes miss the deadline of the cluster.
     options = ["--quorum=2", "--rates=400", "--duration-s=0.1", "--max-delay-ms=400"]
@@ -133,7 +133,7 @@ def test_late_and_missing_responses_show_over_links_of_both_kinds(cluster: Clust
     assert found == {"writes_acknowledged": "no", "latency_as_theory": "no"}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_proxy_that_drops_session_tokens_shows(cluster: Cluster, tmp_path: Path) -> None:
     options = ["--quorums=1", "--writes=50", "--writes-per-s=100", "--at-ms=0", "--max-delay-ms=400"]
     with proxy(cluster.url("follower1"), edit=lambda path: path.partition("?min_version")[0]) as follower:
@@ -210,7 +210,7 @@ def bad_server(fates: str) -> Iterator[list[str]]:
 
 
 @without_rendering()
-@pytest.mark.long(unless=["quorum: failed", "faults: kept lost"])
+@pytest.mark.slow(unless=["quorum: failed", "faults: kept lost"])
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: f"{bad.experiment}: {bad.fates}")
 def test_a_bad_server_fails_its_verdicts(bad: Bad, tmp_path: Path) -> None:
     with bad_server(bad.fates) as where:
@@ -223,7 +223,7 @@ def test_every_verdict_has_a_system_that_deserves_a_no() -> None:
     assert refused | {"session_reads_fresh"} == {name for verdicts in GOOD.values() for name in verdicts}
 
 
-@pytest.mark.long(unless=["consistency", "faults"])
+@pytest.mark.slow(unless=["consistency", "faults"])
 @pytest.mark.parametrize("name", QUICK)
 def test_a_correct_cluster_gets_the_good_verdicts(name: str, simulated: Runner) -> None:
     assert answers(saved(simulated(name))) == GOOD[name]

@@ -260,7 +260,7 @@ def endless_run(cluster: Cluster, out: Path) -> subprocess.Popen[str]:
     return process
 
 
-@pytest.mark.long(unless=["2"])
+@pytest.mark.slow(unless=["2"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_ctrl_c_and_kill_keep_what_was_measured(number: signal.Signals, cluster: Cluster, tmp_path: Path) -> None:
     process = endless_run(cluster, tmp_path / "out")
@@ -275,7 +275,7 @@ def test_ctrl_c_and_kill_keep_what_was_measured(number: signal.Signals, cluster:
     assert "interrupted after" in (only_folder(tmp_path / "out") / "report.html").read_text()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_cluster_that_dies_half_way_leaves_partial_results(cluster: Cluster, tmp_path: Path) -> None:
     process = endless_run(cluster, tmp_path / "out")
     for node in cluster.names:

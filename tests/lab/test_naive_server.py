@@ -65,7 +65,7 @@ def run_faults(cluster: Naive, out: Path, capsys: pytest.CaptureFixture[str], *o
     return json.loads(capsys.readouterr().out)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_quorum_experiment_finds_unequal_replicas_and_promises_nothing(tmp_path: Path) -> None:
     with naive_cluster(quorum=3) as cluster:
         load = ["--write-quorum=3", f"--max-delay-ms={DELAY_MS}", "--writes=20", f"--out={tmp_path / 'quorum'}"]
@@ -104,7 +104,7 @@ def test_the_command_finds_the_faults_and_names_what_was_lost(
     assert "None of the acknowledged writes" in shown
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_when_all_must_confirm_nothing_is_missing_but_order_still_is(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

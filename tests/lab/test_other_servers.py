@@ -166,7 +166,7 @@ def test_without_followers_latency_confirms_a_restart() -> None:
     assert restarted(Hidden(fixed_quorum=3), (1, 5)).answer == UNDECIDED
 
 
-@pytest.mark.long(unless=["1-3000", "100-300", "1000-30"])
+@pytest.mark.slow(unless=["1-3000", "100-300", "1000-30"])
 @pytest.mark.parametrize("busy_ms", [30, 300, 3000])
 @pytest.mark.parametrize("max_delay_ms", [1, 100, 1000])
 def test_a_busy_machine_neither_refutes_a_restart_nor_confirms_a_useless_one(busy_ms: int, max_delay_ms: int) -> None:

@@ -14,7 +14,7 @@ from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.opening import Where, open_target
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 ORIGINAL = (1, 0)
 

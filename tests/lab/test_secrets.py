@@ -63,7 +63,7 @@ def run(tmp_path, capfd, caplog, monkeypatch):
     return run_checked
 
 
-@pytest.mark.long(unless=["lab advice --json --url", "verify --json --url"])
+@pytest.mark.slow(unless=["lab advice --json --url", "verify --json --url"])
 @pytest.mark.parametrize(
     "command",
     [

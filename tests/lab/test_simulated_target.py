@@ -37,7 +37,7 @@ def mean_ms(results: list[Written]) -> float:
 # --- quorum latency ---
 
 
-@pytest.mark.long(unless=["3"])
+@pytest.mark.slow(unless=["3"])
 @pytest.mark.parametrize("quorum", range(1, FOLLOWERS + 1))
 def test_a_write_takes_as_long_as_the_kth_smallest_delay(quorum: int) -> None:
     results = written(300, quorum)

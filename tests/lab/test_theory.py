@@ -113,7 +113,7 @@ def test_order_costs_what_was_computed() -> None:
         assert_mean(of_acks[:, k - 1], acks_in_order(delay, k, N, writes_per_s).mean())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_drawn_writes_wait_as_computed() -> None:
     delay = delay_dist(*UNIFORM)
 
@@ -138,7 +138,7 @@ def test_many_links_in_order_stay_exact_and_more_are_refused() -> None:
         links_in_order(delay_dist(*UNIFORM), 3, 25, 10)
 
 
-@pytest.mark.long(unless=["300.0"])
+@pytest.mark.slow(unless=["300.0"])
 @pytest.mark.parametrize("overhead_ms", [0.0, 300.0])
 def test_the_right_distribution_is_rejected_at_the_nominal_rate(overhead_ms: float) -> None:
     dist = latency_dist(delay_dist(*UNIFORM), 2, N)

@@ -125,7 +125,7 @@ def test_numbers_in_the_text() -> None:
     assert f"{allowed:.0f}" in numbers("tolerance")
 
 
-@pytest.mark.long(unless=["3"])
+@pytest.mark.slow(unless=["3"])
 @pytest.mark.parametrize("quorum", QUORUMS)
 def test_closed_loop(quorum: int) -> None:
     for clients, (name, *cells) in zip((1, 10), table("closed-loop"), strict=True):

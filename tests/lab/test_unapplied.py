@@ -36,7 +36,7 @@ SIMULATED = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("line", SIMULATED)
 def test_in_the_simulator(lab, line):
     assert lab(line, "--simulated") == SIMULATED[line]
@@ -51,7 +51,7 @@ def test_on_a_running_cluster(lab):
         assert lab("faults --schedules=2 --duration-s=0.5 --probe-keys=3 --quorum=2", url) == "--schedules"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_on_another_server(lab):
     with running(draw(11), 1, 0) as where:
         line = "staleness --writes=3 --at-ms=0 --write-quorum=1 --session-reads=2 --no-memory --min-delay-ms=1"

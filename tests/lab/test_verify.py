@@ -28,7 +28,7 @@ def put(**fields: object) -> Operation:
     return Operation(client="c", kind=OperationKind.PUT, key="never-written", value="gone", invoked_ms=10, **fields)  # type: ignore[arg-type]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_history_of_an_experiment_is_kept(cluster: Cluster, tmp_path: Path) -> None:
     quick = ["--duration-s=0.5", "--clients=4", "--probe-keys=20", "--max-delay-ms=40"]
     assert main(["lab", "faults", f"--url={cluster.url('leader')}", *quick, f"--out={tmp_path}"]) == EXIT_DONE

@@ -15,7 +15,7 @@ from retinue.cluster.ports import free_ports
 from retinue.settings import RESP_PORT_OFFSET
 from tests.platforms.test_installing import ROOT, run
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 
 def lower_bounds() -> list[str]:

@@ -104,7 +104,7 @@ def wheels(wanted: list[Requirement], platform: str, folder: Path) -> dict[str, 
     return {canonicalize_name(one["name"]): applicable(one.get("requires_dist", []), platform) for one in found}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("platform", MARKERS)
 def test_the_package_installs_from_wheels(platform: str, tmp_path: Path) -> None:
     wanted = applicable(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"], platform)
@@ -115,7 +115,7 @@ def test_the_package_installs_from_wheels(platform: str, tmp_path: Path) -> None
     assert ("uvloop" in found) == platform.startswith("macosx")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["requirements/runtime.txt", "requirements/lab.txt", "requirements/engines.txt"])
 @pytest.mark.parametrize("platform", [platform for platform in MARKERS if platform.startswith("macosx")])
 def test_the_locks_of_run_sh_are_complete_and_have_wheels(platform: str, name: str, tmp_path: Path) -> None:
@@ -124,6 +124,6 @@ def test_the_locks_of_run_sh_are_complete_and_have_wheels(platform: str, name: s
     assert {canonicalize_name(one.name) for needs in found.values() for one in needs} <= found.keys()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_source_uses_no_name_that_macos_lacks(tmp_path: Path) -> None:
     run(sys.executable, "-m", "mypy", "--platform=darwin", f"--cache-dir={tmp_path}", "src")

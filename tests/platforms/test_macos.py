@@ -54,7 +54,7 @@ def test_a_cluster_from_start_to_stop(macos: System, tmp_path: Path) -> None:
     assert not any("Traceback" in log.read_text() for log in (tmp_path / ".retinue").glob("*.log"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_experiment(macos: System, tmp_path: Path) -> None:
     macos.retinue("lab", "quorum", "--followers=1", "--quorums=1", "--writes=10", "--max-delay-ms=5", "--out=runs")
     (results,) = (tmp_path / "runs").glob("*/results.json")

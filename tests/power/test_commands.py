@@ -21,7 +21,7 @@ from retinue.files import delete_file, make_directory, move, replace_file, sync_
 from retinue.home import process
 from tests.backup.test_interrupted import BACKUP, KEYS
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 OF_RUNNING_NODES = ("*.log", "pid", "*lock", "retinue.db*", "watermark", "members", "member-name", ".member*.new")
 

@@ -12,6 +12,7 @@ from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.sequences import CONNECTIONS, DATABASES, Round, Sequence
 from tests.resp.serving import encoded
 from tests.resp.test_differential import CLEAR, DUMP, STEPS, Server, disagreements, parsed
+from tests.selection import scaled
 
 
 def compare(proxied, valkey_port, seed, has_failover):
@@ -38,7 +39,9 @@ def compare(proxied, valkey_port, seed, has_failover):
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
-    ("seeds", "failover_every"), [(range(12), 6), pytest.param(range(100, 400), 3, marks=pytest.mark.long)], ids=str
+    ("seeds", "failover_every"),
+    [(range(12), 6), pytest.param(range(100, 100 + scaled(300)), 3, marks=pytest.mark.long)],
+    ids=str,
 )
 def test_valkey_gives_the_same_replies_and_keeps_the_same_data(tmp_path, seeds, failover_every):
     with external_server(VALKEY, tmp_path, appendonly="no", hz="500") as valkey, Proxied() as proxied:

@@ -96,7 +96,7 @@ def test_the_first_write_of_a_cluster_and_a_flush_take_effect_once():
         assert "closed the client" not in proxied.cluster.proxy_log()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_large_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated():
     with Proxied() as proxied:
         conn = proxied.connect()
@@ -108,7 +108,7 @@ def test_a_large_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated
         assert ask(proxied.connect(), "DBSIZE") == ":0"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_flush_in_parts_goes_on_after_its_client_has_left():
     with Proxied(entry_limit_bytes=1 << 20) as proxied:
         conn, direct = proxied.connect(), proxied.direct()
@@ -131,7 +131,7 @@ def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
         assert sorted(read(conn, 2) for conn in conns) == [":1 :0", ":2 :0", ":3 :0"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clients_do_not_all_dial_a_leader_that_refuses_them():
     with Proxied() as proxied:
         conns, direct, leader = [proxied.connect() for _ in range(200)], proxied.direct(), proxied.cluster.leader
@@ -163,7 +163,7 @@ def test_the_scripts_of_direct_clients_outlast_a_flush_and_a_failover():
         assert proxied.direct()("SCRIPT", "EXISTS", *shas) == b"*3\r\n:0\r\n:1\r\n:1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("with_leader", [False, True])
 def test_a_job_goes_back_if_the_proxy_dies_before_its_worker_has_recorded_it(with_leader):
     with Proxied(pop_receipt_ms=60_000) as proxied:
@@ -175,7 +175,7 @@ def test_a_job_goes_back_if_the_proxy_dies_before_its_worker_has_recorded_it(wit
         wait_until(lambda: direct("LLEN", "jobs") == b":1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_replies_are_recovered_or_their_client_is_closed():
     with Proxied() as proxied:
         popping, blocked, greedy = (proxied.connect() for _ in range(3))
@@ -193,7 +193,7 @@ def test_large_replies_are_recovered_or_their_client_is_closed():
         assert ask(popping, "LLEN a; LLEN b; LLEN c") == ":0 :0 :1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_no_write_overtakes_a_flush_that_spares_the_records():
     with Proxied(min_delay_ms=1, max_delay_ms=120) as proxied:
         ask(proxied.connect(), "SET old 1")
@@ -207,7 +207,7 @@ def test_no_write_overtakes_a_flush_that_spares_the_records():
             assert not (has_seen_old and ask(writing, f"EXISTS new{number}") == ":1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_client_that_does_not_read_keeps_no_other_from_its_link():
     with Proxied() as proxied:
         other, unread = proxied.connect(), proxied.connect()

@@ -54,7 +54,7 @@ def test_closed_clients_free_their_memory_and_the_largest_goes_first(proxy):
     assert small.reply().count(b"x") == MIB
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_request_that_could_not_be_copied_closes_its_client(proxy):
     conn = proxy.connect()
     assert conn("SET", "fits", b"x" * (20 * MIB)) == b"+OK"
@@ -65,7 +65,7 @@ def test_a_request_that_could_not_be_copied_closes_its_client(proxy):
     assert ask(proxy.connect(), "EXISTS fits a b") == ":1"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_input_that_arrives_from_all_clients_at_once_stays_within_the_limit(proxy):
     conns, request = [proxy.connect() for _ in range(150)], unfinished(4 * MIB)
     assert {ask(conn, "PING") for conn in conns} == {"+PONG"}
@@ -78,7 +78,7 @@ def test_input_that_arrives_from_all_clients_at_once_stays_within_the_limit(prox
     wait_until(lambda: CLOSED in proxy.log)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("value_mib", [4.2, 15])
 def test_unread_replies_count_whole_although_the_kernel_has_taken_a_part(proxy, value_mib):
     assert proxy.connect()("SET", "large", b"x" * int(value_mib * MIB)) == b"+OK"
@@ -89,7 +89,7 @@ def test_unread_replies_count_whole_although_the_kernel_has_taken_a_part(proxy, 
     assert CLOSED in proxy.log
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_open_transaction_counts(proxy):
     conn = proxy.connect()
     with suppress(ConnectionError):
@@ -99,7 +99,7 @@ def test_an_open_transaction_counts(proxy):
     assert ask(proxy.connect(), "EXISTS queued") == ":0"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_pipeline_beyond_the_read_ahead_waits_for_its_client_to_read_but_not_forever(proxy):
     stuck, value = proxy.connect(), b"x" * 10_000
@@ -115,7 +115,7 @@ def test_a_pipeline_beyond_the_read_ahead_waits_for_its_client_to_read_but_not_f
     assert later.read(2000 * len(reply)) == reply * 2000
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_paused_pipeline_is_read_again_when_other_clients_have_made_room(proxy):
     hoarders, busy, paused = [proxy.connect() for _ in range(2)], proxy.connect(), proxy.connect()
     for each in hoarders:

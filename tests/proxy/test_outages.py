@@ -17,7 +17,7 @@ from tests.proxy.serving import ask, read, send
 from tests.waiting import wait_until
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
     """All cases share one wait."""
@@ -66,7 +66,7 @@ def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
         assert (ask(producer, "RPUSH jobs 1"), read(worker, 1)) == (":1", "*2 $4 jobs $1 1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_write_of_a_client_that_leaves_before_there_is_a_leader_is_not_sent():
     with LocalCluster(1) as cluster:
         (node,) = cluster.nodes

@@ -24,7 +24,7 @@ from tests.clusters import RecordedCluster
 from tests.releases.recorded import source_of
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.parametrize("release", ["f916ec0", pytest.param("a018815", marks=pytest.mark.long)])
+pytestmark = pytest.mark.parametrize("release", ["f916ec0", pytest.param("a018815", marks=pytest.mark.slow)])
 
 
 def downgrade(cluster: RecordedCluster, name: str) -> None:
@@ -77,7 +77,7 @@ def test_nodes_go_up_and_down_until_the_first_collection(cluster: RecordedCluste
     assert cluster.redis("follower2", "HGET", "h", "f") == b"v"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_member_that_was_downgraded_while_down_stays_out_until_it_is_upgraded(
     cluster: RecordedCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -101,7 +101,7 @@ def test_a_member_that_was_downgraded_while_down_stays_out_until_it_is_upgraded(
     assert cluster.redis("follower2", "HGET", "h", "f") == b"v"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_older_machine_cannot_join_until_it_is_upgraded(release: str, tmp_path: Path) -> None:
     def run(name: str, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-Pm", "retinue", *words, f"--home={tmp_path / name}"]

@@ -53,7 +53,7 @@ def test_a_cluster_goes_on_with_values_versions_ttls_request_ids_and_quorum(rele
             assert ("was migrated from format 3" in status(cluster, name)["storage"]) == (release == FORMAT_3)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_bad_rows_on_two_nodes_of_the_last_release_heal_at_the_first_start(tmp_path: Path) -> None:
     cluster = recorded_cluster("323a153", tmp_path)
     oldest = "SELECT min(version) FROM entries"

@@ -44,7 +44,7 @@ def check_backup(cluster, file):
         return subprocess.run([sys.executable, "-c", code, file], capture_output=True, text=True).stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("order", ORDERS)
 def test_databases_wait_for_the_last_member_and_old_keys_keep_their_meaning(order, tmp_path):

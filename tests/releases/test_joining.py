@@ -15,7 +15,7 @@ from retinue.tokens import operator_token, read_secret
 from tests.releases.recorded import source_of
 
 
-@pytest.mark.parametrize("release", [None, pytest.param("a018815", marks=pytest.mark.long)])
+@pytest.mark.parametrize("release", [None, pytest.param("a018815", marks=pytest.mark.slow)])
 def test_new_homes_forward_and_an_older_machine_joins_or_is_downgraded(release: str | None, tmp_path: Path) -> None:
     homes = {name: Home(tmp_path / name) for name in "abc"}
 

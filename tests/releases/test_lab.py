@@ -7,7 +7,7 @@ from retinue.cluster.ports import free_ports
 from tests.clusters import RecordedCluster
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_options_for_delays_are_refused_and_a_preset_yields(tmp_path, capsys):
     settings = {"host": "0.0.0.0", "insecure": "true"}
     cluster = RecordedCluster(tmp_path / "cluster", free_ports(2), settings, release="83c05c4")

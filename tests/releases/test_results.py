@@ -43,7 +43,7 @@ def test_the_samples_give_the_figures_and_verdicts_that_the_release_found(releas
 
 
 @pytest.mark.parametrize(
-    ("release", "name"), [run if run in DRAWN else pytest.param(*run, marks=pytest.mark.long) for run in RUNS]
+    ("release", "name"), [run if run in DRAWN else pytest.param(*run, marks=pytest.mark.slow) for run in RUNS]
 )
 def test_a_report_is_made_again_and_keeps_the_samples(release: str, name: str, tmp_path: Path) -> None:
     file = unpack(release, "results", tmp_path) / name / "results.json"

@@ -47,7 +47,7 @@ def write_through(cluster: Cluster, leader: str, turn: str) -> None:
     assert first["a"][0] == turn
 
 
-@pytest.mark.long(unless=["e345ee1"])
+@pytest.mark.slow(unless=["e345ee1"])
 @each_release
 def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
     release: str, old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -92,14 +92,14 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         cluster.stop()
 
 
-@pytest.mark.long(unless=["order0-a018815"])
+@pytest.mark.slow(unless=["order0-a018815"])
 @each_release
 @pytest.mark.parametrize(
     "order",
     [
         ("follower1", "follower2", "leader"),
-        pytest.param(("leader", "follower1", "follower2"), marks=pytest.mark.long),
-        pytest.param(("follower2", "leader", "follower1"), marks=pytest.mark.long),
+        pytest.param(("leader", "follower1", "follower2"), marks=pytest.mark.slow),
+        pytest.param(("follower2", "leader", "follower1"), marks=pytest.mark.slow),
     ],
 )
 def test_an_upgrade_under_load_loses_nothing_and_is_linearizable(
@@ -178,7 +178,7 @@ def test_an_earlier_release_reads_shared_request_ids_and_refuses_a_store_with_a_
         cluster.stop()
 
 
-@pytest.mark.long(unless=["323a153"])
+@pytest.mark.slow(unless=["323a153"])
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_release_takes_what_another_has_left_at_a_kill_for_damage(
     release: str, old_source: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

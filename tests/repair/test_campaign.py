@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from tests.repair.campaign import ISOLATED, run_isolated
+from tests.selection import scaled
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -19,7 +20,7 @@ def namespaces():
         pytest.skip("only root may mount in namespaces of its own, and not in every container")
 
 
-@pytest.mark.long(unless=["3-wipe"])
+@pytest.mark.slow(unless=["3-wipe"])
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
@@ -37,7 +38,7 @@ def test_the_printed_advice_repairs(tmp_path, seed, faults):
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [5059, 5097])
 def test_a_schedule_that_has_found_a_fault(tmp_path, seed):
     done = run_isolated(seed, tmp_path, "--whole-disks")
@@ -45,7 +46,7 @@ def test_a_schedule_that_has_found_a_fault(tmp_path, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(1000, 1100))
+@pytest.mark.parametrize("seed", range(1000, 1000 + scaled(100)))
 def test_a_random_schedule(tmp_path, seed):
     done = run_isolated(seed, tmp_path)
     assert done.returncode == 0, done.stdout

@@ -47,7 +47,7 @@ def fill(write):
         {"value_limit_bytes": "1MiB", "batch_limit_bytes": "64KiB", "max_pending_bytes": 1},
         {"entry_limit_bytes": "1MiB", "max_data_bytes": 352_000},
         {"entry_limit_bytes": "1MiB", "max_data_bytes": 352_000, "pop_receipt_ms": 0},
-        pytest.param({"value_limit_bytes": "64MiB"}, marks=pytest.mark.long),
+        pytest.param({"value_limit_bytes": "64MiB"}, marks=pytest.mark.slow),
     ],
     ids=str,
 )

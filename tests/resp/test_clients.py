@@ -53,7 +53,7 @@ def test_the_same_application_passes_on_valkey(tmp_path: Path) -> None:
         assert drive_redis_py(port_of(server)) == redis.__version__
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", ["==5.0.8", "~=5.0", "~=6.0", "~=7.0", "~=8.0"])
 def test_other_versions_of_redis_py(alone: Served, tmp_path: Path, version: str) -> None:

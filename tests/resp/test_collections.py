@@ -150,7 +150,7 @@ def test_removing_most_of_a_large_collection_writes_the_rest(cluster: Cluster, o
     client.delete("list:large")
 
 
-@pytest.mark.long(unless=["ZREMRANGEBYSCORE zset:parts 5 (10010"])
+@pytest.mark.slow(unless=["ZREMRANGEBYSCORE zset:parts 5 (10010"])
 @pytest.mark.parametrize("removal", ["ZREMRANGEBYSCORE zset:parts 5 (10010", "ZREMRANGEBYLEX zset:parts [00005 (10010"])
 def test_a_large_range_keeps_its_place_in_a_pipeline(cluster: Cluster, open_client: Open, removal: str) -> None:
     client, follower = open_client(cluster.leader), open_client(cluster.followers[0])

@@ -42,7 +42,7 @@ def write(client, number, count):
         commands.xadd("stream", {"n": number}, maxlen=5).expire("hash", 1000 + number).execute()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_all_types_survive_a_snapshot_under_writes_and_a_crash_of_all_nodes(processes):
     leader, follower = processes.leader, processes.followers[0]
     with connected(leader) as client:

@@ -34,13 +34,14 @@ from tests.resp.sequences import (
     waiting_and_pipeline,
 )
 from tests.resp.serving import Raw, encoded
+from tests.selection import campaign_seeds
 from tests.serving import Cluster, Host
 from tests.waiting import wait_until
 
 STEPS = 30
 DEFAULT_SEEDS = range(45)
 RARE_SEEDS = (1679, 1911, 2696, 3976)  # `XREAD` with `+`, a score in `ZSCAN`, and a NUL in `redis.error_reply`
-LONG_SEEDS = [range(45, 90), *(range(first, first + 500) for first in range(1000, 5000, 500))]
+LONG_SEEDS = [*campaign_seeds(45, 45, 45), *campaign_seeds(1000, 4000, 500)]
 CLOCK_TOLERANCE_S = 100
 
 NOT_DATA_COMMANDS = {
@@ -259,7 +260,7 @@ def cluster(host: Host) -> Iterator[Cluster]:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "seeds",
-    [DEFAULT_SEEDS, RARE_SEEDS, *[pytest.param(seeds, marks=pytest.mark.long) for seeds in LONG_SEEDS]],
+    [DEFAULT_SEEDS, RARE_SEEDS, *LONG_SEEDS],
     ids=str,
 )
 def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
@@ -292,7 +293,7 @@ def beside_blocked_clients(port: int, db: int, waiting: list[Request], pipeline:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seeds", [range(60), pytest.param(range(60, 2000), marks=pytest.mark.long)], ids=str)
+@pytest.mark.parametrize("seeds", [range(60), *campaign_seeds(60, 1940, 1940)], ids=str)
 def test_valkey_serves_the_same_blocked_clients_beside_a_pipeline(
     cluster: Cluster, valkey_port: int, seeds: range
 ) -> None:

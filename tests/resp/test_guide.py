@@ -91,7 +91,7 @@ def test_django_and_celery_from_the_start_to_a_failover(reader):
     reader.type(f"python manage.py shell -c '{session_outlasts_clear}' # prints True")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_rq_and_dramatiq(reader):
     for part in ("start", "rq", "dramatiq"):

@@ -42,7 +42,7 @@ def evaluate_like_bullmq(url):
     asyncio.run(run())
 
 
-@pytest.mark.long(unless=["tls-evaluate_like_bullmq"])
+@pytest.mark.slow(unless=["tls-evaluate_like_bullmq"])
 @pytest.mark.parametrize("step", [evaluate, evaluate_read_only, evaluate_like_bullmq])
 def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
     def count(operation):

@@ -100,7 +100,7 @@ def test_a_runaway_is_stopped(sandbox: Sandbox, script: str) -> None:
     assert evaluate(sandbox, "return redis.call('echo', 'well')") == bulk(b"well")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("script", RUNAWAYS, ids=lambda script: script[-60:])
 def test_a_runaway_of_a_reader_is_stopped(script: str) -> None:
     reply = evaluate(new_sandbox(), script, clock=new_clock(is_for_reader=True))
@@ -151,7 +151,7 @@ def test_a_second_collection_frees_a_known_share_of_the_longest_concatenation() 
     assert freed_kib == pytest.approx(1024 * 3 / 16, abs=4)
 
 
-@pytest.mark.parametrize("count", [100_000, pytest.param(1_100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("count", [100_000, pytest.param(1_100_000, marks=pytest.mark.slow)])
 def test_many_arguments_and_elements(count: int) -> None:
     words = [b"job:%d" % number for number in range(count)]
     reply = array([bulk(word) for word in words])
@@ -162,7 +162,7 @@ def test_many_arguments_and_elements(count: int) -> None:
     assert evaluate(new_sandbox(), script, *words, keys=words, call=lambda *_: reply, clock=new_clock(600)) == reply
 
 
-@pytest.mark.parametrize("mib", [2, pytest.param(20, marks=pytest.mark.long)])
+@pytest.mark.parametrize("mib", [2, pytest.param(20, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     "same",
     [
@@ -230,7 +230,7 @@ def _store(arguments: list[bytes], _version: int) -> bytes:
     return bulk(arguments[1] * 40) if arguments[0] == b"get" else array([bulk(word * 9) for word in arguments])
 
 
-@pytest.mark.parametrize("runs", [150, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+@pytest.mark.parametrize("runs", [150, pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(900)])])
 def test_memory_runs_out_anywhere(runs: int) -> None:
     """The arguments fill the memory up to a random margin, so that each run fails at another allocation."""
     sandbox, rng = new_sandbox(script_bytes=2**21), random.Random(runs)

@@ -30,7 +30,7 @@ CASES = [
 ]
 
 
-@pytest.mark.long(unless=["redis-server-2", "valkey-server-3"])
+@pytest.mark.slow(unless=["redis-server-2", "valkey-server-3"])
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
 def test_replies_are_those_of_a_real_server(program: str, protocol: int, tmp_path: Path) -> None:

@@ -120,7 +120,7 @@ def everything_of(served: Served) -> dict[bytes, tuple[bytes, int]]:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Connect, open_page: OpenPage) -> None:
     page = open_page("reference/outgrow.md", ["replicated", "cluster", "application"], new_cluster.leader)
     conn = connect(new_cluster.leader)

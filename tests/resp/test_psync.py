@@ -166,7 +166,7 @@ def is_up(server: redis.Redis) -> bool:
     return bool(server.info("replication")["master_link_status"] == "up")
 
 
-@pytest.mark.parametrize("program", [pytest.param(VALKEY, marks=pytest.mark.long), REDIS])
+@pytest.mark.parametrize("program", [pytest.param(VALKEY, marks=pytest.mark.slow), REDIS])
 def test_a_real_server_has_everything_while_clients_write(
     new_cluster: Cluster, connect: Connect, tmp_path: Path, program: str
 ) -> None:
@@ -212,7 +212,7 @@ def test_a_follower_serves_psync_too(cluster: Cluster, connect: Connect, tmp_pat
         wait_until(lambda: server.get("through a follower") == b"1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_follower_that_installs_a_snapshot_ends_a_full_sync_with_a_warning(tmp_path: Path) -> None:
     with LocalCluster(3, directory=tmp_path, log_retention=100) as nodes, redis.from_url(nodes.redis_url) as writer:
         follower = nodes.followers[0]

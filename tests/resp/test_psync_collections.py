@@ -164,7 +164,7 @@ def load(port: int, seed: int, is_synced: threading.Event) -> None:
             rounds -= is_synced.is_set()
 
 
-@pytest.mark.parametrize("times", [1, pytest.param(40, marks=pytest.mark.long)])
+@pytest.mark.parametrize("times", [1, pytest.param(40, marks=pytest.mark.slow)])
 def test_a_server_follows_a_random_load_without_a_resync(new_cluster: Cluster, server: redis.Redis, times: int) -> None:
     port, is_synced, links = new_cluster.leader.resp.port, threading.Event(), set()
     with redis.Redis(port=port) as ours, ThreadPoolExecutor() as pool:

@@ -108,7 +108,7 @@ def with_jobs(served, connect, pops):
     return conn, end
 
 
-@pytest.mark.long(unless=["after no error-read", "after a refusal-transaction"])
+@pytest.mark.slow(unless=["after no error-read", "after a refusal-transaction"])
 @pytest.mark.parametrize("between", [["LLEN jobs"], ["MULTI", "INCR n", "EXEC"]], ids=["read", "transaction"])
 @pytest.mark.parametrize("first", ["PING", "SETRANGE full 5000000 x"], ids=["after no error", "after a refusal"])
 def test_large_pops_between_short_replies_wait_for_the_client(start_leader, connect, first, between):

@@ -60,7 +60,7 @@ def test_a_script_gets_more_memory_with_the_setting_that_its_error_names(start_l
     assert connect(start_leader(entry_limit_bytes=32 << 20))("EVAL", script, 0) == b":%d" % (40 << 20)
 
 
-@pytest.mark.parametrize("count", [5000, pytest.param(100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("count", [5000, pytest.param(100_000, marks=pytest.mark.slow)])
 def test_a_script_makes_several_calls_for_each_of_many_jobs(start_leader, count):
     script = """
         for i, key in ipairs(KEYS) do redis.call('set', key, ARGV[i]) redis.call('rpush', 'queue', key) end

@@ -51,7 +51,7 @@ def test_an_entry_that_cannot_hold_a_value_is_refused_at_the_start():
     assert limits_of(64, value_limit_bytes="2MiB", entry_limit_bytes=6291456).entry_bytes == 6291456
 
 
-@pytest.mark.parametrize("count", [20_000, pytest.param(1_000_000, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+@pytest.mark.parametrize("count", [20_000, pytest.param(1_000_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)])])
 def test_each_large_step_is_one_entry(start_leader, open_client, count):
     served = start_leader()
     client, members = open_client(served), [b"%d" % number for number in range(count)]
@@ -83,7 +83,7 @@ def test_an_entry_that_only_its_encoding_makes_too_large_is_refused_alone(start_
     assert connect(start_leader(entry_limit_bytes="3MiB"))(*mset) == b"+OK"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_many_clients_put_and_get_the_largest_value_over_http_at_once(start_leader):
     served, headers = start_leader(), {"Content-Type": "text/plain"}
     value = b"v" * served.node.limits.value_bytes

@@ -228,7 +228,7 @@ def test_a_request_does_not_reach_a_process_that_started_after_its_link_was_open
     assert {line.split()[1] for line in cluster.time.trace if "Confirm(epoch=1, round=777)" in line} == {"follower2"}
 
 
-@pytest.mark.long(unless=["6618"])
+@pytest.mark.slow(unless=["6618"])
 @pytest.mark.parametrize("seed", [6618, 9998, 12781])
 def test_a_take_over_of_a_long_log_converges(seed: int) -> None:
     assert not Simulation(seed, plan=draw_plan(random.Random(f"plan {seed}"))).run().violations

@@ -153,7 +153,7 @@ def test_damage_is_noticed_while_running(copy: Path) -> None:
             store.read_range(3, 6, 1000)
 
 
-@pytest.mark.long(unless=["False"])
+@pytest.mark.slow(unless=["False"])
 @pytest.mark.parametrize("clean", [True, False])
 def test_a_flipped_bit_anywhere_in_the_file_changes_nothing_or_is_an_error(
     good: Path, tmp_path: Path, clean: bool

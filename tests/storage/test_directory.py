@@ -309,7 +309,7 @@ def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
         assert '"promised":7' in shown
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_oldest_shell_that_the_manual_names_reads_the_views(tmp_path: Path) -> None:
     [oldest] = re.findall(r"\b3\.\d+", marked_part("docs/reference/settings.md", "views"))
     write(tmp_path, SaveEntries(SHOWN))

@@ -21,6 +21,7 @@ from retinue.storage.inspecting import stored_state
 from retinue.storage.scrub import Scrub
 from retinue.storage.store import Store
 from tests.disks.damages import damage_a_file, read_files, roll_back
+from tests.selection import campaign_seeds
 from tests.storage.samples import load, put, state, tamper, write
 
 HARD = HardState("me", name="follower1", nodes=3, cluster_id="c", promised=1, voter=True)
@@ -115,7 +116,7 @@ def outcome(directory, whole):
     return "no vote"
 
 
-SEEDS = [range(3), *(pytest.param(range(first, first + 10), marks=pytest.mark.long) for first in range(3, 200, 10))]
+SEEDS = [range(3), *campaign_seeds(3, 200, 10)]
 
 
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)

@@ -63,7 +63,7 @@ def places(directory: Path, rng: random.Random) -> Iterator[tuple[str, int]]:
     yield from ((LOG, place) for place in range(0, 56, 2))
 
 
-@pytest.mark.long(unless=["2"])
+@pytest.mark.slow(unless=["2"])
 def test_a_flipped_byte_anywhere_in_a_killed_store_loses_nothing_or_the_vote(healthy: Path, tmp_path: Path) -> None:
     whole = load(Path(shutil.copytree(healthy, tmp_path / "whole")))
     rng = random.Random(1)

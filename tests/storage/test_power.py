@@ -22,6 +22,7 @@ from retinue.errors import DiskFull, SyncFailed
 from retinue.simulator.disk import SimulatedDisk
 from retinue.storage.directory import Database
 from retinue.storage.store import Store
+from tests.selection import campaign_seeds
 
 SECTOR_BYTES = 512
 NEVER = 1 << 60
@@ -301,14 +302,14 @@ def campaign(directory: Path, seeds: range, synchronous: str) -> tuple[int, int,
     return torn, lost, failing_seeds
 
 
-@pytest.mark.parametrize("seeds", [range(20), pytest.param(range(20, 60), marks=pytest.mark.long)], ids=str)
+@pytest.mark.parametrize("seeds", [range(20), *campaign_seeds(20, 40, 40)], ids=str)
 def test_no_power_cut_loses_a_commit_that_returned(tmp_path: Path, seeds: range) -> None:
     torn, _, failing_seeds = campaign(tmp_path, seeds, "FULL")
     assert failing_seeds == []
     assert torn > len(seeds) / 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_same_cuts_do_lose_commits_without_a_sync_each(tmp_path: Path) -> None:
     _, lost, _ = campaign(tmp_path, range(100, 120), "NORMAL")
     assert lost > 5

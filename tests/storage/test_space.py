@@ -18,6 +18,7 @@ from retinue.node.driver.commits import GroupCommit
 from retinue.storage.directory import Database, connect_sqlite
 from retinue.storage.space import KEPT_BYTES, STEP_BYTES
 from retinue.storage.store import Store
+from tests.selection import scaled
 from tests.storage.samples import load, puts, state
 from tests.storage.test_power import Disk
 
@@ -147,7 +148,7 @@ def test_space_is_reclaimed_without_further_commits(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_old", [False, True])
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(scaled(10)))
 def test_a_power_cut_while_the_file_shrinks_loses_nothing(tmp_path: Path, seed: int, is_old: bool) -> None:
     rng, disk = random.Random(seed), Disk()
     with closing(Store(tmp_path, connect=disk.connect)) as store:

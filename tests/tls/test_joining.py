@@ -51,7 +51,7 @@ def assert_whole(machines, leader, *names):
         assert not [each.name for each in home.path.iterdir() if each.name[0] == "." or each.suffix == ".dropped"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_machine_whose_addition_needs_a_dead_member_takes_its_place(machines):
     cluster(machines, "b")
     killed_before_its_start(machines, "c", machines.invite("a"))
@@ -69,7 +69,7 @@ def test_a_machine_whose_addition_needs_a_dead_member_takes_its_place(machines):
     assert "used up" in machines.refused("d", "join", ticket)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_join_is_finished_after_a_rotation_and_after_its_ticket_has_expired(machines):
     cluster(machines)
     killed_before_its_start(machines, "b", machines.invite("a"))
@@ -84,7 +84,7 @@ def test_a_join_is_finished_after_a_rotation_and_after_its_ticket_has_expired(ma
     assert_whole(machines, "b", "a", "b", "c")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_init_that_was_killed_before_its_ticket_advises_an_invitation(machines):
     machines.options("a")
     identity = addresses.new_identity("a", "127.0.0.1", str(machines.ports["a"]))
@@ -94,7 +94,7 @@ def test_an_init_that_was_killed_before_its_ticket_advises_an_invitation(machine
     assert "b has joined" in machines.create("b", "join", machines.invite("a"))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_void_ticket_advises_a_new_one(machines):
     cluster(machines)
     killed_before_its_start(machines, "b", ticket := machines.invite("a"))
@@ -105,7 +105,7 @@ def test_a_void_ticket_advises_a_new_one(machines):
     assert_whole(machines, "a", "a", "b")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_join_that_was_killed_after_its_admission_disturbs_nothing(machines):
     cluster(machines)
     killed_before_its_start(machines, "b", ticket := machines.invite("a"))
@@ -125,7 +125,7 @@ def test_a_join_that_was_killed_after_its_admission_disturbs_nothing(machines):
     assert_whole(machines, "a", "a", "b")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lost_majority_is_replaced_by_the_advice_of_the_refusals(machines):
     cluster(machines, "b", "c")
     machines.kill("a")
@@ -143,7 +143,7 @@ def test_a_lost_majority_is_replaced_by_the_advice_of_the_refusals(machines):
     assert_whole(machines, "c", "c", "d", "e")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_join_that_cannot_be_admitted_ends_and_says_what_it_needs(machines):
     cluster(machines, "b", "c")
     machines.kill("b")
@@ -156,7 +156,7 @@ def test_a_join_that_cannot_be_admitted_ends_and_says_what_it_needs(machines):
     assert_whole(machines, "a", "a", "d")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_machine_that_joins_while_the_members_sign_differently_links_to_all(machines):
     cluster(machines, "b")
     machines.run("a", "rotate")
@@ -177,7 +177,7 @@ def test_a_machine_that_joins_while_the_members_sign_differently_links_to_all(ma
     assert_whole(machines, "c", "a", "b", "c")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_rotation_succeeds_right_after_the_start_that_its_refusal_advises(machines):
     cluster(machines, "b", "c")
     for stage in ((), ("--finish",)):
@@ -189,7 +189,7 @@ def test_a_rotation_succeeds_right_after_the_start_that_its_refusal_advises(mach
     assert_whole(machines, "a", "a", "b", "c")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_machine_that_got_the_new_secret_and_never_joined_is_not_forgotten(machines):
     cluster(machines)
     machines.run("a", "rotate")

@@ -65,8 +65,8 @@ def test_a_removed_machine_is_locked_out_and_a_new_one_is_not(nodes):
     "stages",
     [
         ("drop", "sign", "drop"),
-        pytest.param(("sign", "trust", "trust"), marks=pytest.mark.long),
-        pytest.param(("sign", "drop", "sign"), marks=pytest.mark.long),
+        pytest.param(("sign", "trust", "trust"), marks=pytest.mark.slow),
+        pytest.param(("sign", "drop", "sign"), marks=pytest.mark.slow),
     ],
 )
 def test_an_interrupted_end_is_repeated_after_a_restart(nodes, stages):

@@ -111,7 +111,7 @@ def test_the_steps_bring_a_home_back(machines, capsys) -> None:
     assert machines.run("a", "get", "after").strip() == "kept"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_steps_bring_a_local_cluster_back(capsys, monkeypatch) -> None:
     monkeypatch.setenv("DATA_DIR", "cluster")
     try:

@@ -12,6 +12,7 @@ from retinue.errors import DataDirError
 from retinue.simulator.collection_model import Value
 from tests.backup.salvage.histories import Commits, SingleNode, keys_after, simulated_members
 from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, Files, overwritten, salvaged, stored
+from tests.selection import scaled
 
 DAMAGES_PER_STORE = 10
 
@@ -89,8 +90,8 @@ def fuzz_members(seed: int) -> Counter[str]:
     [
         (fuzz_single_node, 3),
         (fuzz_members, 1),
-        pytest.param(fuzz_single_node, 200, marks=pytest.mark.long),
-        pytest.param(fuzz_members, 100, marks=pytest.mark.long),
+        pytest.param(fuzz_single_node, scaled(200), marks=pytest.mark.long),
+        pytest.param(fuzz_members, scaled(100), marks=pytest.mark.long),
     ],
 )
 @pytest.mark.timeout(1800)

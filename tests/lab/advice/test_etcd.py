@@ -58,7 +58,7 @@ def connections(url: str) -> int:
     return sum(connection.status == "ESTABLISHED" and (*connection.laddr,) == here for connection in found)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @in_loop
 async def test_the_prediction_matches_real_writes_and_nothing_is_left(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -112,7 +112,7 @@ async def test_the_prediction_matches_real_writes_and_nothing_is_left(
             await advise(urls[1], 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @in_loop
 async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
     certificate: tuple[Path, object], monkeypatch: pytest.MonkeyPatch

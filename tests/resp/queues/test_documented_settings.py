@@ -21,7 +21,7 @@ RECOVERY_TIMEOUT_S = 300
 
 pytestmark = pytest.mark.retinue(tls=True, require_token=True)
 each_redis_py = pytest.mark.parametrize(
-    "packages", ["redis8", *(pytest.param(name, marks=pytest.mark.long) for name in OLDER_VERSIONS)], indirect=True
+    "packages", ["redis8", *(pytest.param(name, marks=pytest.mark.slow) for name in OLDER_VERSIONS)], indirect=True
 )
 
 
@@ -109,7 +109,7 @@ def test_results_retries_and_delays_and_then_a_transfer_a_worker_restart_and_a_l
     wait_for_runs(app, waiting)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_planned_stop_repeats_nothing(app, retinue_cluster):
     assert app.call("before") == "BEFORE"
     app.enqueue("held")
@@ -127,7 +127,7 @@ def test_a_planned_stop_repeats_nothing(app, retinue_cluster):
     assert repeated(app) == {}
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 @each_redis_py
 def test_planned_transfers_and_stops_under_load_repeat_no_job(app, retinue_cluster):
@@ -144,7 +144,7 @@ def test_planned_transfers_and_stops_under_load_repeat_no_job(app, retinue_clust
     assert app.exits_s == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_leader_kills_and_a_silent_leader_under_load_lose_nothing(app, retinue_cluster):
     with steady_load(app) as acknowledged:
@@ -175,7 +175,7 @@ for _ in range(40):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("app", ["celery"], indirect=True)
 def test_celery_gets_a_result_past_a_silent_leader_by_asking_again(app, retinue_cluster):
     with subprocess.Popen([sys.executable, "-c", ASK_AGAIN], env=app.environment, stdout=subprocess.PIPE) as caller:
@@ -186,7 +186,7 @@ def test_celery_gets_a_result_past_a_silent_leader_by_asking_again(app, retinue_
         assert caller.stdout.read() == b"HELD\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_job_of_a_killed_worker_runs_again_despite_a_failover_and_many_other_keys(app, retinue_cluster):
     with redis.from_url(retinue_cluster.redis_url) as leader:
@@ -201,7 +201,7 @@ def test_the_job_of_a_killed_worker_runs_again_despite_a_failover_and_many_other
     wait_until(lambda: repeated(app) == {"held": 2}, "the second run", RECOVERY_TIMEOUT_S, poll_s=0.5)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("app", ["dramatiq"], indirect=True)
 def test_dramatiq_runs_many_delayed_jobs(app):
@@ -214,7 +214,7 @@ def test_dramatiq_runs_many_delayed_jobs(app):
     assert "ResponseError" not in app.log("worker")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("app", ["rq"], indirect=True)
 @pytest.mark.parametrize("random_bytes", [400, 100_000])

@@ -55,7 +55,7 @@ def test_the_settings_in_the_guide_are_those_of_the_recipes(library, names):
     assert re.search(r"--(?!config).*", command)[0] in code_blocks(guide, "sh")[0]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_results_retries_and_delays_through_a_leader_kill(app, retinue_cluster):
     assert app.call("plain") == "PLAIN"
     sent_s = time.time()
@@ -68,7 +68,7 @@ def test_results_retries_and_delays_through_a_leader_kill(app, retinue_cluster):
     assert app.exits_s == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_job_of_a_killed_worker_runs_again_despite_a_failover(app, retinue_cluster):
     app.enqueue("held")
