@@ -10,10 +10,7 @@ import pytest
 from retinue.client.blocking import call
 from retinue.client.exchange import Request, ResponseLost, parse_address
 from retinue.client.wire import ResponseParser, encode_head, host_header
-
-OK = b"HTTP/1.1 200 OK\r\n"
-SIZED = OK + b"Content-Length: 2\r\nETag: 7\r\n\r\nhi"
-CHUNKS = b"Transfer-Encoding: chunked\r\n\r\n1\r\nh\r\n1\r\ni\r\n"
+from tests.client.responses import CHUNKS, EARLY_HINTS, IRREGULAR, LENGTH, NO_CONTENT, OK, SIZED
 
 
 def feed(parser, data, step):
@@ -32,7 +29,7 @@ def feed(parser, data, step):
         ("GET", SIZED, 200, b"hi", True),
         ("GET", OK + CHUNKS + b"0\r\n\r\n", 200, b"hi", True),
         ("PUT", b"HTTP/1.1 100 Continue\r\n\r\n" + SIZED, 200, b"hi", True),
-        ("PUT", b"HTTP/1.1 204 No Content\r\n\r\n", 204, b"", True),
+        ("PUT", NO_CONTENT, 204, b"", True),
         ("HEAD", OK + b"Content-Length: 2\r\n\r\n", 200, b"", True),
         ("GET", OK + b"Connection: Close\r\nContent-Length: 2\r\n\r\nhi", 200, b"hi", False),
         ("GET", SIZED.replace(b"1.1", b"1.0"), 200, b"hi", False),
@@ -67,9 +64,16 @@ def test_bytes_after_a_response_end_only_the_connection(headers):
 
 
 @pytest.mark.parametrize("second", [SIZED.replace(b"200", b"408"), b"HTTP/1.1 408 T\r\nbad\r\n", b"HTTP/1.1 4"])
-def test_a_second_response_is_never_taken_for_the_first(second):
+@pytest.mark.parametrize("first", [SIZED, NO_CONTENT, EARLY_HINTS + NO_CONTENT])
+def test_a_second_response_is_never_taken_for_the_first(first, second):
     with pytest.raises(ResponseLost, match="more than one"):
-        ResponseParser(math.inf).feed(SIZED + second)
+        ResponseParser(math.inf).feed(first + second)
+
+
+@pytest.mark.parametrize("step", [1, 7, 1000])
+def test_the_headers_of_an_interim_response_are_dropped(step):
+    response = feed(ResponseParser(math.inf), EARLY_HINTS * 2 + SIZED, step)
+    assert (response.headers, response.body) == ({"content-length": "2", "etag": "7"}, b"hi")
 
 
 def test_a_call_takes_headers_in_any_case_and_of_simple_types(alone):
@@ -111,26 +115,6 @@ def test_a_request_has_its_host_once_and_a_length_if_it_may_have_a_body():
 def test_text_cannot_add_a_header(fields):
     with pytest.raises(ValueError, match="line break"):
         head_of("db", **fields)
-
-
-LENGTH = b"Content-Length: 2\r\n"
-IRREGULAR = {
-    "folded": (OK + b"Policy: a;\r\n\tb\r\n" + LENGTH + b"\r\nhi", True),
-    "folded by nginx": (OK + LENGTH + b"Policy: \n    a;\n    b\n  \r\n\r\nhi", True),
-    "folded length": (OK + b"Content-Length:\r\n 2\r\n\r\nhi", True),
-    "after an interim response": (b"HTTP/1.1 100 Continue\n\n" + OK + LENGTH * 2 + b"\r\nhi", True),
-    "line feeds": (SIZED.replace(b"\r", b""), True),
-    "control character": (OK + b"Note: a\x01b\r\n" + LENGTH + b"\r\nhi", True),
-    "odd name": (OK + b"X(a): b\r\n" + LENGTH + b"\r\nhi", True),
-    "no field": (OK + LENGTH + b"Policy: a;\nb c\r\n\r\nhi", True),
-    "wide status line": (SIZED.replace(b" 200", b"  200"), True),
-    "same length twice": (OK + LENGTH * 2 + b"\r\nhi", True),
-    "list of lengths": (OK + b"Content-Length: 2, 2\r\n\r\nhi", True),
-    "two lengths": (OK + LENGTH + b"Content-Length: 9\r\n\r\nhi", False),
-    "length beside chunks": (OK + b"Content-Length: 9\r\n" + CHUNKS + b"0\r\n\r\n", False),
-    "length beside identity": (OK + b"Transfer-Encoding: identity\r\n" + LENGTH + b"\r\nhi", True),
-    "padded chunk size": (OK + b"Transfer-Encoding: chunked\r\n\r\n2 \r\nhi\r\n0\r\n\r\n", True),
-}
 
 
 @pytest.mark.parametrize("step", [1, 7, 1000])

@@ -15,8 +15,8 @@ _CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
 def normalize(received: bytes) -> bytes | None:
     """Rewrite the head of a response in the strict syntax, and keep what follows it. `None` if the head is incomplete.
 
-    Folded lines are joined (RFC 9112, 5.2), and lines that are no header field are dropped. What is not HTTP is
-    returned unchanged.
+    Folded lines are joined (RFC 9112, 5.2). Interim responses, and lines that are no header field, are dropped. What is
+    not HTTP is returned unchanged.
     """
     response = _INTERIM_RESPONSES.sub(b"", received, count=1)
     if (end := _END_OF_HEAD.search(response)) is None:

@@ -74,6 +74,8 @@ class ResponseParser:
         self.received_bytes, self.keeps_alive = 0, False
         self._is_head, self._may_stream, self.is_streaming = method == "HEAD", may_stream, False
         self._state = _IN_HEAD
+        self._is_followed = False
+        """Another response has begun after the one that was parsed, and has overwritten its status and headers."""
         self._head: bytes | None = b""
         """All input so far, until the head of the final response is complete."""
         self._body: list[bytes] = []
@@ -87,23 +89,22 @@ class ResponseParser:
         is_valid = self._parse(data)
         if self._head is not None:
             self._head += data
-            if not is_valid and self._state == _IN_HEAD:
-                if (normalized := normalize(self._head)) is not None:
+            if self._is_followed or (not is_valid and self._state == _IN_HEAD):
+                if (normalized := normalize(self._head)) is not None:  # It has no interim responses.
                     self._fields.clear()
-                    self._parser = self._new_parser()
+                    self._parser, self._state, self._is_followed, self._body = self._new_parser(), _IN_HEAD, False, []
                     is_valid = self._parse(normalized)
                 elif self.received_bytes < _HEAD_LIMIT_BYTES:
-                    return None  # The parser stays in its error, so the rest of the head comes here too.
-        if self._state != _IN_HEAD and not self.is_streaming:
-            if self._parser.get_status_code() < 200:  # An interim response is skipped.
-                self._fields.clear()
-            else:
-                self._head = None
-                if self._may_stream and (head := self._response(b"")).is_stream:
-                    self.is_streaming = True
-                    return head
-                if self._state == _ENDED or self._is_head:
-                    return self._complete(is_valid=is_valid)
+                    return None  # Both conditions last, so the rest of the head comes here too.
+        if self._is_followed:
+            raise ResponseLost("the server sent more than one response", begun=True)
+        if self._state != _IN_HEAD and not self.is_streaming and self._parser.get_status_code() >= 200:
+            self._head = None
+            if self._may_stream and (head := self._response(b"")).is_stream:
+                self.is_streaming = True
+                return head
+            if self._state == _ENDED or self._is_head:
+                return self._complete(is_valid=is_valid)
         if not is_valid:
             raise ResponseLost("the response is not HTTP", begun=True)
         return None
@@ -119,8 +120,8 @@ class ResponseParser:
         for item in log:
             if not isinstance(item, int):
                 self._body.append(item)
-            elif item == _IN_HEAD and self._body:  # The status and headers of the first one are overwritten.
-                raise ResponseLost("the server sent more than one response", begun=True)
+            elif item == _IN_HEAD and self._state == _ENDED:
+                self._is_followed = True
             else:
                 self._state = item
         log.clear()
