@@ -12,13 +12,14 @@ from pathlib import Path
 import pytest
 
 from retinue.backup.format import BackupError, Encoder
-from retinue.backup.reading import check, open_backup
+from retinue.backup.reading import Reader, _as_text, check, open_backup
 from retinue.backup.restoring import has_data, restore_into
 from retinue.core.entries import Row
 from retinue.core.log import Log
 from retinue.core.origin import base_version
 from retinue.errors import DataDirError
 from retinue.storage.store import Store
+from tests.fuzz.packets import reader_of
 
 FIXTURE = Path(__file__).with_name("format1.jsonl")
 """Never edit it: every release must read it."""
@@ -84,6 +85,12 @@ SAVED_AS = {
 @pytest.mark.parametrize("way", SAVED_AS)
 def test_a_backup_saved_another_way_is_the_same(saved: Callable[[bytes], Path], way: str) -> None:
     assert rows_of(saved(SAVED_AS[way])) == at_version(0)
+
+
+@pytest.mark.parametrize("way", ["gzip", "bom", "utf-16"])
+def test_the_format_is_detected_if_a_pipe_brings_one_byte_first(way: str) -> None:
+    pipe = reader_of([SAVED_AS[way][:1], SAVED_AS[way][1:]])
+    assert dict(Reader("It", _as_text(pipe, "It"), lambda: None).rows()) == at_version(0)
 
 
 @pytest.mark.parametrize("content", [CONTENT.rstrip(), gzip.compress(CONTENT)], ids=["plain", "gzip"])

@@ -16,7 +16,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TextIO
+from typing import Any, TextIO
 
 import msgspec
 from msgspec import UNSET
@@ -44,6 +44,7 @@ OnProgress = Callable[[int, float | None], None]
 """Called now and then with the number of keys so far, and the fraction that is done if that is known."""
 
 _PROGRESS_KEYS = 4096
+_START_BYTES = 32
 _HEADER_CHARACTERS = 1 << 16
 _LINE_CHARACTERS = 6 * VALUE_BYTES_MAX + MIB  # JSON escapes a control character with six.
 _GZIP = b"\x1f\x8b"
@@ -233,7 +234,24 @@ def open_backup(file: Path, name: str = "") -> Iterator[Reader]:
         yield Reader(name, text, lambda: raw.tell() / size if size else None)
 
 
+class _WholeStart(io.RawIOBase):
+    """A stream whose first read has enough bytes to detect the format. That of a pipe may have only one."""
+
+    def __init__(self, stream: io.BufferedReader) -> None:
+        self._start, self._stream = io.BytesIO(stream.read(_START_BYTES)), stream
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        # `readinto1` may wait for more input although it has some.
+        chunk = self._start.read(len(buffer)) or self._stream.read1(len(buffer))
+        buffer[: len(chunk)] = chunk
+        return len(chunk)
+
+
 def _as_text(raw: io.BufferedReader, name: str) -> TextIO:
+    raw = io.BufferedReader(_WholeStart(raw))
     content = gzip.GzipFile(fileobj=raw) if raw.peek(len(_GZIP)).startswith(_GZIP) else raw
     try:
         start = content.peek(_HEADER_CHARACTERS)

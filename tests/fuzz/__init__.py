@@ -1,0 +1,20 @@
+"""Fuzz targets for the parsers. `python -m tests.fuzz TARGET` runs one, guided by coverage.
+
+A target is a module with two functions. `seeds()` returns inputs to begin with. `check(data)` takes any bytes, and
+raises nothing if the parser gives a value or its own error, however the bytes are split into packets. The coverage of
+the target's `MODULES` guides the fuzzer. A target may also have `WORDS`, which the fuzzer inserts, and `MAX_BYTES`, the
+size of its longest input.
+"""
+
+TARGETS = (
+    "redis_requests",
+    "redis_replies",
+    "http_requests",
+    "http_responses",
+    "peer_frames",
+    "proxy_frames",
+    "backups",
+    "wal",
+    "cjson",
+    "cmsgpack",
+)
