@@ -22,9 +22,9 @@ from hypothesis import strategies as st
 from retinue.http.connection import HttpConnection
 from retinue.http.fast_path import parse_cached
 from tests.fast_forward import FastForwardHost, is_silent
+from tests.http.raw_requests import CHUNKED, HEAD, REQUESTS
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader, read_all, wait_until
 
-HEAD = b"PUT /kv/limits HTTP/1.1\r\nHost: localhost\r\n"
 GET = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n"
 
 
@@ -48,21 +48,6 @@ def accepted(served: Served) -> Iterator[tuple[socket.socket, HttpConnection]]:
 
 def status_of(response: bytes) -> int:
     return int(response[9:12])
-
-
-BODY = b"\r\nUpgrade: h2c\r\n\r\n"
-UPGRADE = b"Connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQCAAAAAAIAAAAA\r\n"
-CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
-
-# Requests, and the value that each of them stores.
-REQUESTS = [
-    (HEAD + b"Content-Type: a/b\r\n\r\n", b""),
-    (b"\r\n\r\n" + HEAD + b"Content-Length: 1\r\n\r\na", b"a"),
-    (HEAD + b"content-LENGTH:%b18 \r\n\r\n" % (b"0" * 5000) + BODY, BODY),
-    (HEAD + UPGRADE + b"Content-Length: 18\r\n\r\n" + BODY, BODY),
-    (HEAD + CHUNKED + b"3\r\n\r\n0\r\n4\r\n\r\n\r\n\r\n0\r\n\r\n", b"\r\n0\r\n\r\n"),
-    (HEAD + UPGRADE + CHUNKED + b"12;x=y\r\n" + BODY + b"\r\n0\r\nIf-Match: *\r\n\r\n", BODY),
-]
 
 
 def values_stored(served: Served, host: Host, chunks: list[bytes]) -> list[bytes]:

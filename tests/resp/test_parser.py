@@ -5,51 +5,28 @@ from __future__ import annotations
 import tracemalloc
 
 import pytest
-from hypothesis import example, given
+from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.entries import content_of
-from retinue.resp.connections.fast_path import lone_get, lone_set, only_sets, whole_requests
 from retinue.resp.protocol.parser import (
-    Oversized,
     RequestParser,
     split_line,
 )
+from tests.fuzz.redis_requests import check_fast_paths, check_round_trip
 from tests.resp.serving import encoded
 
 PING = b"*1\r\n$4\r\nPING\r\n"
 
 words = st.binary(max_size=40) | st.sampled_from([b"\r\n", b"*1\r\n$4\r\n", b"+\r\n", b"+", b"", b"$0\r\n\r\n", PING])
-requests = st.lists(st.lists(words, min_size=1, max_size=6), min_size=1, max_size=8)
 
 
 def parser(bulk_limit: int = 1000, request_limit: int = 10_000) -> RequestParser:
     return RequestParser(bulk_limit, request_limit)
 
 
-@given(requests, st.lists(st.integers(1, 200), min_size=1))
-def test_requests_are_the_same_however_their_bytes_are_cut(commands: list[list[bytes]], cuts: list[int]) -> None:
-    wire = b"".join(encoded(*command) for command in commands)
-    reading, found = parser(), []
-    while wire:
-        for cut in cuts:
-            if wire:
-                found += reading.feed(wire[:cut])
-                wire = wire[cut:]
-    assert found == commands
-    assert reading.error == ""
-    assert reading.buffered_bytes == 0
-
-
-@given(st.lists(st.lists(words | st.just(PING * 900), min_size=1, max_size=4), min_size=1), st.integers(1, 30_000))
-def test_an_oversized_argument_is_skipped_and_marks_its_request(commands: list[list[bytes]], cut: int) -> None:
-    wire = b"".join(encoded(*command) for command in commands)
-    reading, found = parser(request_limit=1000), []
-    for start in range(0, len(wire), cut):
-        found += reading.feed(wire[start : start + cut])
-    assert found == [[word if len(word) <= 1000 else b"" for word in command] for command in commands]
-    assert [type(each) is Oversized for each in found] == [PING * 900 in command for command in commands]
-    assert (reading.error, reading.buffered_bytes) == ("", 0)
+@given(st.lists(st.lists(words | st.just(PING * 900), min_size=1, max_size=6), min_size=1, max_size=8))
+def test_requests_are_the_same_however_their_bytes_are_cut(requests: list[list[bytes]]) -> None:
+    check_round_trip(requests)
 
 
 @pytest.mark.parametrize(
@@ -188,65 +165,22 @@ def test_words_of_a_line(line: bytes, expected: list[bytes] | None) -> None:
     assert split_line(line) == expected
 
 
-@given(
-    st.sampled_from([b"SET", b"set", b"GET"]),
-    words | st.sampled_from([b"k", "\u00e9".encode()]),
-    words | st.just(bytes(2000)),
-    st.integers(0, 3),
-    st.sampled_from([b"", b"*", b"\r\n", PING]),
+keys = words | st.sampled_from([b"k", "\u00e9".encode(), b"\x7f", bytes(999), bytes(1000)])
+values = words | st.sampled_from([encoded("SET", "inner", "x"), bytes(999), bytes(1000), bytes(5000)])
+
+
+@pytest.mark.parametrize(
+    "requests",
+    [
+        st.tuples(st.tuples(st.sampled_from([b"SET", b"set", b"GET"]), keys, values)),
+        st.tuples(st.tuples(st.sampled_from([b"GET", b"get", b"DEL"]), keys)),
+        st.lists(st.tuples(st.just(b"SET"), st.just(b"k"), values), min_size=2, max_size=4),
+        st.lists(st.lists(words, max_size=4), max_size=3),
+    ],
+    ids=["set", "get", "pipeline of sets", "other commands"],
 )
-def test_the_fast_path_of_set_agrees_with_the_parser(
-    name: bytes, key: bytes, value: bytes, cut: int, more: bytes
-) -> None:
-    whole = encoded(name, key, value)
-    data = whole[: len(whole) - cut] + more
-    found, reading = lone_set(data), parser(bulk_limit=2000)
-    if found is not None:
-        ((command, read_key, read_value),) = reading.feed(data)
-        assert (command.upper(), read_key.decode(), content_of(read_value)) == (b"SET", *found)
-        assert reading.buffered_bytes == 0
-    elif name != b"GET" and key == b"k" and len(value) < 1000 and b"\r\n" not in value:
-        assert data != whole
-
-
-@given(
-    st.lists(words | st.just(encoded("SET", "inner", "x")), min_size=2, max_size=4),
-    st.sampled_from([b"", b"*", PING, encoded("SET", "k", "v")[:-1], encoded("SET", "", "v")]),
-)
-def test_a_pipeline_of_writes_is_taken_as_a_whole_or_left_to_the_parser(values: list[bytes], more: bytes) -> None:
-    data = b"".join([encoded("SET", "k", value) for value in values]) + more
-    is_usual = not more and all(b"\r\n" not in value for value in values)
-    expected = [("k", content_of(value), len(encoded("SET", "k", value))) for value in values]
-    assert only_sets(data) == (expected if is_usual else [])
-
-
-@given(
-    st.sampled_from([b"GET", b"get", b"DEL"]),
-    words | st.sampled_from([bytes(999), bytes(3000)]),
-    st.integers(0, 3),
-    st.sampled_from([b"", b"*", b"\r\n", PING]),
-)
-@example(b"GET", b"k", 0, b"*")
-def test_the_fast_path_of_get_takes_only_one_complete_request(name: bytes, key: bytes, cut: int, more: bytes) -> None:
-    whole = encoded(name, key)
-    data = whole[: len(whole) - cut] + more
-    found = lone_get(data)
-    if found is not None:
-        assert data in (encoded("GET", found), encoded("get", found))
-    elif name != b"DEL" and len(key) < 1000 and b"\r\n" not in key:
-        assert data != whole
-
-
-@given(
-    st.lists(st.lists(words, max_size=4), max_size=3),
-    st.integers(0, 9),
-    st.sampled_from([b"", b"*", b"\r\n", b"$1\r\nx\r\n", PING]),
-)
-def test_the_fast_path_of_other_commands_takes_only_complete_requests(requests, cut, more):
-    whole = b"".join(encoded(*arguments) for arguments in requests)
-    data = whole[: len(whole) - cut] + more
-    found = whole_requests(data)
-    if found is not None:
-        assert data == b"".join(encoded(*arguments) for arguments in found)
-    elif all(requests) and not any(b"\r\n" in argument for arguments in requests for argument in arguments):
-        assert data != whole
+@given(st.data(), st.just(0) | st.integers(0, 9), st.sampled_from([b"", b"*", b"\r\n", b"$1\r\nx\r\n", PING]))
+def test_the_fast_paths_agree_with_the_parser(requests, data, cut, more):
+    whole = b"".join(encoded(*arguments) for arguments in data.draw(requests))
+    check_fast_paths(whole)
+    check_fast_paths(whole[: len(whole) - cut] + more)

@@ -55,5 +55,10 @@ def salvaged(files: Files, *, with_guesses: bool = False) -> tuple[Salvaged, dic
     return report, {key: value_of(row) for key, row in table.items()}
 
 
+def wrong_keys(report: Salvaged, saved: dict[str, Value], keys: dict[str, Value]) -> list[str]:
+    certain = {*saved, *(() if report.may_lack_keys else keys)} - {*report.keys_in_doubt}
+    return [key for key in certain if saved.get(key) != keys.get(key)]
+
+
 def overwritten(content: bytes, at: int, new: bytes) -> bytes:
     return (content[:at] + new + content[at + len(new) :])[: len(content)]

@@ -7,11 +7,10 @@ from collections import Counter
 
 import pytest
 
-from retinue.backup.salvage.saving import Salvaged
 from retinue.errors import DataDirError
 from retinue.simulator.collection_model import Value
 from tests.backup.salvage.histories import Commits, SingleNode, keys_after, simulated_members
-from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, Files, overwritten, salvaged, stored
+from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, Files, overwritten, salvaged, stored, wrong_keys
 from tests.selection import scaled
 
 DAMAGES_PER_STORE = 10
@@ -41,11 +40,6 @@ def damage(files: Files, stale: Files, rng: random.Random) -> str:
     if (outcome := outcomes[kind := rng.choice(list(outcomes))]) is not None:
         files[name] = outcome
     return f"{name}: {kind} at {at}"
-
-
-def wrong_keys(report: Salvaged, saved: dict[str, Value], keys: dict[str, Value]) -> list[str]:
-    certain = {*saved, *(() if report.may_lack_keys else keys)} - {*report.keys_in_doubt}
-    return [key for key in certain if saved.get(key) != keys.get(key)]
 
 
 def fuzz(seed: int, commits: Commits, keys: dict[str, Value], written: set | None = None) -> Counter[str]:

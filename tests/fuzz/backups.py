@@ -1,0 +1,65 @@
+"""Backups, from a file or a pipe. The input is also read with a right checksum, and compressed."""
+
+import gzip
+import hashlib
+
+import msgspec
+
+from retinue.backup.format import BackupError, Encoder, Trailer
+from retinue.backup.reading import Reader, _as_text
+from retinue.core.entries import Row
+from retinue.core.names import Names
+from retinue.core.table import Table
+from tests.backup.test_collections import FIXTURE, content_of
+from tests.backup.test_collections import ROWS as COLLECTIONS
+from tests.backup.test_files import ROWS as STRINGS
+from tests.fuzz.packets import reader_of, splits
+
+MODULES = {"retinue.backup.reading", "retinue.backup.format", "retinue.backup.chunks"}
+WORDS = [b"[" * 64, b"\\ud800", b"null", b'"nan"', b"1e999", b'{"base64":"/w=="}', b'"db":1,', b'"offset":1,', b"\r"]
+
+
+def seeds():
+    names = Names()
+    marked = {names.databases[3].name_of(b"\xff"): Row(7, 0, b"blue")}
+    small = [encoded({name: row}, names) for name, row in (STRINGS | COLLECTIONS | marked).items()]
+    return [*small, FIXTURE.read_bytes(), gzip.compress(small[0], mtime=0), small[0].decode().encode("utf-16")]
+
+
+def encoded(rows, names):
+    encoder = Encoder(names)
+    header = encoder.header("c" * 32, 346, 1700000000000, "leader", has_databases=True)
+    return header + encoder.records(rows.items()) + encoder.trailer()
+
+
+def check(data):
+    for content in data, with_right_trailer(data):
+        whole = restored([content])
+        for packets in splits(content):
+            assert restored(packets) == whole
+    assert restored(next(splits(gzip.compress(content, mtime=0)))) == whole
+    if whole is not BackupError:
+        assert restored([encoded(*read([content]))]) == whole
+
+
+def with_right_trailer(data):
+    lines = [line.strip() + b"\n" for line in data.splitlines()[:-1] if line.strip()]
+    keys = sum(b'"offset"' not in line for line in lines[1:])
+    return b"".join(lines) + msgspec.json.encode(Trailer(keys, hashlib.sha256(b"".join(lines)).hexdigest()))
+
+
+def read(packets):
+    """The rows that a node would load, and their names."""
+    reader, table = Reader("It", _as_text(reader_of(packets), "It"), lambda: None), Table()
+    for name, row in reader.rows(1):
+        table.load({name: row})
+    return dict(table.items()), reader.names
+
+
+def restored(packets):
+    """The content of each database and key, or `BackupError`."""
+    try:
+        rows, names = read(packets)
+    except BackupError:
+        return BackupError
+    return {(names.number_of(name), names.key_of(name)): content_of(row) for name, row in rows.items()}

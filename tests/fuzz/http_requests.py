@@ -1,0 +1,117 @@
+"""HTTP requests on their way through a connection to a handler: on the fast path, and through uvicorn."""
+
+import asyncio
+import re
+
+from starlette.responses import Response
+from uvicorn.server import ServerState
+
+from retinue.client.exchange import Request, parse_address
+from retinue.client.wire import encode_head, host_header
+from retinue.http import HttpServer
+from retinue.http.connection import BODY_WAIT_S, HttpConnection
+from retinue.http.routes import ROUTES, HttpRoute
+from retinue.node.node import Node
+from retinue.settings import Settings
+from retinue.simulator.virtual_time import run_virtually
+from retinue.storage.memory import MemoryStore
+from tests.fuzz.packets import splits
+from tests.http.raw_requests import REQUESTS
+
+MODULES = {f"retinue.http.{name}" for name in ("connection", "fast_path", "requests", "etags", "access", "app")}
+WORDS = [
+    *(b"\r\n", b"\r\n\r\n", b"\r\n ", b"%2F", b"/db", b"HTTP/1.0", b"http://localhost", b"CONNECT ", b"HEAD "),
+    *(b"Connection: close\r\n", b"Connection: keep-alive\r\n", b"Proxy-Connection: close\r\n", b"Upgrade: h2c\r\n"),
+    *(b"Content-Length: 1\r\n", b"Expect: 100-continue\r\n", b"Idempotency-Key: a\r\n", b"Origin: http://a\r\n"),
+]
+
+
+async def echo(request):
+    """Respond with all that a handler can read of a request."""
+    body = await request.read_body(1000)
+    # The connection renames `Upgrade` for uvicorn, and no handler reads it.
+    headers = {name: value for name, value in request.headers.items() if name not in (b"upgrade", b"ignored")}
+    read = request.method, request.key_in_path(), request.query(request.route.query), sorted(headers.items()), body
+    return Response(ascii(read))
+
+
+SETTINGS = Settings(memory=True, write_quorum=0, followers=())
+ECHOES = tuple(HttpRoute(r.method, r.path, r.role, echo, str, r.query) for r in ROUTES if r.path == "/kv/{key}")
+CONFIG = HttpServer(Node(SETTINGS, MemoryStore(), b""), SETTINGS, ECHOES)._server.config
+
+
+def seeds():
+    get, put = encoded("GET", "/kv/a%2Fb?read=local"), encoded("PUT", "/db/kv/a?db=1&ttl=60", b"blue")
+    conditional = encoded("PUT", "/kv/a", b"{}", {"Idempotency-Key": '"once"', "If-Match": '"7", W/"8"'})
+    last = encoded("GET", "/kv/a", None, {"Connection": "close"})
+    return [get, put, conditional, put + last + get, encoded("DELETE", "/kv/a") + get, *dict(REQUESTS)]
+
+
+def encoded(method, path, body=None, headers=()):
+    address = parse_address("localhost")
+    request = Request(address=address, method=method, path=path, body=body, headers=dict(headers), timeout_s=1)
+    return encode_head(request, host_header(address)) + (body or b"")
+
+
+def check(data):
+    async def compare():
+        whole = await responses(HttpConnection, [data])
+        assert await responses(WithoutFastPath, [data]) == whole
+        for packets in splits(data):
+            assert await responses(HttpConnection, packets) == whole
+
+    run_virtually(compare())
+
+
+class WithoutFastPath(HttpConnection):
+    def _try_fast_path(self, head):
+        return False
+
+
+async def responses(connection_class, packets):
+    """The echoes that a client gets if it sends these packets and then ends its input."""
+    failures = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
+    transport = Transport(connection := connection_class(CONFIG, ServerState(), {}))
+    connection.connection_made(transport)
+    for packet in packets:
+        if not transport.is_closing():
+            connection.data_received(packet)
+            await asyncio.sleep(BODY_WAIT_S / 2)
+    if not transport.is_closing() and not connection.eof_received():
+        transport.close()
+    await asyncio.sleep(BODY_WAIT_S * 2)
+    assert (failures, transport.is_closing()) == ([], True)
+    assert (CONFIG.app.metrics.in_flight, CONFIG.app.held_bytes) == (0, 0)
+    assert b"HTTP/1.1 500 Internal Server Error\r\n" not in transport.sent
+    return re.findall(rb"HTTP/1.1 200 OK\r\n(?:.+\r\n)+\r\n(\(.*?\))(?=HTTP/1.1 \d+ [\w ]+\r\n|$)", transport.sent)
+
+
+class Transport(asyncio.Transport):
+    """Keeps what is sent."""
+
+    def __init__(self, protocol):
+        super().__init__({"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 2)})
+        self.sent, self._protocol = b"", protocol
+
+    def write(self, data):
+        if not self.is_closing():
+            self.sent += data
+
+    def is_closing(self):
+        return self._protocol is None
+
+    def close(self):
+        if not self.is_closing():
+            asyncio.get_running_loop().call_soon(self._protocol.connection_lost, None)
+            self._protocol = None
+
+    abort = close
+
+    def can_write_eof(self):
+        return False
+
+    def pause_reading(self):
+        """Packets still arrive, as if one read had brought them all."""
+
+    resume_reading = pause_reading
