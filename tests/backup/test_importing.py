@@ -20,8 +20,10 @@ from retinue.backup.importing.url import parse_url
 from retinue.backup.restoring import has_data, restore_into
 from retinue.cli import main
 from retinue.cluster.processes import RETINUE
+from retinue.resp.protocol.replies import array, bulk
 from retinue.settings import RESP_PORT_OFFSET, Settings
 from tests.backup.test_interrupted import options  # noqa: F401
+from tests.fuzz.redis_replies import first_reply
 from tests.home.test_starting import advice
 from tests.resp.psync import REDIS, VALKEY, everything, external_server, port_of
 from tests.serving import ports_in_a_row
@@ -176,6 +178,18 @@ def test_cluster_mode_is_refused_also_without_info(tmp_path) -> None:
             shard.execute_command("ACL", "SETUSER", "default", rule)
             with pytest.raises(BackupError, match="cluster mode"):
                 imported(url_of(shard), tmp_path / "data")
+
+
+@pytest.mark.parametrize(
+    "reply", [b"$%d\r\nab\r\n" % (1 << 62), b"$%d\r\n" % (1 << 64), b"*1\r\n" * 5000 + b":1\r\n"], ids=len
+)
+def test_a_reply_with_an_absurd_length_or_depth_is_an_error(reply) -> None:
+    assert first_reply([reply]) is BackupError
+
+
+def test_a_long_reply_is_read_up_to_its_end() -> None:
+    value = bytes(range(256)) * 70_000
+    assert first_reply([array([bulk(value), bulk(b"next")])]) == [value, b"next"]
 
 
 def test_no_error_has_the_password(source, options, capsys) -> None:

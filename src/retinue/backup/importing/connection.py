@@ -16,6 +16,8 @@ PERMISSIONS = "~* +@read +select +info"
 """What the source's user needs."""
 
 _LINE_BYTES = _BUFFER_BYTES = 1 << 16
+_CHUNK_BYTES = 1 << 24
+_MAX_DEPTH = 32  # of arrays; no reply to our commands comes near it
 
 Command = Sequence[bytes]
 
@@ -66,7 +68,7 @@ class Connection:
         }.get(reply.partition(" ")[0], "repeat the command when the server can be read")
         raise BackupError(f"{self.url} refuses a read ({reply.rstrip('. ')}). Nothing was imported: {advice}.")
 
-    def _read(self) -> Any:
+    def _read(self, depth: int = 0) -> Any:
         line = self.stream.readline(_LINE_BYTES)
         kind = line[:1]
         if not line.endswith(b"\r\n"):
@@ -74,19 +76,27 @@ class Connection:
         if kind == b"$":
             if (length := int(line[1:])) < 0:
                 return None
-            value = self.stream.read(length)
+            value = self.stream.read(length) if length <= _CHUNK_BYTES else self._read_long(length)
             if self.stream.read(2) != b"\r\n":
                 raise ConnectionError(0, "it has closed the connection")
             return value
         if kind == b":":
             return int(line[1:])
-        if kind == b"*":
-            return [self._read() for _ in range(int(line[1:]))]
+        if kind == b"*" and depth < _MAX_DEPTH:
+            return [self._read(depth + 1) for _ in range(int(line[1:]))]
         if kind == b"+":
             return line[1:-2]
         if kind == b"-":
             return ErrorReply(line[1:-2].decode(errors="replace"))
         raise ValueError
+
+    def _read_long(self, length: int) -> bytes:
+        """Read in chunks, because `read` allocates the whole length before any of it has arrived."""
+        chunks = []
+        while chunk := self.stream.read(min(length, _CHUNK_BYTES)):
+            chunks.append(chunk)
+            length -= len(chunk)
+        return b"".join(chunks)
 
 
 @contextmanager
