@@ -6,6 +6,7 @@ import os
 import random
 import tracemalloc
 from collections.abc import Iterator
+from contextlib import suppress
 
 import msgspec
 import pytest
@@ -30,6 +31,7 @@ from retinue.links.frames import (
     snapshot_frames,
 )
 from retinue.links.snapshots import SnapshotAssembly
+from tests.fuzz.peer_frames import check_frame
 
 MESSAGES = [
     Append(7, 3, 2, [Entry(3, 7, Kind.PUT, "key", b"value", 0, "id"), Entry(4, 7, Kind.DELETE, "schlüssel")]),
@@ -143,10 +145,8 @@ def test_damaged_frames_never_raise_anything_else() -> None:
         damaged = bytearray(rng.choice(frames))
         for _ in range(rng.randint(1, 4)):
             damaged[rng.randrange(len(damaged))] = rng.randrange(256)
-        try:
-            decode_frame(bytes(damaged))
-        except FrameError:
-            continue
+        with suppress(FrameError):
+            check_frame(decode_frame(bytes(damaged)), SnapshotAssembly())
 
 
 def test_entries_encoded_once_give_the_same_bytes() -> None:
@@ -216,6 +216,11 @@ def test_a_snapshot_with_a_wrong_count_or_checksum_is_dropped() -> None:
     assembly.feed(SnapshotHead(2, HEAD))
     assert assembly.feed(SnapshotSlice(1, part)) is None
     assert assembly.feed(SnapshotEnd(2, 0, 0)) == HEAD
+
+
+@pytest.mark.parametrize("chunk", [b"\xc1", b"\x93\x80\x80" + b"\x91" * 100_000], ids=["no type", "deep unknown field"])
+def test_a_malformed_snapshot_chunk_raises_frame_error(chunk: bytes) -> None:
+    assembly = SnapshotAssembly()
     assembly.feed(SnapshotHead(3, HEAD))
     with pytest.raises(FrameError, match="cannot be decoded"):
-        assembly.feed(SnapshotSlice(3, b"\xc1"))
+        assembly.feed(SnapshotSlice(3, chunk))

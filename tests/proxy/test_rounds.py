@@ -7,6 +7,7 @@ import pytest
 from retinue.proxy.circuit import Circuit
 from retinue.proxy.rounds import ROUND_REQUESTS, Rounds
 from retinue.resp.protocol import frames
+from tests.fuzz.proxy_frames import received, with_header
 
 
 def cut(text):
@@ -43,19 +44,14 @@ def test_frames_are_read_from_chunks_of_any_size(size):
         (frames.Notice(), b""),
         (frames.Closed("why"), b"x"),
     ]
-    stream, reader, received, payload = (
-        b"".join(frames.frame(*each) for each in sent),
-        frames.FrameReader(frames.TO_PROXY),
-        [],
-        b"",
-    )
-    for start in range(0, len(stream), size):
-        for header, chunk, is_last in reader.feed(stream[start : start + size]):
-            payload += chunk
-            if is_last:
-                received.append((header, payload))
-                payload = b""
-    assert received == sent
+    stream = b"".join(frames.frame(*each) for each in sent)
+    packets = [stream[start : start + size] for start in range(0, len(stream), size)]
+    assert [(frames.TO_PROXY.decode(header), payload) for header, payload in received(frames.TO_PROXY, packets)] == sent
+
+
+def test_a_header_with_a_deeply_nested_unknown_field_is_malformed():
+    header = b"\x92\x05" + b"\x91" * 100_000
+    assert received(frames.TO_PROXY, [with_header(header)], len(header)) is ValueError
 
 
 def test_the_state_in_the_reply_to_a_resumption_reaches_the_next_link():

@@ -87,7 +87,7 @@ class SnapshotAssembly:
         self._crc = crc32(encoded, self._crc)
         try:
             part = _decode_slice(encoded)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise FrameError(f"a snapshot chunk cannot be decoded: {error}") from None
         if not self._slices:
             self._first, self._slices = encoded, [part]

@@ -144,7 +144,7 @@ class FrameReader(Generic[_Header]):
                 position = start + header_bytes
                 try:
                     header = self._decode(data[start:position])
-                except msgspec.DecodeError as error:
+                except (msgspec.DecodeError, RecursionError) as error:
                     raise ValueError(str(error)) from None
             chunk = data[position : position + self._missing_bytes]
             position += len(chunk)
