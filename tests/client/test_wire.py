@@ -72,7 +72,7 @@ def test_a_second_response_is_never_taken_for_the_first(first, second):
 
 @pytest.mark.parametrize("step", [1, 7, 1000])
 def test_the_headers_of_an_interim_response_are_dropped(step):
-    response = feed(ResponseParser(math.inf), EARLY_HINTS * 2 + SIZED, step)
+    response = feed(ResponseParser(math.inf), EARLY_HINTS * 2 + b"\r\n" + SIZED, step)
     assert (response.headers, response.body) == ({"content-length": "2", "etag": "7"}, b"hi")
 
 

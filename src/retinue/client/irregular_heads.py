@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_INTERIM_RESPONSES = re.compile(rb"(HTTP/\S+\s+1\d\d.*?\n\r?\n)*", re.DOTALL)
+_INTERIM_RESPONSES = re.compile(rb"([\r\n]|HTTP/\S+\s+1\d\d.*?\n\r?\n)*", re.DOTALL)
 _STATUS_LINE = re.compile(rb"(HTTP/1\.[01])[ \t]+(\d{3})\s")
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 _FOLD = re.compile(rb"\r?\n[ \t]+")
