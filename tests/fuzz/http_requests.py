@@ -54,6 +54,8 @@ def encoded(method, path, body=None, headers=()):
 
 
 def check(data):
+    data += encoded("GET", "/kv/last")  # Its echo shows that the connection has stayed open.
+
     async def compare():
         whole = await responses(HttpConnection, [data])
         assert await responses(WithoutFastPath, [data]) == whole

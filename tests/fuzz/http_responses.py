@@ -32,8 +32,9 @@ def seeds():
 def check(data):
     for packets in splits(data):
         for method in "GET", "HEAD":
-            # A client reads no further than its response, so it may never see that a second one follows.
-            assert received(method, [data]) in (received(method, packets), SECOND_RESPONSE)
+            whole, split = received(method, [data]), received(method, packets)
+            # A client reads no further than its response, so it sees only a part of what follows.
+            assert whole == split or SECOND_RESPONSE in (whole, split)
         parser = EventParser()
         assert [event for packet in packets for event in parser.feed(packet)] == EventParser().feed(data)
 
