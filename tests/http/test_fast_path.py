@@ -23,6 +23,8 @@ from tests.serving import Client
         (b"Host: a\r\n", (0, True)),
         (b"Host: a\r\nContent-Length: 12\r\nConnection: Keep-Alive\r\n", (12, True)),
         (b"Host: a\r\nCONNECTION: close\r\n", (0, False)),
+        (b"Connection: close\r\nConnection: keep-alive\r\n", (0, False)),
+        (b"Proxy-Connection: close\r\n", (0, False)),
         (b"Connection: close, TE\r\n", None),
         (b"Connection: Upgrade\r\nUpgrade: h2c\r\n", None),
         (b"Content-Length: 100000\r\n", None),

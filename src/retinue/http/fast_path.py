@@ -62,15 +62,17 @@ def parse_cached(lines: bytes) -> FastPathHeaders | None:
     except (HttpParserError, HttpParserUpgrade):
         return None
     by_name = dict(collector.headers)
-    length, connection = by_name.get(b"content-length", b"0"), by_name.get(b"connection", b"keep-alive").lower()
+    length = by_name.get(b"content-length", b"0")
+    # httptools reads all headers of both names.
+    options = {value.lower() for name, value in collector.headers if name in (b"connection", b"proxy-connection")}
     if (
-        connection not in (b"keep-alive", b"close")
+        not options <= {b"keep-alive", b"close"}
         or len(length) > LENGTH_DIGITS
         or b"expect" in by_name
         or b"transfer-encoding" in by_name
     ):
         return None
-    return FastPathHeaders(collector.headers, int(length), connection == b"keep-alive")
+    return FastPathHeaders(collector.headers, int(length), b"close" not in options)
 
 
 class _HeaderCollector:
