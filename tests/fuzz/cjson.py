@@ -13,7 +13,11 @@ OWN_ERROR = re.compile(r"ERR user_script:\d+: (Expected .* at character|Found to
 
 
 def seeds():
-    values = r"{1, -0.5, 1e300, true, false, cjson.null}", r"{a = {b = {}}, ['\0\n/\"'] = 'caf\195\169'}", "'text'"
+    values = (
+        r"{1, -0.5, 1e300, true, false, cjson.null}",
+        r"{a = {b = {}}, ['\0\b\f\n\r\t\\/\"'] = 'caf\195\169'}",
+        "'text'",
+    )
     return [*[run(f"return cjson.encode({value})") for value in values], b' [ "\\u20ac\\ud83d\\ude00" , 1E+2 ] ']
 
 

@@ -24,6 +24,8 @@ def seeds():
     return [
         get,
         put,
+        get + b"*",
+        put + b"*",
         put * 4,
         put * 2 + put[:-9],
         request(b"set", b"k", b"\xff\0") * 2 + get,
