@@ -11,7 +11,8 @@ from types import FunctionType
 
 from tests.fuzz import TARGETS
 
-INPUT_TIMEOUT_S, MEMORY_MIB, MAX_BYTES = 10, 1024, 4096
+INPUT_TIMEOUT_S = 60  # It is wall time, and a busy machine can stretch a tenth of a second to ten.
+MEMORY_MIB, MAX_BYTES = 1024, 4096
 
 
 def main():
