@@ -34,7 +34,7 @@ def fuzz(name, seconds, folder, flags):
     target = importlib.import_module(f"tests.fuzz.{name}")
     # The import hook of atheris takes only whole packages, and needs twenty seconds for ours.
     for function in [each for each in gc.get_objects() if type(each) is FunctionType]:
-        if function.__globals__.get("__name__") in target.MODULES:
+        if function.__globals__.get("__name__") in target.MODULES and function not in getattr(target, "UNTRACED", ()):
             atheris.instrument_func(function)
     (corpus := folder / "corpus").mkdir(parents=True, exist_ok=True)
     for number, seed in enumerate(target.seeds()):

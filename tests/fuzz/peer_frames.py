@@ -67,7 +67,7 @@ def seeds():
 
 
 def check(data):
-    """Take the input as a stream, as one payload and as one chunk of a snapshot, so that no size or CRC guards it."""
+    """Take the input as a stream, as one payload and as the chunks of a snapshot, so that no size or CRC guards it."""
     whole = payloads([data])
     for packets in splits(data):
         assert payloads(packets) == whole
@@ -78,7 +78,7 @@ def check(data):
         with suppress(FrameError):
             check_frame(decode_frame(payload), assembly)
     with suppress(FrameError):
-        for frame in SnapshotHead(1, HEAD), SnapshotSlice(1, data), SnapshotEnd(1, 1, crc32(data)):
+        for frame in SnapshotHead(1, HEAD), *[SnapshotSlice(1, data)] * 2, SnapshotEnd(1, 2, crc32(data * 2)):
             check_frame(frame, assembly)
 
 

@@ -21,6 +21,7 @@ from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, salvaged, stor
 
 MODULES = {"retinue.storage.wal", "retinue.storage.rows"}
 MODULES |= {f"retinue.backup.salvage.{name}" for name in ("pages", "remains", "guessing", "history", "replay")}
+UNTRACED = {_checksum}
 MAX_BYTES = 32 << 10
 FRAME, GAP, FRAME_BYTES = b"<frame>", b"<gap>", 24 + 4096
 
