@@ -64,6 +64,8 @@ INVALID = [
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"k":{"text":"v","encoding":2}}')]),
     Append(7, 3, 2, [Entry(3, 7, Kind.BATCH, value=b'{"k":{"words":"v"}}')]),
     Append(7, 3, 2, [Entry(3, 7, Kind.CONFIG, value=b"{}")]),
+    Append(7, 3, 2, [Entry(3, 7, Kind.CONFIG, "", encode_patch((True, {})), STREAM)]),
+    Append(7, 3, 2, [Entry(3, 7, Kind.FLUSH, "", encode_patch((True, {})), STREAM)]),
     SnapshotHead(1, msgspec.structs.replace(HEAD, trusted=1 << 63)),
 ]
 

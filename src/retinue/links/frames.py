@@ -171,12 +171,12 @@ def _check_content(entry: Entry) -> None:
                     decode_patch(content.value)
         if entry.key:
             decode_migrated(entry.key)
-    elif entry.encoding >= HASH:
-        decode_patch(entry.value)
     elif entry.kind == _CONFIG:
         decode_configuration(entry)
     elif entry.kind == _FLUSH and entry.value:
         check_batch(entry.value)
+    elif entry.encoding >= HASH:
+        decode_patch(entry.value)
     if entry.request_id.startswith(" ") and not _REQUEST_LIST.fullmatch(entry.request_id):
         raise msgspec.ValidationError(f"the request ids of version {entry.version} are malformed")
 
