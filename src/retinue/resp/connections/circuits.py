@@ -92,7 +92,7 @@ class CircuitConnection(RespConnection):
         """Handle the frames of the proxy."""
         try:
             self.proxied.receive(data)
-        except (ValueError, msgspec.DecodeError) as malformed:
+        except (ValueError, msgspec.DecodeError, RecursionError) as malformed:
             log.warning("the proxy at %s has sent a wrong frame (%s): closed", self.address, malformed)
             self.transport.abort()
 
