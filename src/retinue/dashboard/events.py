@@ -11,13 +11,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import msgspec
-from starlette.responses import StreamingResponse
 
 from retinue.client.exchange import EVENTS, NotSent, Request, ResponseLost, parse_address
 from retinue.client.pool import AsyncEventStream
 from retinue.client.sse import EventParser
 from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
+from retinue.http.responses import StreamResponse
 from retinue.live.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
 from retinue.live.feed import TICK_S, VIEWERS, Viewer, encoded
 
@@ -66,7 +66,7 @@ class Events:
         """Whether there are viewers."""
         return bool(self._viewers)
 
-    def stream(self, *, authenticated: bool) -> StreamingResponse:
+    def stream(self, *, authenticated: bool) -> StreamResponse:
         """Open an event stream for a new viewer. Raises `Overloaded`."""
         if len(self._viewers) >= VIEWERS:
             raise Overloaded(f"Too many viewers (limit {VIEWERS}): close a page.")
@@ -186,7 +186,7 @@ class Events:
             viewer.send(chunk)
 
 
-class _Stream(StreamingResponse):
+class _Stream(StreamResponse):
     """The event stream of one viewer, which is registered in `viewers` while the stream is open."""
 
     def __init__(self, viewers: dict[Viewer, bool], authenticated: bool, first: bytes) -> None:
@@ -194,7 +194,7 @@ class _Stream(StreamingResponse):
         self._authenticated = authenticated
         self._viewers = viewers
         self._sending: asyncio.Task[None] | None = None
-        super().__init__(self._chunks(first), media_type=EVENTS)
+        super().__init__(self._chunks(first, self._viewer), media_type=EVENTS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send events until either side disconnects."""
@@ -205,11 +205,13 @@ class _Stream(StreamingResponse):
         finally:
             del self._viewers[self._viewer]
             self._drop()
+            del self._viewer, self._sending  # Both refer back to this response.
 
-    async def _chunks(self, first: bytes) -> AsyncGenerator[bytes, None]:
+    @staticmethod
+    async def _chunks(first: bytes, viewer: Viewer) -> AsyncGenerator[bytes, None]:
         if first:
             yield first
-        async for chunk in self._viewer.chunks():
+        async for chunk in viewer.chunks():
             yield chunk
 
     def _drop(self) -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 import uvicorn
 import uvloop
+from starlette.types import ASGIApp
 
 from retinue import tokens
 from retinue.client.pool import Pools
@@ -35,6 +36,7 @@ from retinue.dashboard.restore import ConfigRestorer
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError, SettingsError
+from retinue.http.connection import UvicornConnection
 from retinue.live.events import Ability
 
 log = logging.getLogger(__name__)
@@ -113,6 +115,23 @@ def _listen(plan: DashboardOptions, previous: DashboardRecord | None) -> socket.
     raise SettingsError(f"--port={plan.port} is in use: stop the program that uses it, or give another one.")
 
 
+def _new_server(app: ASGIApp) -> _Server:
+    return _Server(
+        uvicorn.Config(
+            app,
+            http=UvicornConnection,
+            ws="none",
+            lifespan="off",
+            log_level="warning",
+            access_log=False,
+            proxy_headers=False,
+            server_header=False,
+            headers=list(HEADERS.items()),
+            timeout_graceful_shutdown=STOP_GRACE_S,
+        )
+    )
+
+
 async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: socket.socket) -> None:
     token = tokens.from_environment()
     pools = Pools(token, trust=Trust(plan.cluster.ca_file if plan.cluster else None))
@@ -128,19 +147,7 @@ async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: sock
     app = Dashboard(nodes, writes, load, restorer, events, Replicas(pools, nodes), controlled).app(
         port=record.port, token=record.token, closed=bool(token)
     )
-    server = _Server(
-        uvicorn.Config(
-            app,
-            ws="none",
-            lifespan="off",
-            log_level="warning",
-            access_log=False,
-            proxy_headers=False,
-            server_header=False,
-            headers=list(HEADERS.items()),
-            timeout_graceful_shutdown=STOP_GRACE_S,
-        )
-    )
+    server = _new_server(app)
 
     def stop() -> None:
         server.should_exit = True

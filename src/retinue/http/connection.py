@@ -90,7 +90,18 @@ class _FlowControl(FlowControl):
             super().resume_reading()
 
 
-class HttpConnection(HttpToolsProtocol):
+class UvicornConnection(HttpToolsProtocol):
+    """uvicorn's protocol, changed so that a closed connection is freed without the garbage collector."""
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Drop all that refers back to the connection."""
+        super().connection_lost(exc)
+        self._unset_keepalive_if_required()  # uvicorn leaves that timer running after a reset.
+        self.app_state = {}
+        self.scope = self.cycle = None  # type: ignore[assignment]  # as before the first request
+
+
+class HttpConnection(UvicornConnection):
     """One connection. The application finds it in `scope["state"]`, and calls `request_done` after each request."""
 
     def __init__(
@@ -162,6 +173,9 @@ class HttpConnection(HttpToolsProtocol):
         self._limits.open.discard(self)
         self.resume_writing()
         super().connection_lost(exc)
+        self._on_deadline = None
+        if self.body_error is not None:
+            self.body_error.__traceback__ = None
 
     def pause_writing(self) -> None:
         """Apply backpressure to a slow client, and close the connection if it stops reading."""

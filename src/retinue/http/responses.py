@@ -6,6 +6,7 @@ a failed write always reports whether anything was written: `outcome`, `version`
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import AbstractContextManager
 from http import HTTPStatus
@@ -53,7 +54,26 @@ class JsonResponse(Response):
         self.raw_headers += ((b"content-length", b"%d" % len(self.body)), (b"content-type", self.media_type.encode()))
 
 
-class EventStreamResponse(StreamingResponse):
+class StreamResponse(StreamingResponse):
+    """A response that is sent in chunks, until it ends or the client leaves.
+
+    Starlette cancels the stream of a client that has left through anyio, whose exception is in a reference cycle. That
+    would keep the connection, and all that the stream holds, until the next garbage collection.
+    """
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send the stream."""
+        async with asyncio.TaskGroup() as group:
+            tasks = (
+                group.create_task(self.stream_response(send)),
+                group.create_task(self.listen_for_disconnect(receive)),
+            )
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+
+
+class EventStreamResponse(StreamResponse):
     """A stream of server-sent events. The context manager `during` is held while it is sent.
 
     Raises `BadRequest` for HTTP/1.0, which has no chunked encoding. A `HEAD` gets only the headers.
@@ -95,7 +115,7 @@ async def streamed(request: NodeRequest, chunks: AsyncIterator[bytes], media_typ
     HTTP/1.0 has no chunked encoding, so there the whole body is buffered and counts against `max_pending_bytes`.
     """
     if request.scope["http_version"] != "1.0":
-        return StreamingResponse(chunks, media_type=media_type)
+        return StreamResponse(chunks, media_type=media_type)
     buffered = []
     async for chunk in chunks:
         request.hold(len(chunk))

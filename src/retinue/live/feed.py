@@ -96,7 +96,10 @@ class Viewer:
             if waiting:
                 yield b"".join(waiting)
         if self._error is not None:
-            raise self._error
+            try:
+                raise self._error
+            finally:
+                self._error = None  # It now refers to this viewer, and to the connection of the stream.
 
 
 class LiveFeed:
