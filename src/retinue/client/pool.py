@@ -161,6 +161,7 @@ class ServerConnection(asyncio.Protocol):
                 raise self._trust.failure(error) from None
             finally:
                 opening.cancel()
+                del opening  # Its exception refers to this frame, which would be a reference cycle.
         if self._transport is None:
             raise NotSent("connection closed immediately")
         return self._transport

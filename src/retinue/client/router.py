@@ -129,6 +129,10 @@ class _Round(msgspec.Struct):
     foreign: RetinueError | None = None
     """An error returned by a node of another cluster, or of a release that lacks the operation."""
 
+    def best_error(self, last: RetinueError) -> RetinueError:
+        """The error that ends the round. The leader's error is more informative than the followers' redirects."""
+        return self.leader_error or self.unlisted_leader or _without_leader(last)
+
 
 class _End(msgspec.Struct):
     """When an operation gives up. A long step postpones that, up to `latest_s`."""
@@ -427,38 +431,41 @@ class Router:
         fail_fast = self._retry and len(self.named) > 1 and (at_leader or wait_s is None) and not is_slow
         wait_s, max_wait_s, end = self._timeouts(body, wait_s, fail_fast=fail_fast)
         this_round, in_doubt, backoff_s = _Round(set()), False, MIN_BACKOFF_S
-        while True:
-            this_round.tried.add(address)
-            try:
-                response = yield from self._send(
-                    address, method, path, body, headers, timeout_s=wait_s, pause_s=pause_s
-                )
-                if check is not None:
-                    check(response)
-            except RetinueError as refusal:
-                reraise_interruption(refusal)
-                error = refusal
-                wait_s = min(2 * wait_s, max_wait_s) if self._is_avoided(address) else wait_s
-            else:
-                self._record_success(address, at_leader=at_leader)
-                return response
-            in_doubt |= error.outcome == UNKNOWN
-            end.note(error, pause_s)
-            if error.fields.get("leader_is_busy"):
-                self._busy_until_s = now_s() + DEFAULT_TIMEOUT_S
-            if not self._may_continue(error, this_round, headers.get(CLUSTER_HEADER, "")):
-                raise _final(error, in_doubt)
-            following, pause_s = self._next_node(error, this_round), 0.0
-            if following is None:
-                if this_round.foreign and not this_round.leader_error:
+        try:
+            while True:
+                this_round.tried.add(address)
+                try:
+                    attempt = self._send(address, method, path, body, headers, timeout_s=wait_s, pause_s=pause_s)
+                    response = yield from attempt
+                    if check is not None:
+                        check(response)
+                except RetinueError as refusal:
+                    reraise_interruption(refusal)
+                    error = refusal
+                    wait_s = min(2 * wait_s, max_wait_s) if self._is_avoided(address) else wait_s
+                else:
+                    self._record_success(address, at_leader=at_leader)
+                    return response
+                in_doubt |= error.outcome == UNKNOWN
+                end.note(error, pause_s)
+                self._note_busy_leader(error)
+                if not self._may_continue(error, this_round, headers.get(CLUSTER_HEADER, "")):
+                    raise _final(error, in_doubt)
+                following = self._next_node(error, this_round)
+                if following is None and this_round.foreign and not this_round.leader_error:
                     raise _final(this_round.foreign, in_doubt)
-                pause_s = backoff_s * random.uniform(0.5, 1)  # noqa: S311 - jitter, no secret
-            if (following is None and (one_round or not self._retry)) or now_s() + pause_s >= end.at_s:
-                # The leader's error is more informative than the followers' redirects.
-                raise _final(this_round.leader_error or this_round.unlisted_leader or _without_leader(error), in_doubt)
-            if following is None:
-                this_round, backoff_s = _Round(set()), min(2 * backoff_s, MAX_BACKOFF_S)
-            address = following or self._first(at_leader=at_leader)
+                pause_s = 0.0 if following else backoff_s * random.uniform(0.5, 1)  # noqa: S311 - jitter, no secret
+                if (following is None and (one_round or not self._retry)) or now_s() + pause_s >= end.at_s:
+                    raise _final(this_round.best_error(error), in_doubt)
+                if following is None:
+                    this_round, backoff_s = _Round(set()), min(2 * backoff_s, MAX_BACKOFF_S)
+                address = following or self._first(at_leader=at_leader)
+        finally:  # The errors refer to this frame. The cycle would keep the body and the failed connections.
+            error = this_round = end = None  # type: ignore[assignment]
+
+    def _note_busy_leader(self, error: RetinueError) -> None:
+        if error.fields.get("leader_is_busy"):
+            self._busy_until_s = now_s() + DEFAULT_TIMEOUT_S
 
     def _timeouts(self, body: bytes | None, wait_s: float | None, *, fail_fast: bool) -> tuple[float, float, _End]:
         """The first and the longest timeout of an attempt, and the end of all attempts."""
