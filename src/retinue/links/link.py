@@ -18,6 +18,7 @@ import logging
 import socket
 import ssl
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, cast, get_args
@@ -94,7 +95,7 @@ class Link(asyncio.Protocol):
         self.sent_bytes = self.received_bytes = 0
         self.delayed_bytes = 0  # entries held back by a simulated delay
         self.delayed_until_s = 0.0  # with in-order delivery: when the last delayed entry is due
-        self.announcements = Announcements(self, peers)
+        self.announcements = Announcements(weakref.proxy(self), peers)  # weak, to avoid a reference cycle
         self._loop = loop
         self._peers = peers
         self._transport: asyncio.Transport | None = None

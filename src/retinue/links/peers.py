@@ -16,6 +16,7 @@ import logging
 import random
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
 
@@ -683,15 +684,16 @@ class Dialer:
 
     async def _run(self) -> None:
         backoff_s = MIN_BACKOFF_S
-        while True:
-            # Skipping a cut link has the same effect as dialing it and getting no response.
-            try:
-                if not self._peers.network.cut(self._name) and await self._dial():
-                    backoff_s = MIN_BACKOFF_S
-            except Exception:
-                _logger.exception("unexpected error while dialing %s (a bug); retrying", self._name)
-            await asyncio.sleep(backoff_s * _jitter.uniform(0.5, 1))
-            backoff_s = MAX_BACKOFF_S if self.refused else min(2 * backoff_s, MAX_BACKOFF_S)
+        with suppress(asyncio.CancelledError):  # A cancelled task would keep its last link in a reference cycle.
+            while True:
+                # Skipping a cut link has the same effect as dialing it and getting no response.
+                try:
+                    if not self._peers.network.cut(self._name) and await self._dial():
+                        backoff_s = MIN_BACKOFF_S
+                except Exception:
+                    _logger.exception("unexpected error while dialing %s (a bug); retrying", self._name)
+                await asyncio.sleep(backoff_s * _jitter.uniform(0.5, 1))
+                backoff_s = MAX_BACKOFF_S if self.refused else min(2 * backoff_s, MAX_BACKOFF_S)
 
     async def _dial(self) -> bool:
         """Connect, and wait until the link is lost. Returns whether it was ever open."""

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import secrets
 import sys
+import weakref
 from collections import deque
 from typing import TYPE_CHECKING, cast
 
@@ -116,6 +117,7 @@ class Link(asyncio.Protocol):
         """Close the connection, or the attempt."""
         if self.transport is None:
             self._connecting.cancel()
+            del self._connecting  # A cancelled task keeps its frames, which refer back to this link.
         elif flushes:
             self.transport.close()
         else:
@@ -191,9 +193,9 @@ class Relay(asyncio.Protocol):
             self._is_closed = True
             self._circuit.leave()
             self._end_link(flushes=flushes)
-            # A relay is in reference cycles, so its buffers would otherwise stay until a full garbage collection.
+            # The client may take long to read its last replies. The weak reference ends the cycle with the circuit.
             self._input.clear()
-            self._input_bytes, self._parser, self._circuit = 0, RequestParser(0, 0), Circuit(b"", self)
+            self._input_bytes, self._parser, self._circuit = 0, RequestParser(0, 0), Circuit(b"", weakref.proxy(self))
         if flushes:
             self.transport.close()
         else:

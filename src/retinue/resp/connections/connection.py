@@ -159,6 +159,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self._unblock()
         if self.psync_replica is not None:
             self.psync_replica.end()
+            self.psync_replica = None
         self.discard()
         self.drop_subscriptions()
         self.slots.clear()

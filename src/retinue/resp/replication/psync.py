@@ -59,6 +59,7 @@ class PsyncReplica:
     def end(self) -> None:
         """Stop sending: the connection is gone."""
         self._task.cancel()
+        del self._task  # A cancelled task keeps its frames, which refer back to this object.
         self._translator.release(self._client.view.garbage)
 
     async def _replicate(self) -> None:
