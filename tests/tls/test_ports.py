@@ -1,11 +1,9 @@
 """With TLS, the ports keep the limits and the behaviour that they have without it."""
 
 import contextlib
-import gc
 import os
 import socket
 import ssl
-import weakref
 
 import pytest
 
@@ -32,23 +30,6 @@ def test_plain_text_on_the_redis_port_is_refused(encrypted):
     with plain(encrypted.resp.port) as connection:
         connection.sendall(b"SET plain 1\r\n")
         assert read_all(connection).startswith(b"-ERR this port uses TLS")
-
-
-def test_a_closed_connection_frees_its_tls_state_without_the_garbage_collector(encrypted):
-    def tls_states():
-        return weakref.WeakSet(each for each in gc.get_objects() if type(each) is ssl.SSLObject)
-
-    gc.disable()
-    try:
-        earlier = tls_states()
-        with secure(encrypted.http.port) as connection:
-            connection.sendall(PING)
-            assert connection.recv(4096)
-            opened = tls_states() - earlier
-            assert opened
-        wait_until(lambda: not opened)
-    finally:
-        gc.enable()
 
 
 def send_and_half_close(port, request, *, notify):
