@@ -28,6 +28,9 @@ NODES = 3
 TIMEOUT_S, POLL_S = 60.0, 0.05
 MIB = 1 << 20
 
+SETTLE_S = 3.0
+"""The pause between an election and a transfer. Clients would otherwise see both as one long outage."""
+
 
 class Deployment:
     """A running cluster and its proxy. They end with `stack`."""
@@ -79,6 +82,7 @@ class Deployment:
                 _wait(lambda: any(self._leads(name) for name in names if name != old), "An election")
             finally:
                 self.cluster.resume(old)
+            time.sleep(SETTLE_S)
         self._transfer(new)
 
     def keep_leader(self) -> None:
