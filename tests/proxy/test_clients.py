@@ -14,6 +14,7 @@ from retinue.cluster.ports import free_ports
 from retinue.core.events import DiskLow
 from retinue.core.names import HORIZONS_NAME
 from retinue.errors import InvalidValue
+from retinue.proxy.server import RESERVED_FILES
 from retinue.settings import Settings
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import Proxied, ask, read, send
@@ -134,6 +135,15 @@ def test_circuits_stay_open_while_the_disk_is_low(host):
         wait_until(lambda: earlier("PUBLISH", "news", 1) == b":1")
         assert read(subscriber, 1) == "*3 $7 message $4 news $1 1"
         assert "opens no circuits" not in proxy.log
+
+
+def test_it_refuses_the_clients_for_which_it_has_no_file_descriptors(start_leader):
+    with ProxyProcess([f"http://127.0.0.1:{start_leader().http.port}"], open_files=RESERVED_FILES + 4) as proxy:
+        first, second = proxy.connect(), proxy.connect()
+        assert (first("SET", "a", 1), second("INCR", "a")) == (b"+OK", b":2")
+        assert proxy.connect().rest() == b"-ERR max number of clients reached\r\n"
+        assert (first("QUIT"), first.rest()) == (b"+OK", b"")
+        wait_until(lambda: proxy.connect()("PING") == b"+PONG")
 
 
 def test_a_pipeline_is_read_ahead_while_it_waits(proxied, conn):

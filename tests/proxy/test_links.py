@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+from retinue.core.events import DiskLow
 from retinue.core.names import RECORDS_PREFIX
 from retinue.node.writes import circuits, messages, pop_receipts
 from retinue.proxy.circuit import Circuit
@@ -67,11 +68,14 @@ class Client:
 
     def connect(self):
         """Open a link, and return what the client has got once all its requests have replies."""
+        self.open_link()
+        return self.receive()
+
+    def open_link(self):
         self.link = self.leader.connect()
         self.link.send(self.opening())
         assert self.link.line() == b"+OK"
         self.circuit.opened()
-        return self.receive()
 
     def ask(self, text):
         self.send(text)
@@ -169,6 +173,23 @@ def test_a_subscriber_gets_the_messages_that_it_has_missed_or_is_closed(leader, 
         leader.pass_time_until(lambda: not leader.stored(messages.MESSAGES_PREFIX), messages.KEEP_MS)
     assert client.connect().endswith("hello") != is_late
     assert client.reason == ("it may have missed messages that are not kept" if is_late else None)
+
+
+def test_a_subscriber_waits_for_a_leader_that_can_deliver_messages(leader, client):
+    async def set_disk_low(is_low):
+        leader.node.driver.post(DiskLow(is_low))
+
+    assert client.ask("SUBSCRIBE news").endswith(":1")
+    client.lose_link()
+    leader.host.run(set_disk_low(True))
+    wait_until(lambda: not leader.nodes[0].resp.sentinel_events.is_leading)
+    client.open_link()
+    assert client.link.rest() == b"", "the link is cut, and the circuit is not closed"
+    client.lose_link()
+    leader.host.run(set_disk_low(False))
+    wait_until(lambda: leader.nodes[0].resp.sentinel_events.is_leading)
+    assert ask(leader.connect(), "PUBLISH news hello") == ":0"
+    assert client.connect().endswith("hello")
 
 
 def kill_unnoticed(leader, client):

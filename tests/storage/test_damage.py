@@ -12,7 +12,7 @@ import pytest
 
 from retinue.core.entries import Entry, HardState, Kind, Slice
 from retinue.core.events import SaveEntries, SaveEpoch, SaveSlice, SaveState
-from retinue.errors import DataDirError
+from retinue.errors import DataDirError, StoreDamaged
 from retinue.storage.rows import slice_checksum
 from retinue.storage.store import Store
 from tests.storage.samples import batch, load, parts, put, state, tamper, write
@@ -91,6 +91,18 @@ def test_a_flipped_bit_in_a_text_is_noticed(copy: Path, table: str, name: str, r
 def test_a_number_that_became_something_else_is_noticed(copy: Path, column: str, value: object) -> None:
     tamper(copy, f"UPDATE entries SET {column} = ? WHERE version = 4", value)
     with pytest.raises(DataDirError, match="version 4: its checksum is wrong"):
+        load(copy)
+
+
+def test_a_number_that_became_invalid_text_is_damage(copy: Path) -> None:
+    tamper(copy, "UPDATE entries SET epoch = CAST(x'ff' AS TEXT) WHERE version = 4")
+    with pytest.raises(StoreDamaged, match="not UTF-8"):
+        load(copy)
+
+
+def test_a_flipped_application_id_is_damage_and_no_database_of_another_application(copy: Path) -> None:
+    tamper(copy, "PRAGMA application_id = 1")
+    with pytest.raises(StoreDamaged, match="its header"):
         load(copy)
 
 

@@ -470,6 +470,18 @@ def test_each_command_of_a_pipeline_counts_as_pending():
         assert [command.result.reason for command in commands] == [Reason.OK] * 3 + [Reason.OVERLOADED] * 2
 
 
+def test_nothing_of_a_circuit_runs_after_a_write_that_was_refused_for_overload():
+    harness, cuts = Harness(Cluster(limits=Limits(max_pending_writes=1))), []
+    circuit = harness.executor.circuits.open(SimpleNamespace(cut=lambda: cuts.append(True)), b"id", 1)
+    lane = Lane(circuit=circuit)
+    harness.submit(incr("other"))
+    harness.executor.submit(lane, incr("first"))
+    assert cuts == [True]
+    harness.step()
+    harness.executor.submit(lane, incr("second"))
+    assert harness.step() == []
+
+
 def test_a_step_runs_a_bounded_number_of_commands():
     harness = Harness(Cluster())
     commands = [harness.submit(Command([str(number)])) for number in range(STEP_ITEMS + 1)]
