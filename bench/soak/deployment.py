@@ -22,6 +22,7 @@ from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, RetinueError
+from retinue.storage.wal import size_of
 from retinue.tls.identity import ca_hash
 
 NODES = 3
@@ -64,7 +65,7 @@ class Deployment:
             for name, each in self._processes.items()
         }
         for resources, name in zip(usage.values(), self._nodes, strict=False):
-            resources["disk"] = sum(file.stat().st_size for file in self.cluster.node_dir(name).iterdir()) / MIB
+            resources["disk"] = sum(map(size_of, self.cluster.node_dir(name).iterdir())) / MIB
         return usage
 
     def cpu_s(self) -> dict[str, float]:
@@ -87,7 +88,11 @@ class Deployment:
 
     def keep_leader(self) -> None:
         """Undo an election that a stall of the machine has caused, so that all nodes lead for the same time."""
-        if self._request(self.leader, "GET", "/status")["role"] != "leader":
+        try:
+            role = self._request(self.leader, "GET", "/status")["role"]
+        except RetinueError:
+            return  # The next call asks again.
+        if role != "leader":
             self.lost_leaderships += 1
             self.failover_ended_s = math.inf
             self._transfer(self.leader)

@@ -237,6 +237,31 @@ def test_a_job_before_an_unnoticed_close_is_delivered_once(leader, client, comes
     assert ask(producer, "LLEN jobs") == (":0" if comes_back else ":1")
 
 
+def test_a_killed_client_keeps_the_job_that_it_has_acknowledged(leader, client):
+    assert client.ask("RPUSH jobs first; BLPOP jobs 0; PING").endswith("first +PONG")
+    kill_unnoticed(leader, client)
+    leader.pass_time_until(lambda: not leader.node.executor.pop_receipts.is_busy, pop_receipts.ORPHAN_MS)
+    assert ask(leader.connect(), "LLEN jobs") == ":0"
+
+
+def test_a_client_that_is_closed_during_its_pop_does_not_get_the_job_that_goes_back(leader, client):
+    (connection,) = leader.nodes[0].resp.connections.values()
+
+    def end_during_the_commit():
+        if leader.node.replica.log.has_pop_receipts:
+            leader.node.remove_step_listener(end_during_the_commit)
+            connection.end()
+
+    async def listen():
+        leader.node.add_step_listener(end_during_the_commit)
+
+    assert client.ask("RPUSH jobs first") == ":1"
+    leader.host.run(listen())
+    assert (client.ask("BLPOP jobs 0"), client.reason) == ("", "the node has ended it")
+    leader.pass_time_until(lambda: not leader.node.executor.pop_receipts.is_busy, pop_receipts.ORPHAN_MS)
+    assert ask(leader.connect(), "LLEN jobs") == ":1"
+
+
 def test_a_link_that_arrives_after_its_successor_runs_nothing(leader, client):
     late, opening = leader.connect(), client.opening()
     client.lose_link()

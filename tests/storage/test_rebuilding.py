@@ -8,9 +8,10 @@ import pytest
 from retinue.core.entries import Configuration, HardState
 from retinue.core.events import SaveEntries, SaveEpoch, SaveState
 from retinue.core.messages import Snapshot
-from retinue.errors import DiskFull
+from retinue.errors import DiskFull, StoreDamaged
 from retinue.storage.damaged import DamagedStore
 from retinue.storage.directory import DataDirectory
+from retinue.storage.reading import read_head
 from retinue.storage.rewriting import Replacement
 from retinue.storage.rows import FORMAT
 from tests.storage.samples import load, put, state, tamper, write
@@ -59,6 +60,11 @@ def test_a_store_is_rebuilt_only_from_a_snapshot_of_its_own_history(tmp_path, va
         assert load(own).hard.trusted == 3
     else:
         assert (own / "retinue.db").read_bytes() == before
+
+
+def test_a_database_without_tables_is_reported_as_empty(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "retinue.db")) as db, pytest.raises(StoreDamaged, match="it is empty"):
+        read_head(db, "retinue.db")
 
 
 def test_a_fresh_database_whose_log_was_not_checkpointed_replaces_nothing(tmp_path):

@@ -235,7 +235,7 @@ def open_backup(file: Path, name: str = "") -> Iterator[Reader]:
 
 
 class _WholeStart(io.RawIOBase):
-    """A stream whose first read has enough bytes to detect the format. That of a pipe may have only one."""
+    """A stream whose first read has enough bytes to detect the format. A pipe may first bring a single byte."""
 
     def __init__(self, stream: io.BufferedReader) -> None:
         self._start, self._stream = io.BytesIO(stream.read(_START_BYTES)), stream

@@ -12,13 +12,18 @@ _FIELD = re.compile(rb"^([\w!#$%&'*+.^`|~-]+):(.*)", re.MULTILINE)
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
 
 
+def without_interim_responses(received: bytes) -> bytes:
+    """What follows the complete interim responses at the start."""
+    return _INTERIM_RESPONSES.sub(b"", received, count=1)
+
+
 def normalize(received: bytes) -> bytes | None:
     """Rewrite the head of a response in the strict syntax, and keep what follows it. `None` if the head is incomplete.
 
     Folded lines are joined (RFC 9112, 5.2). Interim responses, and lines that are no header field, are dropped. What is
     not HTTP is returned unchanged.
     """
-    response = _INTERIM_RESPONSES.sub(b"", received, count=1)
+    response = without_interim_responses(received)
     if (end := _END_OF_HEAD.search(response)) is None:
         return None if b"HTTP/".startswith(response[:5]) else received
     if (status := _STATUS_LINE.match(response)) is None:

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import httptools
 
 from retinue.client.exchange import Address, Request, Response, ResponseLost
-from retinue.client.irregular_heads import normalize
+from retinue.client.irregular_heads import normalize, without_interim_responses
 
 _WITHOUT_BODY = ("GET", "HEAD", "OPTIONS")
 _HEAD_LIMIT_BYTES = 1 << 20
@@ -95,7 +95,8 @@ class ResponseParser:
                     self._parser, self._state, self._is_followed, self._body = self._new_parser(), _IN_HEAD, False, []
                     is_valid = self._parse(normalized)
                 elif self.received_bytes < _HEAD_LIMIT_BYTES:
-                    return None  # Both conditions last, so the rest of the head comes here too.
+                    self._head = without_interim_responses(self._head)
+                    return None  # The parser stays followed or failed, so the rest of the head comes here too.
         if self._is_followed:
             raise ResponseLost("the server sent more than one response", begun=True)
         if self._state != _IN_HEAD and not self.is_streaming and self._parser.get_status_code() >= 200:

@@ -63,7 +63,7 @@ def parse_cached(lines: bytes) -> FastPathHeaders | None:
         return None
     by_name = dict(collector.headers)
     length = by_name.get(b"content-length", b"0")
-    # httptools reads all headers of both names.
+    # httptools treats `Proxy-Connection` as `Connection`, and honors every such header.
     options = {value.lower() for name, value in collector.headers if name in (b"connection", b"proxy-connection")}
     if (
         not options <= {b"keep-alive", b"close"}

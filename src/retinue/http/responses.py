@@ -62,7 +62,7 @@ class StreamResponse(StreamingResponse):
     """
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the stream."""
+        """Send the stream. Unlike Starlette, this runs no background task, and raises errors in a group."""
         async with asyncio.TaskGroup() as group:
             tasks = (
                 group.create_task(self.stream_response(send)),

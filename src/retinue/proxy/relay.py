@@ -193,7 +193,7 @@ class Relay(asyncio.Protocol):
             self._is_closed = True
             self._circuit.leave()
             self._end_link(flushes=flushes)
-            # The client may take long to read its last replies. The weak reference ends the cycle with the circuit.
+            # Free the buffers now, since the client may be slow to read. The weak reference avoids a cycle.
             self._input.clear()
             self._input_bytes, self._parser, self._circuit = 0, RequestParser(0, 0), Circuit(b"", weakref.proxy(self))
         if flushes:

@@ -218,7 +218,7 @@ class Circuit:
 
     def dismiss(self) -> None:
         """End the circuit against its client's will. The proxy may miss that and resume it, so nothing is forgotten."""
-        if self.pop_receipt:
+        if self.pop_receipt:  # An acknowledged one stays held: the client has that job.
             self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
         self._has_ended = True
         self._circuits.detach(self, is_closed=False)

@@ -312,6 +312,8 @@ class LeaderEnd:
         if not self.circuit.is_live:
             return
         if reason:
+            if self.circuit.pop_receipt:  # Nobody would acknowledge the reply, so its job goes back.
+                replies = ()
             self.circuit.dismiss()
         else:
             self.circuit.close(self.round.first)
