@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from types import FrameType
 from typing import Any, TypeVar
 
 from retinue.cluster import processes
@@ -22,7 +24,28 @@ def run_here(experiment: Coroutine[Any, Any, T]) -> T:
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(experiment)
+        return runner.run(_interrupted_between_callbacks(experiment))
+
+
+async def _interrupted_between_callbacks(experiment: Coroutine[Any, Any, T]) -> T:
+    """A second Ctrl-C that is raised at any line may drop the wake-up of a task, for which asyncio then waits forever.
+
+    So the first two are handled by the event loop. A third one is raised at once, in case the loop is blocked.
+    """
+    loop, handler, count = asyncio.get_running_loop(), signal.getsignal(signal.SIGINT), itertools.count(1)
+    if not callable(handler):
+        return await experiment
+
+    def defer(number: int, frame: FrameType | None) -> None:
+        if next(count) > 2:
+            raise KeyboardInterrupt
+        loop.call_soon_threadsafe(handler, number, frame)
+
+    signal.signal(signal.SIGINT, defer)
+    try:
+        return await experiment
+    finally:
+        signal.signal(signal.SIGINT, handler)
 
 
 @contextmanager

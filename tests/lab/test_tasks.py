@@ -1,0 +1,39 @@
+"""Signals end an experiment, wherever they arrive."""
+
+import asyncio
+import signal
+
+import pytest
+
+from retinue.lab.tasks import run_here
+
+
+@pytest.fixture(autouse=True)
+def _restored_handlers():
+    before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+@pytest.mark.parametrize(("count", "wanted"), [(1, ["woken", "ended"]), (2, ["woken", "ended"]), (3, ["ended"])])
+def test_only_a_third_signal_interrupts_a_callback_of_the_event_loop(count, wanted):
+    steps = []
+
+    def wake():
+        for _ in range(count):
+            signal.raise_signal(signal.SIGINT)
+        steps.append("woken")
+
+    async def experiment():
+        asyncio.get_running_loop().call_soon(wake)
+        try:
+            await asyncio.sleep(60)
+        finally:
+            steps.append("ended")
+
+    with pytest.raises(KeyboardInterrupt):
+        run_here(experiment())
+    assert steps == wanted
+    assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
