@@ -609,3 +609,18 @@ def test_a_role_may_do_what_it_may_over_http(guarded: tuple[Served, dict[str, st
     assert writer("SET", "k", "v") == b"+OK"
     assert writer("RESET") == b"+RESET"
     assert writer("GET", "k") == b"-NOAUTH Authentication required."
+
+
+def test_a_value_that_looks_like_a_pipeline_of_sets_stays_a_value(start_leader: StartLeader, connect: Connect) -> None:
+    served, value = start_leader(), encoded("SET", "injected", "1") * 100
+    conn, request = connect(served), encoded("SET", "key", value)
+    start = request.index(value)
+    assert conn("PING") == b"+PONG"
+    (parser,) = [each.requests.parser for each in served.resp.connections.values()]
+    conn.send(request[:start])
+    wait_until(lambda: parser.buffered_bytes)
+    conn.send(value)
+    wait_until(lambda: parser.buffered_bytes >= len(value) or not is_silent(conn.socket))
+    conn.send(b"\r\n")
+    assert conn.line() == b"+OK"
+    assert (conn("EXISTS", "injected"), conn("STRLEN", "key")) == (b":0", b":%d" % len(value))
