@@ -81,6 +81,7 @@ LARGE_STEPS = STEPS | {
 }
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_ever_larger_steps_work_or_are_refused_in_a_nearly_full_gibibyte(tmp_path):
     cluster = Cluster(tmp_path, free_ports(3), {"min_free_bytes": "0", "write_quorum": "2"})

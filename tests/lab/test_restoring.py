@@ -12,6 +12,7 @@ from retinue.client.blocking import call
 from retinue.cluster.processes import RETINUE
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.opening import Where, open_target
+from tests.inherited import default_sighup
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -75,13 +76,13 @@ def test_after_two_signals(cluster, tmp_path, number, gap_s):
     """A terminal that closes sends two, and so does an impatient user."""
     leader = cluster.leader
     line = f"lab quorum --url={leader.url} --quorums=2 --writes=10000 --max-delay-ms=100 --out={tmp_path}"
-    with subprocess.Popen([*RETINUE, *line.split()]) as lab:
+    with subprocess.Popen([*RETINUE, *line.split()], preexec_fn=default_sighup) as lab:
         try:
             wait_until(lambda: call(leader.url, "GET", "/dump").json(), "the lab writes", 60)
             for _ in range(2):
                 lab.send_signal(number)
                 time.sleep(gap_s)
-            lab.wait(60)
+            assert lab.wait(60), "the lab has run to its end"
         finally:
             lab.kill()
     assert config_of(leader) == ORIGINAL
