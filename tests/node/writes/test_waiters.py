@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from retinue.core.collection import LIST
 from retinue.node.writes.batch import FULL_BYTES
 from retinue.node.writes.commands import Lane
@@ -13,11 +15,27 @@ from tests.node.writes.test_executor import TIMEOUT_MS, Harness, one_element, pu
 from tests.node.writes.test_pop_receipts import keys_of_entries
 
 
-def test_a_pipeline_does_not_pass_the_waiter_that_it_has_woken():
-    """The waiter has to wait for a write of its other key, and then fills its entry. Versions commit in any order."""
+@pytest.fixture
+def harness():
     harness = Harness(cluster := Cluster())
     cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
     cluster.run()
+    return harness
+
+
+def test_a_push_wakes_no_pop_while_the_pop_receipts_are_drained(harness):
+    attempts = []
+    pop = SimpleNamespace(is_abandoned=False, attempt=attempts.append, end=lambda result: None)
+    harness.executor.waiters.begin(Lane(), pop, "worker", ["jobs"], LIST).is_pop = True
+    harness.step()
+    harness.executor.pop_receipts.is_stopping = True
+    harness.submit(put("jobs", one_element()))
+    harness.step()
+    assert len(attempts) == 1
+
+
+def test_a_pipeline_does_not_pass_the_waiter_that_it_has_woken(harness):
+    """The waiter has to wait for a write of its other key, and then fills its entry. Versions commit in any order."""
     pop = SimpleNamespace(is_abandoned=False, end=lambda result: None)
     pop.attempt = lambda state: state.get("jobs") and Found(["jobs"], [("jobs", "x" * FULL_BYTES)])
     harness.executor.waiters.begin(Lane(), pop, "worker", ["jobs", "other"], LIST)
