@@ -1,4 +1,4 @@
-"""The schedule for the mutant whose fence commits nothing. In random runs, another write nearly always hides it."""
+"""Schedules of circuits that seeds miss. In them, another write nearly always hides a fence that commits nothing."""
 
 import math
 
@@ -59,8 +59,7 @@ def promote(cluster, name):
     assert cluster.nodes[name].serving
 
 
-@pytest.mark.parametrize(("mutant", "is_lost"), [(object, False), (MUTANTS["fence-commits-nothing"].part, True)])
-def test_a_pop_that_was_answered_with_null_does_not_come_back_under_a_later_leader(mutant, is_lost):
+def start_cluster(mutant=object):
     limits = Limits(heartbeat_ms=40.0, failover_ms=0.0)
     setup = Setup(
         members=(L, F1, F2), write_quorum=1, limits=limits, tick_ms=10.0, range_bytes=1000, commit_ms=(0.1, 0.2)
@@ -69,6 +68,21 @@ def test_a_pop_that_was_answered_with_null_does_not_come_back_under_a_later_lead
     for name in cluster.nodes:
         cluster.start(name)
     wait(cluster, 1000)
+    return cluster
+
+
+def test_no_pop_blocks_after_the_end_of_the_input():
+    worker = Client(b"worker", start_cluster())
+    worker.connect(L)
+    worker.send(b"BLPOP jobs 60")
+    worker.circuit.end_input()
+    worker.send(b"BLPOP jobs 60")
+    assert worker.replies == [b"_", b"_"]
+
+
+@pytest.mark.parametrize(("mutant", "is_lost"), [(object, False), (MUTANTS["fence-commits-nothing"].part, True)])
+def test_a_pop_that_was_answered_with_null_does_not_come_back_under_a_later_leader(mutant, is_lost):
+    cluster = start_cluster(mutant)
     producer, worker = Client(b"producer", cluster), Client(b"worker", cluster)
     for client in producer, worker:
         client.connect(L)

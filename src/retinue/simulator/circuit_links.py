@@ -150,7 +150,7 @@ class SimulatedLink:
     is_authenticated = may_subscribe = True
 
     def __init__(self, node: SimulatedNode, id_: bytes, number: int, to_proxy: Callable[[bytes], None]) -> None:
-        self.is_closed = self.closing = self.has_failed_write = False
+        self.is_closed = self.closing = self.has_failed_write = self._has_ended_input = False
         self.subscriptions, self.last_command, self.started_requests = Subscriptions(), "", 0
         self.slots: deque[_Slot] = deque()
         self._node, self._executor, self._to_proxy = node, node.executor, to_proxy
@@ -190,8 +190,9 @@ class SimulatedLink:
         self.advance()
 
     def end_input(self) -> None:
-        """Refuse: no simulated client ends its input."""
-        raise NotImplementedError
+        """Let no command block from now on."""
+        self._has_ended_input = True
+        self._give_up()
 
     def defer(self) -> Fill:
         """Reserve the place of a reply."""
@@ -239,7 +240,8 @@ class SimulatedLink:
             self.slots.append(pop := _BlockingPop(self))
             pop.waiter = self._executor.waiters.begin(end.lane, pop, self, [key], LIST)
             pop.waiter.is_pop = True
-            self.soon(pop.waiter.give_up, 1000 * end.rest_of_timeout_s(float(words[2])))
+            timeout_s = 0 if self._has_ended_input else end.rest_of_timeout_s(float(words[2]))
+            self.soon(pop.waiter.give_up, 1000 * timeout_s)
         else:
             self.slots.append(write := _Write(self, words))
             end.circuit.positions[write] = end.circuit.position
@@ -329,6 +331,9 @@ class SimulatedLink:
 
     def _lose(self) -> None:
         self.end.connection_lost()
+        self._give_up()
+
+    def _give_up(self) -> None:
         for slot in self.slots:
             if isinstance(slot, _BlockingPop):
                 slot.waiter.give_up()
