@@ -303,6 +303,7 @@ class Circuits(InternalCommand):
         self.attached: dict[str, Circuit] = {}
         """The links of authenticated clients, by the name of their record."""
         self._live: dict[Circuit, None] = {}
+        """All links that have not ended, also those that are not attached yet."""
         self._detached: dict[str, float] = {}
         """The records of circuits that may come back, each with the time since which it waits, oldest first."""
         self._closed: dict[str, None] = {}

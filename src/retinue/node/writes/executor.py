@@ -22,8 +22,6 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 - *Flag first.* No patch or marked name gets a version before its flag is trusted. Its command requests it, and waits.
 - *Confirmed no-ops.* A write that changes nothing has no entry, and waits for a confirmation (`confirmations.py`).
 
-Much of the parts' state belongs to one leadership. `follow_leadership` resets it, so no part has to watch the epoch.
-
 `circuits.py` has further rules for the connections of a proxy.
 """
 
