@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from retinue.lab.tasks import run_here
+from retinue.lab.tasks import run_here, uninterrupted
 
 
 @pytest.fixture(autouse=True)
@@ -37,3 +37,21 @@ def test_only_a_third_signal_interrupts_a_callback_of_the_event_loop(count, want
         run_here(experiment())
     assert steps == wanted
     assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_cleanup_ends_in_spite_of_signals_that_came_just_before_it(count):
+    steps = []
+
+    async def clean_up():
+        await asyncio.sleep(0.01)
+        steps.append("cleaned up")
+
+    async def experiment():
+        for _ in range(count):
+            signal.raise_signal(signal.SIGINT)
+        await uninterrupted(clean_up)
+
+    with pytest.raises(KeyboardInterrupt):
+        run_here(experiment())
+    assert steps == ["cleaned up"]

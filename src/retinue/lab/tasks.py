@@ -59,12 +59,12 @@ def ignoring_sigint() -> Iterator[None]:
 
 
 async def uninterrupted(clean_up: Callable[[], Awaitable[None]]) -> None:
-    """Finish a short cleanup in spite of signals. It runs again if one that came just before it cancels it."""
+    """Finish a short cleanup in spite of signals. It runs again whenever one that came before it cancels it."""
     with ignoring_sigint():
         try:
             await clean_up()
         except asyncio.CancelledError:
-            await clean_up()
+            await uninterrupted(clean_up)
             raise
 
 
