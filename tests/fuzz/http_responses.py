@@ -21,6 +21,7 @@ def seeds():
         last_response(NotFound("No such key.")),
         SIZED,
         EARLY_HINTS + SIZED,
+        EARLY_HINTS + SIZED.replace(b"HTTP/1.1", b"HTTP/2.0"),
         NO_CONTENT,
         b"HTTP/1.0 200 OK\r\n\r\nuntil the end",
         OK + CHUNKS + b"0\r\nTrailer: a\r\n\r\n",
@@ -33,8 +34,11 @@ def check(data):
     for packets in splits(data):
         for method in "GET", "HEAD":
             whole, split = received(method, [data]), received(method, packets)
-            # A client reads no further than its response, so it sees only a part of what follows.
-            assert whole == split or SECOND_RESPONSE in (whole, split)
+            if SECOND_RESPONSE in (whole, split):
+                # A client reads no further than its response, so it sees only a part of what follows.
+                assert received(method, [bytes([byte]) for byte in data]) not in (None, SECOND_RESPONSE)
+            else:
+                assert whole == split
         parser = EventParser()
         assert [event for packet in packets for event in parser.feed(packet)] == EventParser().feed(data)
 

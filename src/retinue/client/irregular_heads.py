@@ -21,13 +21,13 @@ def normalize(received: bytes) -> bytes | None:
     """Rewrite the head of a response in the strict syntax, and keep what follows it. `None` if the head is incomplete.
 
     Folded lines are joined (RFC 9112, 5.2). Interim responses, and lines that are no header field, are dropped. What is
-    not HTTP is returned unchanged.
+    not HTTP/1 is returned unchanged, but for the interim responses before it.
     """
     response = without_interim_responses(received)
     if (end := _END_OF_HEAD.search(response)) is None:
-        return None if b"HTTP/".startswith(response[:5]) else received
+        return None if b"HTTP/".startswith(response[:5]) else response
     if (status := _STATUS_LINE.match(response)) is None:
-        return received
+        return response
     unfolded = _FOLD.sub(b" ", response[: end.start()])
     pairs = [(name.lower(), _CONTROL_CHARACTER.sub(b" ", value).strip()) for name, value in _FIELD.findall(unfolded)]
     fields = dict(pairs)
