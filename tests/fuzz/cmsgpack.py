@@ -36,14 +36,18 @@ def check(data):
     try:
         tokens = run("return tokens((cmsgpack.unpack(ARGV[1])))", data)
     except hiredis.ReplyError as error:
-        # A repeated key may hide from the reference what we refuse.
-        if OWN_ERROR.match(str(error)) and (expected is None or msgspec.msgpack.encode(decoded) != data):
+        if OWN_ERROR.match(str(error)) and (expected is None or may_repeat_a_key(decoded, data)):
             return
         raise
     assert expected in (None, value_of(tokens))
     if max(accumulate((token == b"{") - (token == b"}") for token in tokens)) <= PACKED_DEPTH:
         again = run("return tokens(cmsgpack.unpack(cmsgpack.pack((select(2, cmsgpack.unpack_one(ARGV[1]))))))", data)
         assert value_of(again) == value_of(tokens)
+
+
+def may_repeat_a_key(decoded, data):
+    """A repeated key may hide from the reference what we refuse."""
+    return b"{" in msgspec.json.encode(decoded) and msgspec.msgpack.encode(decoded) != data
 
 
 def is_like_json(value):

@@ -24,6 +24,9 @@ WORDS = [
     *(b"Connection: close\r\n", b"Connection: keep-alive\r\n", b"Proxy-Connection: close\r\n", b"Upgrade: h2c\r\n"),
     *(b"Content-Length: 1\r\n", b"Expect: 100-continue\r\n", b"Idempotency-Key: a\r\n", b"Origin: http://a\r\n"),
 ]
+MAX_BYTES = 20 << 10  # beyond the limit of a head
+STATUS = re.compile(rb"HTTP/1.1 ([2-5]\d\d) [\w ]+\r\n")
+ECHO = re.compile(rb"HTTP/1.1 200 OK\r\n(?:.+\r\n)+\r\n(\(.*?\))(?=HTTP/1.1 \d+ [\w ]+\r\n|$)")
 
 
 async def echo(request):
@@ -58,9 +61,10 @@ def check(data):
 
     async def compare():
         whole = await responses(HttpConnection, [data])
-        assert await responses(WithoutFastPath, [data]) == whole
+        general = await responses(WithoutFastPath, [data])
+        assert (STATUS.findall(whole), ECHO.findall(whole)) == (STATUS.findall(general), ECHO.findall(general))
         for packets in splits(data):
-            assert await responses(HttpConnection, packets) == whole
+            assert ECHO.findall(await responses(HttpConnection, packets)) == ECHO.findall(whole)
 
     run_virtually(compare())
 
@@ -71,7 +75,7 @@ class WithoutFastPath(HttpConnection):
 
 
 async def responses(connection_class, packets):
-    """The echoes that a client gets if it sends these packets and then ends its input."""
+    """What a client receives if it sends these packets and then ends its input."""
     failures = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
     transport = Transport(connection := connection_class(CONFIG, ServerState(), {}))
@@ -86,7 +90,7 @@ async def responses(connection_class, packets):
     assert (failures, transport.is_closing()) == ([], True)
     assert (CONFIG.app.metrics.in_flight, CONFIG.app.held_bytes) == (0, 0)
     assert b"HTTP/1.1 500 Internal Server Error\r\n" not in transport.sent
-    return re.findall(rb"HTTP/1.1 200 OK\r\n(?:.+\r\n)+\r\n(\(.*?\))(?=HTTP/1.1 \d+ [\w ]+\r\n|$)", transport.sent)
+    return transport.sent
 
 
 class Transport(asyncio.Transport):

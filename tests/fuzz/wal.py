@@ -14,7 +14,6 @@ from pathlib import Path
 from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice, merge_changes
 from retinue.core.events import SaveEntries, SaveEpoch, SaveSlice, SaveState
-from retinue.errors import DataDirError
 from retinue.storage.wal import HEADER_BYTES, RecoveredWal, _checksum
 from tests.backup.salvage.histories import keys_after
 from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, salvaged, stored, wrong_keys
@@ -60,9 +59,8 @@ def check(data):
     repaired, committed = with_right_checksums(frames)
     if found := recovered(repaired):
         assert (found.frames, found.has_bad_header, found.has_later_commits) == (committed, False, False)
-    with suppress(DataDirError):
-        files = {DATABASE: CRASHED[DATABASE], WAL: wal, WATERMARK: CRASHED[WATERMARK]}
-        assert wrong_keys(*salvaged(files, with_guesses=True), KEYS) == []
+    files = {DATABASE: CRASHED[DATABASE], WAL: wal, WATERMARK: CRASHED[WATERMARK]}
+    assert wrong_keys(*salvaged(files, with_guesses=True), KEYS) == []
 
 
 def with_right_checksums(frames):
