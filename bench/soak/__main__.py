@@ -4,7 +4,7 @@
 
 The nodes use TLS and tokens, and forward writes, as after `retinue init`. `clients.py` has the load, `deployment.py`
 the failovers, and `growth.py` the definition of growth. The exit status is 0 only if nothing has grown by more than 5 %
-over the second half, and the load has had no error.
+over the second half, and the load has kept its pace without an error.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from rich.markup import escape
 
 from bench.harness.running import at_least, console, new_table, optional_plot, run_command
 from bench.soak.deployment import NODES, Deployment, deployed
-from bench.soak.growth import LIMIT, Growth, Sample, growths
+from bench.soak.growth import LIMIT, Growth, Sample, growths, pace
 from bench.soak.load import Tally, running_load
 from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE, EXIT_FAILED
@@ -28,6 +28,9 @@ ROTATIONS = 6
 """In each rotation every node leads once. The second half has three rotations."""
 
 SAMPLES_PER_TERM = 50
+
+LEAST_PACE = 0.8
+"""A load that slows down would hide growth."""
 
 
 class Report(msgspec.Struct):
@@ -40,13 +43,15 @@ class Report(msgspec.Struct):
     cpu_cores: dict[str, float]
     """The mean CPU load of each process."""
     load: dict[str, Tally]
+    paces: dict[str, float]
+    """Each client's operations in the last rotation, divided by those in the rotation that ends at the middle."""
     growths: list[Growth]
     samples: list[Sample]
 
     @property
     def has_passed(self) -> bool:
-        """Whether nothing has grown beyond the limit, and every kind of client has worked without an error."""
-        has_worked = all(tally.done and not tally.errors for tally in self.load.values())
+        """Whether nothing has grown beyond the limit, and every kind of client has kept its pace without an error."""
+        has_worked = min(self.paces.values()) >= LEAST_PACE and not any(tally.errors for tally in self.load.values())
         return has_worked and all(each.share <= LIMIT for each in self.growths)
 
 
@@ -56,6 +61,7 @@ def soak(deployment: Deployment, minutes: float, rotations: int) -> Report:
     term_s = 60 * minutes / terms
     with running_load(deployment) as tallies:
         began_s, cpu_before_s = time.monotonic(), deployment.cpu_s()
+        done = {name: [0] for name in tallies}
         for term in range(terms):
             if term:
                 deployment.fail_over(is_planned=term % 2 == 1)
@@ -65,19 +71,24 @@ def soak(deployment: Deployment, minutes: float, rotations: int) -> Report:
                 samples.append(Sample(time.monotonic() - began_s, term // NODES, deployment.usage()))
                 if samples[-1].time_s >= (term + 1) * term_s:
                     break
+            for name, tally in tallies.items():
+                done[name].append(tally.done)
             memory = ", ".join(f"{name} {usage['memory']:.1f}" for name, usage in samples[-1].usage.items())
             errors = sum(tally.errors.total() for tally in tallies.values())
             print(f"term {term + 1} of {terms}: {errors} errors; MiB: {memory}", file=sys.stderr)
         cores = {name: (cpu_s - cpu_before_s[name]) / samples[-1].time_s for name, cpu_s in deployment.cpu_s().items()}
-    return Report(minutes, terms - 1, deployment.lost_leaderships, cores, tallies, growths(samples), samples)
+    paces = {name: pace(totals[::NODES]) for name, totals in done.items()}
+    return Report(minutes, terms - 1, deployment.lost_leaderships, cores, tallies, paces, growths(samples), samples)
 
 
 def show(report: Report) -> None:
     """Print the load and the growth."""
-    load = new_table("load", "done", "interrupted", "errors", right=("done", "interrupted"))
+    load = new_table("load", "done", "pace", "interrupted", "errors", right=("done", "pace", "interrupted"))
     for name, tally in report.load.items():
         errors = "; ".join(f"{count} x {text}" for text, count in tally.errors.items())
-        load.add_row(name, f"{tally.done:,}", str(tally.interrupted), escape(errors) or "0")
+        load.add_row(
+            name, f"{tally.done:,}", f"{report.paces[name]:.0%}", str(tally.interrupted), escape(errors) or "0"
+        )
     numbers = ("before the middle", "at the end", "growth")
     table = new_table("process", "resource", *numbers, "", right=numbers)
     for each in report.growths:

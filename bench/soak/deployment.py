@@ -46,8 +46,8 @@ class Deployment:
         for process in self._nodes.values():
             self.keeper.keep(process)
         self.leader, self.lost_leaderships = cluster.names[0], 0
-        self.failover_ended_s = -math.inf
-        """When the last failover ended, by `time.monotonic`. Infinite during a failover."""
+        self.failover_began_s = self.failover_ended_s = -math.inf
+        """The times of the last failover, by `time.monotonic`. Its end is infinite while it lasts."""
         self.token = self._new_token("write")
         assert cluster.ca_file is not None
         self.ca_file = cluster.ca_file
@@ -76,7 +76,7 @@ class Deployment:
         """Make the next node the leader. If an election chooses the other one, a transfer follows."""
         names, old = self.cluster.names, self.leader
         new = names[(names.index(old) + 1) % NODES]
-        self.failover_ended_s = math.inf
+        self.failover_began_s, self.failover_ended_s = time.monotonic(), math.inf
         if not is_planned:
             self.cluster.pause(old)
             try:
@@ -94,7 +94,7 @@ class Deployment:
             return  # The next call asks again.
         if role != "leader":
             self.lost_leaderships += 1
-            self.failover_ended_s = math.inf
+            self.failover_began_s, self.failover_ended_s = time.monotonic(), math.inf
             self._transfer(self.leader)
 
     def _transfer(self, new: str) -> None:

@@ -52,3 +52,9 @@ def growths(samples: Sequence[Sample]) -> list[Growth]:
         for process, resources in samples[-1].usage.items()
         for resource in resources
     ]
+
+
+def pace(totals: Sequence[int]) -> float:
+    """The ratio of the work in the two compared rotations. `totals` has the work at the start and after each one."""
+    middle = len(totals) // 2
+    return (totals[-1] - totals[-2]) / max(totals[middle] - totals[middle - 1], 1)

@@ -18,7 +18,8 @@ from bench.systems.proxy_process import own_environment
 from retinue.cluster import processes
 
 FAILOVER_GRACE_S = 2.0
-"""For so long after a failover, a node may not know the new leader yet."""
+"""A failover may interrupt a request that began so long before it. For so long after it, a node may not know the new
+leader yet."""
 
 
 class Tally(msgspec.Struct):
@@ -39,7 +40,8 @@ def _run(client: Client, per_second: float, deployment: Deployment, tally: Tally
             next(steps)
         except Exception as error:
             steps = client(deployment)
-            is_in_failover = began_s < deployment.failover_ended_s + FAILOVER_GRACE_S
+            from_s, until_s = deployment.failover_began_s, deployment.failover_ended_s
+            is_in_failover = from_s - FAILOVER_GRACE_S < began_s < until_s + FAILOVER_GRACE_S
             if client in DIRECT and is_in_failover and not isinstance(error, WrongReply):
                 tally.interrupted += 1
             else:

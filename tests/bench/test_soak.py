@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from bench.harness.running import CHECKOUT
-from bench.soak.growth import LIMIT, Sample, growths
+from bench.soak.growth import LIMIT, Sample, growths, pace
 
 
 def growth_of(memory_in_term):
@@ -27,6 +27,11 @@ def test_what_fills_up_in_the_first_third_is_no_growth():
 
 def test_a_steady_leak_counts_for_half_of_the_run():
     assert growth_of(lambda term: 93 + term) == pytest.approx(0.09)
+
+
+def test_the_pace_compares_the_same_rotations_as_growth():
+    assert pace([0, 10, 30, 130, 140, 150, 200]) == 0.5
+    assert pace([0, 0, 0]) == 0
 
 
 @pytest.mark.slow
