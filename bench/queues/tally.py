@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import re
+from base64 import b64decode
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -14,6 +15,7 @@ from bench.queues.apps import App
 from bench.queues.program import ACKNOWLEDGED, ERRORS, noted
 
 _ERROR_LINE = re.compile(r"^.*(?:Error\b|ERROR|CRITICAL|Could not connect).*$", re.MULTILINE)
+_CELERY_BODY = re.compile(rb'"body": "([^"]+)"')
 
 
 class Tally(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,4 +105,6 @@ def _payloads(library: str, client: Any) -> list[bytes]:
     else:
         for queue in ("default", "default.DQ", "default.XQ"):
             reads.hvals(f"dramatiq:{queue}.msgs")
-    return list(filter(None, itertools.chain(*reads.execute())))
+    texts = list(filter(None, itertools.chain(*reads.execute())))
+    # The last job of a chord is named only in the encoded bodies of the other jobs.
+    return texts + [b64decode(body) for text in texts for body in _CELERY_BODY.findall(text)]

@@ -78,7 +78,8 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
     url = f"redis://127.0.0.1:{node.redis_address[1]}/4"
     with App(library, url, tmp_path / "app", recipes=DEFAULTS) as app:
         (app.folder / "worker.log").touch()
-        wait_until(lambda: any(name.startswith("plain") for name in missing_jobs(app)), "an enqueue")
+        kinds = {"plain", "chords"} if library == "celery" else {"plain"}
+        wait_until(lambda: kinds <= {name.partition("-")[0] for name in missing_jobs(app)}, "the enqueues")
         node.kill()
         wait_until(lambda: noted(app.folder / ERRORS), "an error", 60)
         (app.folder / STOP).touch()
