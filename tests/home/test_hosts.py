@@ -33,7 +33,7 @@ nodes = [(host, 6400) for host in ("10.0.0.1", "10.0.0.2", "10.0.0.3")]
 Sentinel(nodes, sentinel_kwargs=access, **access).master_for("mymaster").set("visits", "many")
 """
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def run(*command: object) -> str:
