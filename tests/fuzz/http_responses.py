@@ -36,7 +36,7 @@ def check(data):
             whole, split = received(method, [data]), received(method, packets)
             if SECOND_RESPONSE in (whole, split):
                 # A client reads no further than its response, so it sees only a part of what follows.
-                assert received(method, [bytes([byte]) for byte in data]) not in (None, SECOND_RESPONSE)
+                assert received(method, [bytes([byte]) for byte in data[:-1]]) not in (None, SECOND_RESPONSE)
             else:
                 assert whole == split
         parser = EventParser()
