@@ -10,7 +10,9 @@ import math
 import time
 from collections import Counter, deque
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
+
+import msgspec
 
 from retinue import clock
 from retinue.resp.protocol.replies import array, bulk, integer, text
@@ -41,12 +43,18 @@ _LONGEST_TOKEN_BYTES = 64
 """The longest token that is searched for. A token of the cluster is recognized without its dot and version."""
 
 
-class _Entry(NamedTuple):
+class _Entry(msgspec.Struct, array_like=True):
     role: Role
     """The role of the client that sent the command."""
     reply: bytes
     keys_only_reply: bytes
     """For a lower role. It may read any key, but not what was never stored, such as the arguments of a script."""
+    padding: bytes = bytes(512)
+    """An entry is kept encoded, as one large object. A small one would keep one of Python's arenas of 1 MiB in memory,
+    when the data that was written beside it is deleted."""
+
+
+_decode_entry = msgspec.msgpack.Decoder(_Entry).decode
 
 
 class SlowLog:
@@ -55,7 +63,7 @@ class SlowLog:
     def __init__(self, settings: Settings) -> None:
         self.threshold_s = settings.slowlog_threshold_ms / 1000
         self.closes_fast_paths = self.threshold_s < FAST_PATH_S
-        self.entries: deque[_Entry] = deque(maxlen=settings.slowlog_max_len)
+        self.entries: deque[bytes] = deque(maxlen=settings.slowlog_max_len)
         self.counts = Counter[str]()
         """The slow commands since the start, by name."""
         self.seconds = 0.0
@@ -78,13 +86,14 @@ class SlowLog:
         tail = text(client.address), bulk(REDACTED if _shows_token(name, client) else name[:SHOWN_BYTES])
         has_token = [_shows_token(word, client) for word in words]
         replies = [array([*head, _shortened(each, count, has_token), *tail]) for each in (words, public)]
-        self.entries.appendleft(_Entry(client.role, *replies))
+        self.entries.appendleft(msgspec.msgpack.encode(_Entry(client.role, *replies)))
         self.counts[command.name] += 1
         self.seconds += duration_s
 
     def newest(self, count: int | None, role: Role) -> list[bytes]:
         """The last entries, as a client with this role may see them."""
-        return [each.reply if role >= each.role else each.keys_only_reply for each in islice(self.entries, count)]
+        entries = map(_decode_entry, islice(self.entries, count))
+        return [each.reply if role >= each.role else each.keys_only_reply for each in entries]
 
 
 def _outline(command: CommandSpec, arguments: list[bytes]) -> bytes:
