@@ -159,6 +159,7 @@ def follow_the_tutorial(terminal: Terminal, replacements: dict[str, str]) -> Non
                 assert text in output, command
 
 
+@pytest.mark.slow
 def test_the_first_check_of_a_student(tmp_path: Path) -> None:
     example = marked_part("docs/teach.md", "first-example")
     [script], [shown] = code_blocks(example, "sh"), code_blocks(example, "text")

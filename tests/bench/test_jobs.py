@@ -97,7 +97,7 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
     assert not before.is_clean
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(1500)
 def test_a_short_run_counts_the_jobs_of_all_systems(tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", "")  # The benchmark changes it.

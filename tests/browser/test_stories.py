@@ -148,7 +148,7 @@ def test_an_abandoned_story_does_not_continue_in_the_next(reader: Reader) -> Non
     assert "Paint on the leader" in reader.text
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("reader", ["processes"], indirect=True)
 def test_latency_of_real_processes_follows_theory(reader: Reader) -> None:

@@ -61,6 +61,7 @@ def test_no_schedule_violates_a_guarantee(name: str) -> None:
     assert [record.detail for record in result.deeds] == [""] * len(result.deeds)
 
 
+@pytest.mark.slow
 def test_seeds_at_every_quorum_keep_every_guarantee() -> None:
     ran = run(quick(schedules=4, seed=11, duration_s=1.5))
     assert Faults().report(QUICK, ran.samples).summary.violations == []

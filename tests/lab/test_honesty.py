@@ -232,6 +232,7 @@ def test_a_correct_cluster_gets_the_good_verdicts(name: str, simulated: Runner) 
 # --- nothing that was measured is lost ---
 
 
+@pytest.mark.slow(unless=["quorum"])
 @pytest.mark.parametrize("name", QUICK)
 def test_a_run_that_ended_after_its_first_sample_has_a_report(name: str, simulated: Runner, tmp_path: Path) -> None:
     record = folders.read_record(simulated(name))

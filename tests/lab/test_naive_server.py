@@ -77,6 +77,7 @@ def test_the_quorum_experiment_finds_unequal_replicas_and_promises_nothing(tmp_p
         assert not promised, "it keeps everything in memory, and nothing was stopped"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_the_command_finds_the_faults_and_names_what_was_lost(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -20,7 +20,7 @@ def namespaces():
         pytest.skip("only root may mount in namespaces of its own, and not in every container")
 
 
-@pytest.mark.slow(unless=["3-wipe"])
+@pytest.mark.long(unless=["3-wipe"])
 @pytest.mark.parametrize(
     ("seed", "faults"),
     [
@@ -38,7 +38,7 @@ def test_the_printed_advice_repairs(tmp_path, seed, faults):
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [5059, 5097])
 def test_a_schedule_that_has_found_a_fault(tmp_path, seed):
     done = run_isolated(seed, tmp_path, "--whole-disks")

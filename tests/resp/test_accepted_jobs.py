@@ -42,7 +42,7 @@ def fill(write):
 @pytest.mark.parametrize(
     "settings",
     [
-        {},
+        pytest.param({}, marks=pytest.mark.slow),
         {"value_limit_bytes": 2000, "batch_limit": 1, "batch_limit_bytes": 1},
         {"value_limit_bytes": "1MiB", "batch_limit_bytes": "64KiB", "max_pending_bytes": 1},
         {"entry_limit_bytes": "1MiB", "max_data_bytes": 352_000},

@@ -79,6 +79,7 @@ def reader(tmp_path):
     reader.type("retinue stop")
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_django_and_celery_from_the_start_to_a_failover(reader):
     for part in ("start", "django", "celery", "failover", "pytest"):

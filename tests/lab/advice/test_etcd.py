@@ -147,6 +147,7 @@ async def test_a_member_that_wants_a_certificate_gets_that_of_etcdctl(
         tls_context.cache_clear()
 
 
+@pytest.mark.slow
 @in_loop
 async def test_a_single_member_with_authentication_is_probed_as_a_user() -> None:
     async with started(EtcdServers(0)) as servers:

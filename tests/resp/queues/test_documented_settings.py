@@ -84,6 +84,7 @@ def wait_for_progress(app):
     wait_until(lambda: len(app.runs()) >= wanted, "ten more jobs", 120, poll_s=0.05)
 
 
+@pytest.mark.slow(unless=["dramatiq-redis8"])
 @each_redis_py
 def test_results_retries_and_delays_and_then_a_transfer_a_worker_restart_and_a_leader_kill(app, retinue_cluster):
     """One test, because starting the processes takes most of the time."""

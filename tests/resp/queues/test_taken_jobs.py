@@ -150,7 +150,7 @@ def test_a_scheduler_may_enqueue_each_of_many_jobs_that_it_took_at_once(retinue_
         assert (other.lpush("jobs", jobs[0]), other.lpush("jobs", jobs[-1])) == (1, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.timeout(900)
 @pytest.mark.retinue(tls=True, require_token=True, max_data_bytes=10 * LIMIT_BYTES)
 @pytest.mark.parametrize("library", ["celery", "rq", "dramatiq"])
