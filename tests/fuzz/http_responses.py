@@ -36,11 +36,16 @@ def check(data):
             whole, split = received(method, [data]), received(method, packets)
             if SECOND_RESPONSE in (whole, split):
                 # A client reads no further than its response, so it sees only a part of what follows.
-                assert received(method, [bytes([byte]) for byte in data[:-1]]) not in (None, SECOND_RESPONSE)
+                assert not ends_with_its_response(method, data)
             else:
                 assert whole == split
         parser = EventParser()
         assert [event for packet in packets for event in parser.feed(packet)] == EventParser().feed(data)
+
+
+def ends_with_its_response(method, data):
+    packets = [bytes([byte]) for byte in data]
+    return received(method, packets) not in (None, SECOND_RESPONSE) and received(method, packets[:-1]) is None
 
 
 def received(method, packets):
