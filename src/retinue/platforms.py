@@ -61,7 +61,7 @@ def forget_cached(file: BinaryIO) -> None:
     """Have the kernel read a file from the disk again, where it can be asked to."""
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined, unused-ignore]
 
 
 def boot_id() -> str:

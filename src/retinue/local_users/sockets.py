@@ -42,7 +42,8 @@ def find_client(client: tuple[str, int], server: tuple[str, int]) -> ClientSocke
     family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
     ends = struct.pack("!HH", client[1], server[1]), *(socket.inet_pton(family, end[0]) for end in (client, server))
     header = _REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+    netlink = socket.AF_NETLINK  # type: ignore[attr-defined, unused-ignore]
+    with socket.socket(netlink, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.send(_REQUEST.pack(*header, family, socket.IPPROTO_TCP, -1, *ends, -1))  # any state, any cookie
         response = kernel.recv(_RESPONSE.size, socket.MSG_DONTWAIT)
     kind, state, unacknowledged, uid, inode = _RESPONSE.unpack(response.ljust(_RESPONSE.size))

@@ -33,7 +33,8 @@ def users_of(directory: str) -> Users | None:
         log.info("This system cannot name the user of a connection, so only require_token keeps other users out.")
         return None
     try:
-        return Users(os.open(directory, os.O_PATH), names_orphans=names_orphans)
+        descriptor = os.open(directory, os.O_PATH)  # type: ignore[attr-defined, unused-ignore]
+        return Users(descriptor, names_orphans=names_orphans)
     except OSError as error:
         raise SettingsError(f"The private directory {directory} cannot be used: {error.strerror}.") from None
 
