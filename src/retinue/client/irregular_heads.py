@@ -20,8 +20,8 @@ def without_interim_responses(received: bytes) -> bytes:
 def normalize(received: bytes) -> bytes | None:
     """Rewrite the head of a response in the strict syntax, and keep what follows it. `None` if the head is incomplete.
 
-    Folded lines are joined (RFC 9112, 5.2). Interim responses, and lines that are no header field, are dropped. What is
-    not HTTP/1 is returned unchanged, but for the interim responses before it.
+    Interim responses are dropped. If the rest is not HTTP/1, it is returned unchanged. Otherwise folded lines are
+    joined (RFC 9112, 5.2), and lines that are no header field are dropped.
     """
     response = without_interim_responses(received)
     if (end := _END_OF_HEAD.search(response)) is None:
