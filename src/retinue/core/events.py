@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
+from typing import get_args
 
 import msgspec
 
@@ -532,6 +533,8 @@ class ResetLinks(msgspec.Struct, frozen=True):
 
 
 Save = SaveEntries | SaveEpoch | SaveState | SaveSlice | DropLog | Install
+# Looked up by type: `isinstance` calls the metaclass of every class that does not match.
+SAVES = frozenset(get_args(Save))
 Effect = (
     SaveEntries
     | SaveEpoch

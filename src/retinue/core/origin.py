@@ -39,6 +39,11 @@ def successor_id(cluster_id: str, base: int, random_id: str) -> str:
     return restored_cluster_id(base, random_id)[:-_LINEAGE_DIGITS] + cluster_id[-_LINEAGE_DIGITS:]
 
 
+def are_different_clusters(cluster_id: str, other_id: str) -> bool:
+    """Whether two nodes with these ids belong to different clusters. An empty id is that of no cluster."""
+    return cluster_id != other_id and "" not in (cluster_id, other_id)
+
+
 def supersedes(cluster_id: str, other_id: str) -> bool:
     """Whether the cluster `cluster_id` was recovered from `other_id`, directly or through further recoveries."""
     is_related = cluster_id[-_LINEAGE_DIGITS:] == other_id[-_LINEAGE_DIGITS:]

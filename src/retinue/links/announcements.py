@@ -53,8 +53,8 @@ class Announcements:
         is_understood = (link.protocol or 0) >= LONG_STEPS_PROTOCOL
         if not is_understood or link.is_closed or self._peers.network.cut(link.peer) or step.number < last.number:
             return
-        if step.epoch and step.duration_ms and not link.dialed:
-            return  # The peer would not end a leader's step when this link closes.
+        if step.needs_dialed_link and not link.dialed:
+            return
         self._last = step
         if (step.epoch, step.duration_ms) == (last.epoch, last.duration_ms) and now_s < self._repeat_s:
             return

@@ -23,6 +23,7 @@ from typing import NamedTuple
 import msgspec
 
 from retinue.core.messages import LongStep
+from retinue.core.origin import are_different_clusters
 from retinue.links.frames import FrameError
 
 
@@ -315,7 +316,7 @@ def refuse_welcome(welcome: Welcome, hello: Hello, challenge: Challenge, secret:
 
 def _cluster_mismatch(dialer_cluster: str, acceptor_cluster: str) -> str:
     # `node/driver/conflicts.py` parses this text, also between releases: do not reword it.
-    if dialer_cluster and acceptor_cluster and dialer_cluster != acceptor_cluster:
+    if are_different_clusters(dialer_cluster, acceptor_cluster):
         return (
             f"The node called belongs to cluster {printable(acceptor_cluster)}, the caller to cluster "
             f"{printable(dialer_cluster)}: correct the address, or empty the data directory of the node that joins."

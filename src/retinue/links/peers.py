@@ -23,21 +23,7 @@ from types import MappingProxyType
 from retinue import clock
 from retinue.core.entries import Entry, Slice
 from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, Received, SnapshotLeft
-from retinue.core.messages import (
-    Ack,
-    Append,
-    Confirmed,
-    Diverged,
-    Fetched,
-    LongStep,
-    Message,
-    PreVoteResponse,
-    Promise,
-    Rejected,
-    RolledBack,
-    Snapshot,
-    TransferReady,
-)
+from retinue.core.messages import RESPONSES, Append, LongStep, Message, Promise, RolledBack, Snapshot
 from retinue.core.origin import supersedes
 from retinue.links.delays import DelayedEntries, DrawnDelays
 from retinue.links.encryption import LinkEncryption
@@ -96,9 +82,6 @@ UNAUTHENTICATED_LIMIT = 64
 
 # Exponential backoff for reconnecting. Jitter keeps nodes from dialing in lockstep.
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.05, 1.0
-
-# A set of types: `isinstance` calls the metaclass of every class that does not match.
-_RESPONSES = frozenset((Promise, Ack, Confirmed, Fetched, Rejected, Diverged, PreVoteResponse, TransferReady))
 
 _logger = logging.getLogger("retinue.links.peers")
 _jitter = random.Random()  # noqa: S311 - spreads retries, guards nothing
@@ -411,7 +394,7 @@ class Peers:
             return None
         if type(message) is Promise and self.is_backed_up(to, is_response=True):
             return None  # The seal was repeated, and the first response is still on its way.
-        if type(message) in _RESPONSES or (type(message) is Snapshot and message.start == 0):
+        if type(message) in RESPONSES or (type(message) is Snapshot and message.is_response):
             return peer.accepted
         if type(message) is RolledBack and peer.dialed is not None and (peer.dialed.protocol or 0) < INQUIRY_PROTOCOL:
             return None

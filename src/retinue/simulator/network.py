@@ -16,21 +16,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import msgspec
 
 from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, LinkUp, ReadResult, Received, Result
-from retinue.core.messages import (
-    Append,
-    Confirm,
-    Fetch,
-    Heartbeat,
-    LongStep,
-    Message,
-    PreVote,
-    RolledBack,
-    RosterSeal,
-    Seal,
-    Snapshot,
-    TransferOffer,
-    TransferRequest,
-)
+from retinue.core.messages import RESPONSES, Append, LongStep, Message, Snapshot
+from retinue.core.origin import are_different_clusters
 from retinue.core.replica import Replica
 from retinue.links.network import LinkConditions, Network
 
@@ -43,10 +30,6 @@ SWEEP_MS = 25.0
 
 INBOX_LIMIT = 400
 """Messages that may queue at a paused node. Further ones are dropped, and the sender gets `LinkFull`."""
-
-_REQUESTS = frozenset(
-    (Seal, RosterSeal, Append, Heartbeat, Confirm, Fetch, PreVote, TransferRequest, TransferOffer, RolledBack)
-)
 
 Pairs = list[tuple[str, str]]
 """Directions between two nodes, from the first to the second."""
@@ -170,15 +153,15 @@ class SimulatedNetwork:
 
     def send(self, sender: str, to: str, message: Message, delay_ms: float = 0.0, in_order: bool = False) -> None:
         """Send over a link, or drop the message if there is none."""
-        is_request = type(message) in _REQUESTS or (type(message) is Snapshot and message.start > 0)
-        link = self.links.get((sender, to) if is_request else (to, sender))
+        is_response = type(message) in RESPONSES or (type(message) is Snapshot and message.is_response)
+        link = self.links.get((to, sender) if is_response else (sender, to))
         if link is None:
             return
         network_faults, random = self.network_faults, self.time.random.random
         if network_faults.loss and random() < network_faults.loss:
             return
-        incarnation = link.incarnation if is_request else self.nodes[to].incarnation
-        route = (sender, to, incarnation, None if is_request else link, message)
+        incarnation = self.nodes[to].incarnation if is_response else link.incarnation
+        route = (sender, to, incarnation, link if is_response else None, message)
         low, high = network_faults.latency_ms
         latency = low + (high - low) * random()
         if network_faults.straggler and random() < network_faults.straggler:
@@ -213,7 +196,7 @@ class SimulatedNetwork:
     def announce(self, sender: str, step: LongStep) -> None:
         """Send a `LongStep` as `links/announcements.py` does: ahead of other messages, and lost only with its link."""
         for pair, link in self.links.items():
-            if sender == pair[0] or (sender == pair[1] and not (step.epoch and step.duration_ms)):
+            if sender == pair[0] or (sender == pair[1] and not step.needs_dialed_link):
                 self.time.after(self.network_faults.latency_ms[0], self._announced, sender, pair, link, step)
 
     def _announced(self, sender: str, pair: tuple[str, str], link: _Link, step: LongStep) -> None:
@@ -278,7 +261,7 @@ class SimulatedNetwork:
         if is_new:
             peer.hear_of(dialer, peer.name)
             dialer.hear_of(peer)
-        is_foreign = peer.cluster_id != dialer.cluster_id and "" not in (peer.cluster_id, dialer.cluster_id)
+        is_foreign = are_different_clusters(dialer.cluster_id, peer.cluster_id)
         return is_foreign or (peer.verdict is not None and peer.verdict.ends_cluster)
 
     def _check_link(self, dialer: str, peer: str) -> None:

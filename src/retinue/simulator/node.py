@@ -11,12 +11,13 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Callable, Generator, Iterator, Mapping
-from typing import TYPE_CHECKING, cast, get_args
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 
 from retinue.core.entries import Entry, Kind
 from retinue.core.events import (
+    SAVES,
     Announce,
     CloseLinks,
     Effect,
@@ -64,7 +65,6 @@ BROKEN_STREAMS = 0.1
 TASK_STEP_MS = 2.0
 JOB_STEP_MS = TASK_STEP_MS  # The earlier name.
 
-_SAVES = frozenset(get_args(Save))
 _TICK = Tick()
 
 _DEFAULT_SETTINGS = Settings()
@@ -298,7 +298,7 @@ class SimulatedNode:
         others: list[Effect] = []
         for event in self._events(others):
             for effect in self._step(event):
-                if type(effect) in _SAVES:
+                if type(effect) in SAVES:
                     saves.append(cast(Save, effect))
                 elif type(effect) is Replicate:
                     self.cluster.network.replicate(self.name, effect.to, effect.message)

@@ -25,13 +25,14 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from itertools import takewhile
-from typing import cast, get_args
+from typing import cast
 
 import msgspec
 
 from retinue import clock
 from retinue.core.entries import Entry
 from retinue.core.events import (
+    SAVES,
     Announce,
     CloseLinks,
     DiskLow,
@@ -101,9 +102,6 @@ RANGE_LIMIT_BYTES = 4 << 20
 
 LONG_STEP_FACTOR, MIN_LONG_STEP_MS = 1.5, 10_000.0
 """An announcement holds for this multiple of `step_limit_ms`, but long enough for the largest entry."""
-
-# Looked up by type: `isinstance` calls the metaclass of every class that does not match.
-_SAVES = frozenset(get_args(Save))
 
 
 class Driver:
@@ -361,7 +359,7 @@ class Driver:
                     self._replicate(effect, now_ms)
                     if self.observer is not None:
                         self.observer.on_replicate(effect, effects, now_ms)
-                elif type(effect) in _SAVES:
+                elif type(effect) in SAVES:
                     saves.append(effect)  # type: ignore[arg-type]  # mypy cannot narrow by a set
                 elif type(effect) is LoadSnapshot:
                     self._load(effect, unstepped)
