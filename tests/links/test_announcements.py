@@ -29,6 +29,16 @@ async def test_an_announcement_is_sent_once_and_is_never_delayed_lost_or_ended_b
 
 
 @in_loop
+async def test_a_leader_announces_nothing_on_a_link_that_the_peer_has_dialed():
+    async with linked("leader", "follower1") as (dialer, acceptor):
+        as_follower = LongStep(3, 0, 30_000)
+        for step in STEP, as_follower:
+            acceptor.peers.announce(step)
+        await until(lambda: as_follower in dialer.messages)
+        assert dialer.messages == [as_follower]
+
+
+@in_loop
 async def test_an_older_node_gets_no_announcement():
     async with linked("leader", "follower1", protocols=Protocols(6, LONG_STEPS_PROTOCOL - 1)) as (leader, follower):
         leader.peers.announce(STEP)

@@ -10,7 +10,7 @@ import pytest
 
 from retinue.core.events import LinkDown, LinkFull, LinkUp
 from retinue.core.messages import Heartbeat
-from retinue.links.delays import DeadlineTimer
+from retinue.links.delays import DeadlineTimer, DrawnDelays
 from retinue.links.network import LinkConditions, LinkPatch, Network, NetworkPatch
 from tests.links.linking import append, linked
 from tests.waiting import in_loop, until
@@ -69,6 +69,15 @@ async def test_every_entry_arrives_after_its_own_delay() -> None:
             passed_ms = [(node.arrived_s[version] - begin_s) * 1000 for version in versions]
             assert all(passed >= delay for passed, delay in zip(passed_ms, drawn[node.name], strict=True))
             assert list(node.arrived_s) != sorted(node.arrived_s)
+
+
+@in_loop
+async def test_an_entry_keeps_its_delay_when_a_follower_catches_up():
+    async with linked("leader", "follower1") as (leader, follower):
+        created_s = time.monotonic()
+        leader.peers.send_range("follower1", append(1, 2), {2: DrawnDelays(created_s, {"follower1": 200})})
+        await until(lambda: len(follower.entries) == 2)
+        assert follower.arrived_s[2] >= created_s + 0.2
 
 
 @in_loop

@@ -17,11 +17,14 @@ from prometheus_client import CollectorRegistry
 
 from retinue.cluster.ports import free_ports
 from retinue.core.events import Save, SaveEntries
+from retinue.core.standing import Standing
+from retinue.links.inquiry import Inquiries
 from retinue.node.node import Node
 from retinue.resp import RespServer
 from retinue.resp.keys import View
 from retinue.settings import Settings
 from retinue.storage.store import Store
+from tests.links.linking import LinkedNode
 from tests.resp.serving import encoded
 from tests.serving import WAIT_S
 from tests.waiting import until
@@ -151,6 +154,29 @@ def test_reads_wait_for_the_disk_without_a_quorum(tmp_path: Path) -> None:
         assert [await writing[0].readline() for _ in range(4)] == [b":0\r\n", b":8\r\n", b"$1\r\n", b"8\r\n"]
         for _, stream in (reading, writing):
             stream.close()
+
+    on_slow_disk(tmp_path, work)
+
+
+def test_an_inquiry_learns_of_no_write_before_it_is_durable(tmp_path):
+    async def work(store, port):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(encoded("SET", "k", 1))
+        assert await reader.readline() == b"+OK\r\n"
+        caller, log = LinkedNode("follower1", secret=b""), store.node.replica.log
+        inquiries = Inquiries(caller.peers, lambda: Standing("follower1", "id", ""), lambda *_: None)
+        address, durable = f"127.0.0.1:{store.node.driver.peers.port}", log.trusted
+        store.gate = threading.Event()
+        writer.write(encoded("SET", "k", 2))
+        await until(lambda: log.trusted > durable)
+        early, _ = await inquiries.ask("leader", address)
+        store.gate.set()
+        assert await reader.readline() == b"+OK\r\n"
+        writer.close()
+        later = None
+        while later is None:  # The node may be saving its trusted prefix.
+            later, _ = await inquiries.ask("leader", address)
+        assert (early, later.trusted) == (None, durable + 1)
 
     on_slow_disk(tmp_path, work)
 

@@ -7,10 +7,11 @@ import redis
 from msgspec import structs
 
 from retinue.cli import main
-from retinue.core.events import SaveState
+from retinue.core.events import LinkUp, SaveState
 from retinue.core.origin import successor_id
 from retinue.storage.store import Store
-from tests.serving import wait_until
+from tests.links.linking import LinkedNode, listening
+from tests.waiting import until, wait_until
 
 
 def wait_for(nodes, name, value):
@@ -30,6 +31,17 @@ def assert_shut_out(nodes, name, verdict):
             with pytest.raises(redis.ResponseError, match="It serves no data"):
                 client.execute_command(*command.split())
         assert client.sentinel_slaves("mymaster") == []
+
+
+async def refusal_of_link(node):
+    """Why a node refuses the link of another member of its cluster; empty if it accepts the link."""
+    members = node.driver.members
+    other = next(member.name for member in members if member.name != node.replica.name)
+    async with listening(LinkedNode(other, cluster_id=node.replica.cluster_id, secret=b"")) as (caller,):
+        caller.peers.set_members(members)
+        caller.peers.open_links()
+        await until(lambda: caller.peers.status()[node.replica.name].refused or caller.events_of(LinkUp))
+        return caller.peers.status()[node.replica.name].refused
 
 
 @pytest.fixture
@@ -103,6 +115,7 @@ def test_a_recovered_cluster_supersedes_the_old_one_and_is_not_disturbed(three):
     three.start("a", "c")
     assert_shut_out(three, "a", "superseded")
     assert [three.status("c")[field] for field in ("shut_out", "cluster_conflict")] == [None, None]
+    assert three.host.run(refusal_of_link(three.node("a"))).endswith(three.status("a")["why_not_serving"])
     three.stop("c", "a")
     three.start("a", "b")
     for name in "ab":
