@@ -263,5 +263,11 @@ def check_changes_of_supervisor(hosts) -> None:
     hosts.as_root("d", f"mv {home}.moved {home}")
     hosts.type("d", "retinue start --background && retinue stop")
     hosts.type("d", f"yes | head -c 9999 > {home}/data/retinue.db")
-    assert "is not a database" in hosts.type("d", "! retinue start --systemd 2>&1")
+    assert "d serves" in hosts.type("d", "retinue start --systemd 2>&1")
+    wait_until(lambda: followers(hosts).count("live") == 2, "d heals", timeout_s=WAIT_S, poll_s=0.5)
+
+    hosts.type("d", "retinue restart --background && retinue stop")
+    create_database = f"import sqlite3; sqlite3.connect('{home}/data/retinue.db').execute('CREATE TABLE other (a)')"
+    hosts.type("d", f'rm -r {home}/data/* && python3 -c "{create_database}"')
+    assert "another application" in hosts.type("d", "! retinue start --systemd 2>&1")
     assert hosts.unit("d", "LoadState") == "not-found"
