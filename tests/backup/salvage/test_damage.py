@@ -123,6 +123,27 @@ def test_an_old_copy_does_not_stand_in_for_the_lost_entry_that_replaced_it(trust
     assert report.lost_versions == [(2, 2)]
 
 
+def test_ghosts_that_a_node_dropped_before_the_first_entry_of_the_next_epoch_stay_deleted() -> None:
+    commits = [*log_of(put("a"), put("a", b"ghost"), put("ghost")), [state(1, epoch=2)], [SaveEntries([], [2, 3])]]
+    report, saved = salvaged(stored(commits)[1])
+    assert (report.version, list(saved), saved["a"].elements) == (1, ["a"], (b"value",))
+
+
+@pytest.mark.parametrize(
+    "last_commit",
+    [
+        [SaveEntries([put("b").at(2, 2)], []), SaveEpoch(2, 2)],
+        [SaveEntries([put("b").at(2, 1)], []), state(2, epoch=2)],
+    ],
+    ids=["accepted", "fetched"],
+)
+def test_an_entry_that_is_newer_than_the_watermark_is_no_ghost(last_commit) -> None:
+    commits = [*log_of(put("a")), [state(1, epoch=2)], last_commit]
+    stale, files, _ = stored(commits, stale_at=len(commits) - 1)
+    _, saved = salvaged(files | {WATERMARK: stale[WATERMARK]})
+    assert sorted(saved) == ["a", "b"]
+
+
 def test_a_node_that_awaits_its_snapshot_has_only_its_last_entries() -> None:
     report, _ = salvaged(stored([[state(), SaveEntries([put("a").at(10**15, 1)], [])]])[2])
     assert (report.keys, report.lost_versions, report.may_lack_keys) == (1, [(1, 10**15 - 1)], True)

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial, reduce
-from itertools import groupby, pairwise
+from itertools import filterfalse, groupby, pairwise
 from operator import attrgetter
 
 from retinue.backup.salvage.guessing import guess_entry, guess_slice
@@ -54,7 +54,8 @@ class History:
         self.guessed = {entry.version: entry for entry in map(guess_entry, damaged) if entry is not None}
         found = remains.entries | self.guessed
         ordered = (found[at] for at in sorted(found) if at > floor and found[at].epoch)
-        self._log = {entry.version: entry for entry in _without_ghosts(ordered, remains.epochs)}
+        kept = filterfalse(self._was_dropped, _without_ghosts(ordered, remains.epochs))
+        self._log = {entry.version: entry for entry in kept}
         self.entries = self._applied(start)
         self.version = max([start, *self._log, *(each.version for each in checkpoints)])
         """The last version that is left."""
@@ -68,6 +69,17 @@ class History:
         certain = [covered, *(at for at in self._log if at > covered and at not in uncertain), last + 1]
         self.lost = [(before + 1, after - 1) for before, after in pairwise(certain) if after > before + 1]
         """The first and last of each run of versions that neither the log nor a complete checkpoint has."""
+
+    def _was_dropped(self, entry: Entry) -> bool:
+        """Whether the watermark shows that the node deleted this ghost before it had stored the next epoch's start.
+
+        An entry beyond the watermark may also be newer than the watermark. But then it has at least the promised
+        epoch, or it was saved together with a longer trusted prefix.
+        """
+        mark, hard = self._remains.watermark, self.hard
+        if mark is None or mark.lost_commits or mark.trusted != hard.trusted:
+            return False
+        return entry.version > mark.last and entry.epoch < mark.promised
 
     def _applied(self, start: int) -> list[Entry]:
         # A take-over fills every hole, and a node that awaits a snapshot has a vast one before its first entry.
