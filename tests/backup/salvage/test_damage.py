@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice
@@ -123,25 +124,42 @@ def test_an_old_copy_does_not_stand_in_for_the_lost_entry_that_replaced_it(trust
     assert report.lost_versions == [(2, 2)]
 
 
-def test_ghosts_that_a_node_dropped_before_the_first_entry_of_the_next_epoch_stay_deleted() -> None:
-    commits = [*log_of(put("a"), put("a", b"ghost"), put("ghost")), [state(1, epoch=2)], [SaveEntries([], [2, 3])]]
-    report, saved = salvaged(stored(commits)[1])
+def promise(**fields) -> SaveState:
+    """A promise of epoch 2 by a node that trusts only its first entry, `put("a")`."""
+    return SaveState(replace(state(1, epoch=2).hard, chain=put("a").at(1, 1).checksum(0), **fields))
+
+
+UNTRUSTED_TAIL = [*log_of(put("a"), put("a", b"new"), put("b")), [promise()]]
+DELETE_TAIL = SaveEntries([], [2, 3])
+
+
+def test_ghosts_that_a_node_deleted_before_the_first_entry_of_the_next_epoch_stay_deleted() -> None:
+    report, saved = salvaged(stored([*UNTRUSTED_TAIL, [DELETE_TAIL]])[1])
     assert (report.version, list(saved), saved["a"].elements) == (1, ["a"], (b"value",))
+    assert (report.lost_versions, report.keys_in_doubt) == ([], [])
 
 
-@pytest.mark.parametrize(
-    "last_commit",
-    [
-        [SaveEntries([put("b").at(2, 2)], []), SaveEpoch(2, 2)],
-        [SaveEntries([put("b").at(2, 1)], []), state(2, epoch=2)],
-    ],
-    ids=["accepted", "fetched"],
-)
-def test_an_entry_that_is_newer_than_the_watermark_is_no_ghost(last_commit) -> None:
-    commits = [*log_of(put("a")), [state(1, epoch=2)], last_commit]
-    stale, files, _ = stored(commits, stale_at=len(commits) - 1)
-    _, saved = salvaged(files | {WATERMARK: stale[WATERMARK]})
-    assert sorted(saved) == ["a", "b"]
+def assert_tail_is_saved_in_doubt(files: Files) -> None:
+    report, saved = salvaged(files)
+    assert (saved["a"].elements, report.keys_in_doubt) == ((b"new",), ["a", "b"])
+
+
+def test_entries_of_lost_commits_are_no_ghosts() -> None:
+    assert_tail_is_saved_in_doubt(stored([*UNTRUSTED_TAIL, [DELETE_TAIL, promise(lost_commits=True)]])[1])
+
+
+def test_the_watermark_of_another_store_shows_no_ghosts() -> None:
+    _, files, _ = stored(UNTRUSTED_TAIL)
+    _, other, _ = stored([*UNTRUSTED_TAIL, [DELETE_TAIL]])
+    assert_tail_is_saved_in_doubt(files | {WATERMARK: other[WATERMARK]})
+
+
+def test_entries_that_were_fetched_after_a_stale_watermark_are_no_ghosts_even_if_their_state_is_lost() -> None:
+    before = [*log_of(put("a")), [promise()], [promise()]]
+    fetch = [SaveEntries([put("a", b"new").at(2, 1), put("b").at(3, 1)], []), state(3, epoch=2)]
+    stale, *ends = stored([*before, fetch], stale_at=len(before))
+    for files in ends:
+        assert_tail_is_saved_in_doubt(replaced(files, b'"trusted":3', b'"trusted":9') | {WATERMARK: stale[WATERMARK]})
 
 
 def test_a_node_that_awaits_its_snapshot_has_only_its_last_entries() -> None:

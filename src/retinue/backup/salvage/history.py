@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial, reduce
-from itertools import filterfalse, groupby, pairwise
+from itertools import groupby, pairwise
 from operator import attrgetter
 
 from retinue.backup.salvage.guessing import guess_entry, guess_slice
@@ -54,8 +54,9 @@ class History:
         self.guessed = {entry.version: entry for entry in map(guess_entry, damaged) if entry is not None}
         found = remains.entries | self.guessed
         ordered = (found[at] for at in sorted(found) if at > floor and found[at].epoch)
-        kept = filterfalse(self._was_dropped, _without_ghosts(ordered, remains.epochs))
-        self._log = {entry.version: entry for entry in kept}
+        self._log = {entry.version: entry for entry in _without_ghosts(ordered, remains.epochs)}
+        for version in self._deleted_tail():
+            del self._log[version]
         self.entries = self._applied(start)
         self.version = max([start, *self._log, *(each.version for each in checkpoints)])
         """The last version that is left."""
@@ -70,16 +71,25 @@ class History:
         self.lost = [(before + 1, after - 1) for before, after in pairwise(certain) if after > before + 1]
         """The first and last of each run of versions that neither the log nor a complete checkpoint has."""
 
-    def _was_dropped(self, entry: Entry) -> bool:
-        """Whether the watermark shows that the node deleted this ghost before it had stored the next epoch's start.
+    def _deleted_tail(self) -> list[int]:
+        """The ghosts at the end of the log that the node deleted before it had stored the start of the next epoch.
 
-        An entry beyond the watermark may also be newer than the watermark. But then it has at least the promised
-        epoch, or it was saved together with a longer trusted prefix.
+        Entries beyond the watermark may also be newer than the watermark. So they count as deleted only if the weight
+        in an earlier manifest shows that the node had them already.
         """
-        mark, hard = self._remains.watermark, self.hard
-        if mark is None or mark.lost_commits or mark.trusted != hard.trusted:
-            return False
-        return entry.version > mark.last and entry.epoch < mark.promised
+        mark, manifests = self._remains.watermark, self._remains.manifests
+        if mark is None or mark.lost_commits or mark.serial not in manifests:
+            return []
+        tail = [version for version in self._log if version > max(mark.last, self.hard.trusted)]
+        if not tail:
+            return []
+        newest_epoch = max(self._log[version].epoch for version in tail)
+        for hard, manifest in manifests.values():
+            if manifest.serial < mark.serial and hard.promised > newest_epoch:
+                weight = sum(entry.epoch + 1 for entry in self._log.values() if entry.version > hard.trusted)
+                if weight == manifest.weight - manifest.trusted_weight:
+                    return tail
+        return []
 
     def _applied(self, start: int) -> list[Entry]:
         # A take-over fills every hole, and a node that awaits a snapshot has a vast one before its first entry.

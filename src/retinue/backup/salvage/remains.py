@@ -10,9 +10,9 @@ import msgspec
 
 from retinue.backup.salvage.pages import Cell, Pages, Record
 from retinue.core.entries import Entry, HardState
-from retinue.decoding import decodable
 from retinue.storage import format3
 from retinue.storage.directory import DATABASE_NAME
+from retinue.storage.manifest import Manifest, decode_state_row
 from retinue.storage.rows import DamagedRow, entries_of, slice_checksum, text_checksum
 from retinue.storage.wal import read_index, size_of, wal_of
 from retinue.storage.watermark import read_watermark
@@ -31,6 +31,8 @@ class Remains:
         """The rows of all checkpoints, by their number, version and place."""
         self.epochs: dict[int, int] = {}
         self.states: list[HardState] = []
+        self.manifests: dict[int, tuple[HardState, Manifest]] = {}
+        """Each manifest with its hard state, by serial number."""
         self.format = 0
         self.closed_with: int | None = None
         """The number of entries at the shutdown, if that was clean."""
@@ -109,7 +111,10 @@ class Remains:
 
     def _add_meta(self, name: bytes, value: bytes) -> None:
         if name == b"state":
-            self.states.append(msgspec.json.decode(value, type=decodable(HardState)))
+            hard, manifest = decode_state_row(value.decode())
+            self.states.append(hard)
+            if manifest is not None:
+                self.manifests[manifest.serial] = hard, manifest
         elif name == b"format":
             self.format = max(self.format, int(value))
         elif name == b"clean" and b" entries," in value:
