@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        share: [1, 2, 3, 4, 5, 6, 7, 8]
+        share: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]
     container: # as in ci.yml
       image: python:3.11-bookworm
       options: --init --privileged --volume /dev:/dev
@@ -26,4 +26,4 @@ jobs:
           persist-credentials: false
       - run: git config --system --add safe.directory '*'
       - run: apt-get -qq update && apt-get -qq install --no-install-recommends debootstrap systemd-container
-      - run: .ci/run --long --share ${{ matrix.share }}/8 -n 2 --durations=20
+      - run: .ci/run --long --share ${{ matrix.share }}/16 --durations=20
