@@ -7,7 +7,9 @@ import sys
 import pytest
 
 from bench.harness.running import CHECKOUT
+from bench.soak.__main__ import Report
 from bench.soak.growth import LIMIT, Sample, growths, pace
+from bench.soak.load import Tally
 
 
 def growth_of(memory_in_term):
@@ -32,6 +34,16 @@ def test_a_steady_leak_counts_for_half_of_the_run():
 def test_the_pace_compares_the_same_rotations_as_growth():
     assert pace([0, 10, 30, 130, 140, 150, 200]) == 0.5
     assert pace([0, 0, 0]) == 0
+
+
+@pytest.mark.parametrize(
+    ("kept_pace", "errors", "has_passed"), [(0.9, {}, True), (0.7, {}, False), (0.9, {"wrong reply": 1}, False)]
+)
+def test_a_soak_without_growth_fails_if_its_load_slows_down_or_has_an_error(kept_pace, errors, has_passed):
+    report = Report(
+        45, 17, 0, {}, load={"jobs": Tally(errors=errors)}, paces={"jobs": kept_pace}, growths=[], samples=[]
+    )
+    assert report.has_passed == has_passed
 
 
 @pytest.mark.slow
