@@ -136,7 +136,15 @@ DELETE_TAIL = SaveEntries([], [2, 3])
 def test_ghosts_that_a_node_deleted_before_the_first_entry_of_the_next_epoch_stay_deleted() -> None:
     report, saved = salvaged(stored([*UNTRUSTED_TAIL, [DELETE_TAIL]])[1])
     assert (report.version, list(saved), saved["a"].elements) == (1, ["a"], (b"value",))
-    assert (report.lost_versions, report.keys_in_doubt) == ([], [])
+    assert (report.lost_versions, report.keys_in_doubt) == ([(2, 3)], ["a"])
+
+
+def test_a_fetched_entry_is_no_ghost_because_it_weighs_as_much_as_a_damaged_one() -> None:
+    before = [*log_of(put("a"), put("a", b"victim")), [promise()], [promise()]]
+    fetch = [SaveEntries([put("b").at(3, 1)], []), state(3, epoch=2)]
+    stale, files, _ = stored([*before, fetch], stale_at=len(before))
+    files = replaced(replaced(files, b"victim", b"broken"), b'"trusted":3', b'"trusted":9')
+    assert "b" in salvaged(files | {WATERMARK: stale[WATERMARK]})[1]
 
 
 def assert_tail_is_saved_in_doubt(files: Files) -> None:
