@@ -16,7 +16,7 @@ from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Sl
 from retinue.core.events import Install, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError
 from retinue.storage.store import Store
-from tests.backup.salvage.histories import Commits
+from tests.backup.salvage.histories import Commits, keys_after
 from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, Files, files_in, overwritten, salvaged, stored
 from tests.collection_rows import patch_row
 from tests.releases.recorded import FORMAT_3, RELEASES, unpack
@@ -137,6 +137,30 @@ def test_ghosts_that_a_node_deleted_before_the_first_entry_of_the_next_epoch_sta
     report, saved = salvaged(stored([*UNTRUSTED_TAIL, [DELETE_TAIL]])[1])
     assert (report.version, list(saved), saved["a"].elements) == (1, ["a"], (b"value",))
     assert (report.lost_versions, report.keys_in_doubt) == ([(2, 3)], ["a"])
+
+
+MANY_GHOSTS = [put(f"ghost {version}", bytes(500)).at(version, 1) for version in range(4, 400)]
+
+
+@pytest.mark.parametrize(
+    "commits",
+    [
+        pytest.param([[DELETE_TAIL, promise()]], id="with the promise"),
+        pytest.param([[promise()], [SaveEntries([], [2])]], id="in a hole"),
+        pytest.param([[promise()], [DELETE_TAIL], [SaveEntries([put("p").at(2, 0)], [])]], id="a provisional entry"),
+        pytest.param(
+            [[promise()], [DELETE_TAIL], [SaveEntries([put("c").at(2, 2)], []), state(2, epoch=3)]], id="a fetch"
+        ),
+        pytest.param(
+            [[SaveEntries(MANY_GHOSTS, []), promise()], [], [SaveEntries([], list(range(3, 400)))]], id="free pages"
+        ),
+    ],
+)
+def test_a_salvage_of_intact_files_has_no_deleted_ghost(commits) -> None:
+    commits = [*UNTRUSTED_TAIL[:-1], *commits]
+    _, *ends = stored(commits)
+    for files in ends:
+        assert salvaged(files)[1] == keys_after(commits)
 
 
 def test_a_fetched_entry_is_no_ghost_because_it_weighs_as_much_as_a_damaged_one() -> None:

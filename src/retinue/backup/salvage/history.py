@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import cache, partial, reduce
+from functools import partial, reduce
 from itertools import groupby, pairwise
 from operator import attrgetter
 
@@ -55,7 +55,7 @@ class History:
         found = remains.entries | self.guessed
         ordered = (found[at] for at in sorted(found) if at > floor and found[at].epoch)
         self._log = {entry.version: entry for entry in _without_ghosts(ordered, remains.epochs)}
-        deleted = self._deleted_tail()
+        deleted = remains.deleted & self._log.keys()  # These count as lost, because damage can look like a deletion.
         for version in deleted:
             del self._log[version]
         self.entries = self._applied(start)
@@ -71,34 +71,6 @@ class History:
         certain = [covered, *(at for at in self._log if at > covered and at not in uncertain), last + 1]
         self.lost = [(before + 1, after - 1) for before, after in pairwise(certain) if after > before + 1]
         """The first and last of each run of versions that neither the log nor a complete checkpoint has."""
-
-    def _deleted_tail(self) -> list[int]:
-        """The ghosts at the end of the log that the node deleted before it had stored the start of the next epoch.
-
-        Entries beyond the watermark may also be newer than the watermark. So the log must have the weight of an earlier
-        manifest with them, and that of the watermark without them. Other entries may weigh the same, so these versions
-        still count as lost.
-        """
-        mark, manifests = self._remains.watermark, self._remains.manifests
-        if mark is None or mark.lost_commits or mark.serial not in manifests:
-            return []
-
-        @cache
-        def weight_above(version: int) -> int:
-            return sum(entry.epoch + 1 for entry in self._log.values() if entry.version > version)
-
-        end = max(mark.last, self.hard.trusted)
-        tail = [version for version in self._log if version > end]
-        _, current = manifests[mark.serial]
-        if not tail or weight_above(mark.trusted) - weight_above(end) != mark.weight - current.trusted_weight:
-            return []
-        newest_epoch = max(self._log[version].epoch for version in tail)
-        was_stored = any(
-            weight_above(hard.trusted) == manifest.weight - manifest.trusted_weight
-            for hard, manifest in manifests.values()
-            if manifest.serial < mark.serial and hard.promised > newest_epoch
-        )
-        return tail if was_stored else []
 
     def _applied(self, start: int) -> list[Entry]:
         # A take-over fills every hole, and a node that awaits a snapshot has a vast one before its first entry.

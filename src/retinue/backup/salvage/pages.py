@@ -21,6 +21,7 @@ PAGE_BYTES = 4096
 _SECTOR_BYTES = 512
 _FRAME = struct.Struct(">II8s8x")  # The page's number, the database's size if the frame ends a commit, the salts.
 _RESERVED_OFFSET = 20
+_DATABASE_HEADER = struct.Struct(">28xII")  # The number of pages, and the first trunk page of the freelist.
 _TABLE_LEAF, _INDEX_LEAF, _INDEX_INTERIOR = 13, 10, 2
 _INTEGER_BYTES = {1: 1, 2: 2, 3: 3, 4: 4, 5: 6, 6: 8}
 _ZERO, _ONE, _FIRST_STRING = 8, 9, 12
@@ -65,6 +66,19 @@ class Pages:
         for offset in self._offsets:
             commit = self._commits[bisect_left(self._commits, offset)]
             yield from self._cells(_read(self._wal, offset, PAGE_BYTES), commit)
+
+    def current_cells(self) -> Iterator[Cell]:
+        """The records on the pages that the newest commit uses. Damage may hide some, or add obsolete ones."""
+        commit = self._newest_commit
+        page_count, trunk = _DATABASE_HEADER.unpack_from(self._page(1, commit))
+        free = {0}
+        while trunk not in free:
+            free.add(trunk)
+            trunk, leaf_count, *leaves = struct.unpack(f">{PAGE_BYTES // 4}I", self._page(trunk, commit))
+            free.update(leaves[:leaf_count])
+        for number in {*range(2, _size(self._database) // PAGE_BYTES + 1), *self._images} - free:
+            if 1 < number <= page_count:
+                yield from self._cells(self._page(number, commit), commit)
 
     def _cells(self, page: bytes, commit: int) -> Iterator[Cell]:
         if page[0] in (_TABLE_LEAF, _INDEX_LEAF, _INDEX_INTERIOR):

@@ -8,11 +8,12 @@ from pathlib import Path
 
 import msgspec
 
+from retinue.backup.salvage.ghosts import deleted_ghosts
 from retinue.backup.salvage.pages import Cell, Pages, Record
 from retinue.core.entries import Entry, HardState
 from retinue.storage import format3
 from retinue.storage.directory import DATABASE_NAME
-from retinue.storage.manifest import Manifest, decode_state_row
+from retinue.storage.manifest import decode_state_row
 from retinue.storage.rows import DamagedRow, entries_of, slice_checksum, text_checksum
 from retinue.storage.wal import read_index, size_of, wal_of
 from retinue.storage.watermark import read_watermark
@@ -31,8 +32,6 @@ class Remains:
         """The rows of all checkpoints, by their number, version and place."""
         self.epochs: dict[int, int] = {}
         self.states: list[HardState] = []
-        self.manifests: dict[int, tuple[HardState, Manifest]] = {}
-        """Each manifest with its hard state, by serial number."""
         self.format = 0
         self.closed_with: int | None = None
         """The number of entries at the shutdown, if that was clean."""
@@ -40,6 +39,7 @@ class Remains:
         self.damaged_slices: dict[tuple[int, ...], Record] = {}
         self._parts: dict[tuple[int, int], dict[int, Record]] = {}
         """The rows of store format 3, by version and epoch, and then by slot."""
+        self._newest_serial = 0
         database = data_dir / DATABASE_NAME
         with ExitStack() as stack:
             files = database, wal_of(database)
@@ -48,6 +48,10 @@ class Remains:
             self.database_state = self.newest_state()
             self.database_entries = dict(self.entries)
             self._collect(pages.wal_cells())
+            self.deleted: set[int] = set()
+            """The versions whose entry is a ghost that the node has deleted."""
+            if self.watermark is not None and self.watermark.serial == self._newest_serial:
+                self.deleted = deleted_ghosts(self.entries.values(), self.watermark, pages)
         if _has_had_wal(database):  # A start deletes the marker only in the WAL.
             self.closed_with = None
         mark, hard = self.watermark, self.newest_state()
@@ -114,7 +118,7 @@ class Remains:
             hard, manifest = decode_state_row(value.decode())
             self.states.append(hard)
             if manifest is not None:
-                self.manifests[manifest.serial] = hard, manifest
+                self._newest_serial = max(self._newest_serial, manifest.serial)
         elif name == b"format":
             self.format = max(self.format, int(value))
         elif name == b"clean" and b" entries," in value:
