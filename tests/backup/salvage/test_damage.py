@@ -16,6 +16,7 @@ from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Sl
 from retinue.core.events import Install, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError
 from retinue.storage.store import Store
+from retinue.storage.wal import FRAME_HEADER_BYTES
 from tests.backup.salvage.histories import Commits, keys_after
 from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, Files, files_in, overwritten, salvaged, stored
 from tests.collection_rows import patch_row
@@ -163,17 +164,22 @@ def test_a_salvage_of_intact_files_has_no_deleted_ghost(commits) -> None:
         assert salvaged(files)[1] == keys_after(commits)
 
 
-def test_a_fetched_entry_is_no_ghost_because_it_weighs_as_much_as_a_damaged_one() -> None:
-    before = [*log_of(put("a"), put("a", b"victim")), [promise()], [promise()]]
-    fetch = [SaveEntries([put("b").at(3, 1)], []), state(3, epoch=2)]
-    stale, files, _ = stored([*before, fetch], stale_at=len(before))
-    files = replaced(replaced(files, b"victim", b"broken"), b'"trusted":3', b'"trusted":9')
-    assert "b" in salvaged(files | {WATERMARK: stale[WATERMARK]})[1]
+def test_a_cyclic_freelist_does_not_stop_the_search_for_ghosts() -> None:
+    _, _, files = stored([*UNTRUSTED_TAIL, [SaveEntries(MANY_GHOSTS, [])], [], [SaveEntries([], list(range(4, 400)))]])
+    trunk = files[DATABASE][32:36]
+    assert any(trunk)
+    files[DATABASE] = overwritten(files[DATABASE], (int.from_bytes(trunk) - 1) * 4096, trunk)
+    assert sorted(salvaged(files)[1]) == ["a", "b"]
 
 
 def assert_tail_is_saved_in_doubt(files: Files) -> None:
     report, saved = salvaged(files)
     assert (saved["a"].elements, report.keys_in_doubt) == ((b"new",), ["a", "b"])
+
+
+def test_an_entry_whose_newest_copy_is_damaged_is_no_ghost() -> None:
+    _, files, _ = stored(UNTRUSTED_TAIL)
+    assert_tail_is_saved_in_doubt(files | {WAL: overwritten(files[WAL], files[WAL].rindex(b"new"), b"old")})
 
 
 def test_entries_of_lost_commits_are_no_ghosts() -> None:
@@ -192,6 +198,20 @@ def test_entries_that_were_fetched_after_a_stale_watermark_are_no_ghosts_even_if
     stale, *ends = stored([*before, fetch], stale_at=len(before))
     for files in ends:
         assert_tail_is_saved_in_doubt(replaced(files, b'"trusted":3', b'"trusted":9') | {WATERMARK: stale[WATERMARK]})
+    crashed = ends[0] | {WATERMARK: stale[WATERMARK]}
+    assert_tail_is_saved_in_doubt(crashed | {WAL: crashed[WAL][: -(FRAME_HEADER_BYTES + 4096)]})
+
+
+@pytest.mark.parametrize(
+    ("epoch", "states"), [pytest.param(1, [state(3, epoch=2)], id="fetched"), pytest.param(2, [], id="appended")]
+)
+def test_entries_after_a_stale_watermark_are_no_ghosts_even_if_their_frames_look_old(epoch, states) -> None:
+    before = [*log_of(put("a")), [promise()]]
+    entries = SaveEntries([put("a", b"new").at(2, epoch), put("b").at(3, epoch)], [])
+    stale, files, _ = stored([*before, [entries, *states]], stale_at=len(before))
+    salts, last_commit = files[WAL][16:24], files[WAL][len(stale[WAL]) :]
+    _, saved = salvaged(stale | {WAL: stale[WAL] + last_commit.replace(salts, bytes(8))})
+    assert sorted(saved) == ["a", "b"]
 
 
 def test_a_node_that_awaits_its_snapshot_has_only_its_last_entries() -> None:

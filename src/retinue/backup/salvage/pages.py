@@ -47,14 +47,18 @@ class Pages:
         self._commits: list[int] = []
         """Where each commit ends in the WAL."""
         generations: dict[bytes, int] = {}
+        ends: dict[bytes, int] = {}
         for offset in self._offsets:
             number, is_commit, salts = _FRAME.unpack(_read(wal, offset - _FRAME.size, _FRAME.size))
             self._images.setdefault(number, []).append(offset)
+            ends[salts] = offset + PAGE_BYTES
             if is_commit:
                 self._commits.append(offset + PAGE_BYTES)
                 generations[salts] = offset + PAGE_BYTES
         self._commits.append(_size(wal))
         self._newest_commit = next(iter(generations.values()), 0)
+        self._newest_frame = next((ends[salts] for salts in generations), _size(wal))
+        """Where the current generation ends, even if its last commit is cut off."""
 
     def database_cells(self) -> Iterator[Cell]:
         """The records in the database file. Its first page has only the schema."""
@@ -68,8 +72,8 @@ class Pages:
             yield from self._cells(_read(self._wal, offset, PAGE_BYTES), commit)
 
     def current_cells(self) -> Iterator[Cell]:
-        """The records on the pages that the newest commit uses. Damage may hide some, or add obsolete ones."""
-        commit = self._newest_commit
+        """The records in the newest image of each page in use. Damage may hide some, or add obsolete ones."""
+        commit = self._newest_frame
         page_count, trunk = _DATABASE_HEADER.unpack_from(self._page(1, commit))
         free = {0}
         while trunk not in free:
