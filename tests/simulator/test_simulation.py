@@ -204,6 +204,10 @@ def test_a_worker_whose_pop_is_overdue_leaves_no_receipt_behind() -> None:
     assert not Simulation(2126, plan=plan_of(2126, draw_collections)).run().violations
 
 
+def test_a_single_node_may_reuse_the_version_of_an_entry_that_a_crash_kept_from_its_disk() -> None:
+    assert not Simulation(1946, plan=plan_of(1946, draw_members)).run().violations
+
+
 @pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])
 def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int, verdict: str) -> None:
     simulation = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}")))

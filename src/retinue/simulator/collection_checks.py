@@ -105,6 +105,8 @@ class CollectionLedger:
             if type(effect) is SaveEntries:
                 for entry in effect.entries:
                     self._proposed[entry.version][entry.epoch] = entry
+                    if type(event) is Started and entry.version <= replica.log.trusted:
+                        self._trusted[entry.version] = entry  # A single node takes over before `on_trusted` is set.
             elif type(effect) is Install:
                 self.note_trusted(f"{replica.name} after a snapshot", replica.log)
             elif type(effect) is Send and type(effect.message) is TransferReady:
@@ -151,9 +153,7 @@ class CollectionLedger:
             assert node.replica is not None
             self.note_trusted(f"{node.name} in the end", node.replica.log)
             self.note_trusted(f"the disk of {node.name}", type(node.replica.log)(node.disk.load()))
-        # The highest epoch may be that of a node that took over alone, and crashed before any of it was durable.
-        versions = range(1, leader.log.trusted + 1)
-        log = [self._trusted.get(version) or max(self._proposed[version].items())[1] for version in versions]
+        log = [self._trusted[version] for version in range(1, leader.log.trusted + 1)]
         writes = writes_by_key(log)
         histories = {key: KeyHistory(rows) for key, rows in writes.items()}
         self._check_flag(log, [row.version for rows in writes.values() for row in rows if row.encoding >= HASH])
