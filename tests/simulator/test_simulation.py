@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import random
+import weakref
 
 import msgspec
 import pytest
@@ -206,6 +208,15 @@ def test_a_worker_whose_pop_is_overdue_leaves_no_receipt_behind() -> None:
 
 def test_a_single_node_may_reuse_the_version_of_an_entry_that_a_crash_kept_from_its_disk() -> None:
     assert not Simulation(1946, plan=plan_of(1946, draw_members)).run().violations
+
+
+def test_a_run_is_freed_although_its_nodes_crashed_with_requests_in_flight() -> None:
+    simulation = Simulation(1946, plan=plan_of(1946, draw_members))
+    simulation.run()
+    cluster = weakref.ref(simulation.cluster)
+    del simulation
+    gc.collect()
+    assert cluster() is None
 
 
 @pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])

@@ -37,8 +37,8 @@ Callback = Callable[[CoreResult], object]
 UNKNOWN = Result(Outcome.UNKNOWN, Reason.TIMEOUT)
 
 
-class _Waiting(msgspec.Struct, gc=False):
-    """A request in flight."""
+class _Waiting(msgspec.Struct):
+    """A request in flight. The garbage collector must track it, because its callback may refer to the node."""
 
     callback: Callback
     deadline: float
