@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import sqlite3
 from contextlib import closing
 from pathlib import Path
 
@@ -212,6 +213,19 @@ def test_entries_after_a_stale_watermark_are_no_ghosts_even_if_their_frames_look
     salts, last_commit = files[WAL][16:24], files[WAL][len(stale[WAL]) :]
     _, saved = salvaged(stale | {WAL: stale[WAL] + last_commit.replace(salts, bytes(8))})
     assert sorted(saved) == ["a", "b"]
+
+
+def test_entries_of_a_cut_off_commit_that_restarted_the_wal_are_no_ghosts(tmp_path: Path) -> None:
+    with closing(Store(tmp_path, synchronous="OFF")) as store, closing(sqlite3.connect(tmp_path / DATABASE)) as db:
+        store.load()
+        for saves in [*log_of(put("a")), [promise()]]:
+            store.commit(saves)
+        db.execute("PRAGMA wal_checkpoint(RESTART)").close()
+        before = files_in(tmp_path)
+        store.commit([SaveEntries([put("a", b"new").at(2, 1), put("b").at(3, 1)], []), state(3, epoch=2)])
+        wal = files_in(tmp_path)[WAL]
+    last_frame = wal.rindex(wal[16:24]) - 8  # It is the last to have the salts of the header.
+    assert_tail_is_saved_in_doubt(before | {WAL: wal[:last_frame] + before[WAL][last_frame:]})
 
 
 def test_a_node_that_awaits_its_snapshot_has_only_its_last_entries() -> None:

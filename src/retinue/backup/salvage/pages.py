@@ -57,7 +57,7 @@ class Pages:
                 generations[salts] = offset + PAGE_BYTES
         self._commits.append(_size(wal))
         self._newest_commit = next(iter(generations.values()), 0)
-        self._newest_frame = next((ends[salts] for salts in generations), _size(wal))
+        self._newest_frame = next(iter(ends.values()), 0)
         """Where the current generation ends, even if its last commit is cut off."""
 
     def database_cells(self) -> Iterator[Cell]:
