@@ -42,7 +42,7 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 12)
+PROTOCOLS = Protocols(6, 13)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
@@ -70,6 +70,9 @@ TAKEN_JOBS_PROTOCOL = 11
 
 CIRCUITS_PROTOCOL = 12
 """The version from which a node hides internal strings: the records of circuits, logged messages, and scripts."""
+
+RECORDED_READS_PROTOCOL = 13
+"""The version from which a leader answers the reads that it finds in the record of a circuit."""
 
 NONCE_BYTES = 32
 
