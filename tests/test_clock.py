@@ -35,6 +35,10 @@ OTHER_CLOCKS = {
         *("node/allocator.py:time.thread_time", "node/driver/commits.py:time.thread_time"),
         "node/driver/scrubbing.py:time.thread_time",
     },
+    "only real CPU time shows that a node works, and the watcher is another process": {
+        *("node/driver/announcer.py:time.thread_time", "node/driver/commits.py:time.process_time"),
+        *(f"links/watcher_program.py:time.{name}" for name in ("clock_gettime", "monotonic", "monotonic_ns")),
+    },
     "it sets a timer of the loop for each request, and the loop keeps the same time in a cache": {
         "http/connection.py:self.loop.time",
     },

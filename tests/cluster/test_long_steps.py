@@ -193,7 +193,7 @@ def test_a_step_outlasts_the_timeouts_of_peers_and_a_killed_leader_is_still_repl
         with ThreadPoolExecutor() as pool, cluster.client(timeout_s=8) as other:
             wait_for_work(leader, pool.submit(client.eval, ENDLESS, 0))
             leader.kill()
-            other.put("after", 1)  # The announcement would hold for longer.
+            other.put("after", 1)
             assert other.get("big") is None
 
 

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.collection import HASH, encode_patch
-from retinue.core.entries import RichValue, encode_batch, encode_single
 from retinue.core.events import FrameArriving, InboundLinkDown, Reason, SendRange, SessionRead, StrongRead, Tick
 from retinue.core.messages import Heartbeat, LongStep, PreVote, Promise
 from retinue.core.replica import Limits
-from retinue.core.sizes import LARGE_BYTES, LARGE_CHANGES, is_large
+from retinue.core.sizes import LARGE_BYTES
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, L, write
 
@@ -36,6 +34,16 @@ def run_for(cluster: Cluster, ms: int, *stalled: str) -> None:
         cluster.run()
 
 
+def work_for(cluster: Cluster, ms: int, *busy: str) -> None:
+    """Nodes are stalled by work. Their watchers announce that, and they notice it afterwards."""
+    for _ in range(ms // 500):
+        for name in busy:
+            cluster.announce(name, cluster[name].long_steps.announcement(cluster.now))
+        run_for(cluster, 500, *busy)
+    for name in busy:
+        cluster.announce(name, cluster[name].long_steps.announce(cluster.now, late_ms=ms))
+
+
 def has_pre_vote(cluster: Cluster) -> bool:
     return any(isinstance(message, PreVote) for _, _, message in cluster.delivered)
 
@@ -43,12 +51,11 @@ def has_pre_vote(cluster: Cluster) -> bool:
 @pytest.mark.parametrize("busy", [(L,), (F1, F2), (L, F1, F2)])
 def test_a_step_causes_no_election_timeout_or_retransmission(busy):
     cluster = three()
-    announce(cluster, *busy)
     run_for(cluster, 0, *busy)
     cluster.propose(write(1, deadline=4000))
     cluster.step(L, StrongRead(2, "k", 4000))
     cluster.step(F1, SessionRead(3, "other", 0, 1, 4000))
-    run_for(cluster, 9000, *busy)
+    work_for(cluster, 9000, *busy)
     cluster.step(L, Tick())
     cluster.release()
     run_for(cluster, 2000)
@@ -61,9 +68,7 @@ def test_a_step_causes_no_election_timeout_or_retransmission(busy):
 
 def test_a_leader_that_vanishes_in_a_step_is_replaced_once_it_stops_announcing():
     cluster = three()
-    for _ in range(3):
-        announce(cluster, L)
-        run_for(cluster, 9000, L)
+    work_for(cluster, 27_000, L)
     assert not has_pre_vote(cluster)
     run_for(cluster, 3000, L)
     assert cluster[F1].serving
@@ -71,8 +76,7 @@ def test_a_leader_that_vanishes_in_a_step_is_replaced_once_it_stops_announcing()
 
 def test_a_leader_that_is_killed_in_a_step_is_replaced_at_once():
     cluster = three()
-    announce(cluster, L)
-    run_for(cluster, 3000, L)
+    work_for(cluster, 3000, L)
     cluster.stop(L)
     run_for(cluster, 300)
     assert cluster[F1].serving
@@ -152,8 +156,7 @@ def test_a_candidate_waits_for_a_voter_that_is_busy_with_its_promise():
     cluster.hold(lambda sender, to, message: isinstance(message, Promise))
     cluster.stop(L)
     run_for(cluster, 300)
-    announce(cluster, F2)
-    run_for(cluster, 5000, F2)
+    work_for(cluster, 5000, F2)
     assert len(cluster.held) == 1
     cluster.release()
     assert cluster[F1].serving
@@ -167,32 +170,17 @@ def test_a_large_entry_makes_no_other_write_fail():
     assert cluster.leading().pending.large_bytes == 0
 
 
-def test_compaction_announces_a_large_row_and_the_drop_of_large_entries():
-    cluster, calls = three(log_bytes=0), []
-    cluster[L].before_long_step = lambda: calls.append(None)
-    cluster.propose(*(write(number, value=bytes(LARGE_BYTES)) for number in range(3)))
-    run_for(cluster, 200)
-    assert len(calls) == 2
-
-
-def test_a_large_entry_is_found_in_a_range_without_reading_it():
+def test_a_node_that_finds_itself_late_holds_the_deadlines_that_have_passed_meanwhile():
     cluster = three()
-    cluster.propose(write(1), write(2, value=bytes(LARGE_BYTES)), write(3))
     cluster.hold_appends(F1, F2)
-    cluster.propose(write(4, value=bytes(LARGE_BYTES)))
-    found = [cluster[L].compaction.largest_bytes(after, after + 1) >= LARGE_BYTES for after in range(4)]
-    assert found == [False, True, False, True]
+    cluster.propose(write(1, deadline=4000))
+    work_for(cluster, 9000, L)
+    cluster.step(L, Tick())
+    cluster.release()
+    cluster.assert_committed(1)
 
 
-@pytest.mark.parametrize("count", [LARGE_CHANGES // 2, LARGE_CHANGES, 70_000])
-@pytest.mark.parametrize("is_fresh", [False, True])
-def test_an_entry_is_large_by_its_keys_and_elements(count, is_fresh):
-    patch = RichValue("", encode_patch((is_fresh, {b"%08d" % number: None for number in range(count)})), HASH)
-    keys = dict.fromkeys(map(str, range(count)), RichValue('{"a":1,"b":2}', expires_ms=1))
-    for change in encode_single("k", patch), encode_batch({"k": patch, "other": None}), encode_batch(keys):
-        assert is_large(change.at(1, 1)) == (count >= LARGE_CHANGES)
-
-
-@pytest.mark.parametrize("size", [0, LARGE_BYTES - 1, LARGE_BYTES])
-def test_an_entry_is_large_by_its_bytes(size):
-    assert is_large(encode_single("k", "v" * size).at(1, 1)) == (size == LARGE_BYTES)
+def test_a_node_and_its_watcher_number_their_announcements_in_one_order():
+    steps = three()[L].long_steps
+    sent = [steps.announce(300), steps.end(), steps.announcement(301), steps.announce(302), steps.announce(302)]
+    assert [step.number for step in sent] == sorted({step.number for step in sent})

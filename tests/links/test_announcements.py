@@ -1,17 +1,22 @@
-"""Announcements of long steps, and the large frames that they precede."""
+"""Announcements of long steps, by a node and by its watcher, and large frames."""
 
 from __future__ import annotations
 
 import asyncio
+import hmac
+import time
+from contextlib import contextmanager
 
 import pytest
 
 from retinue.core.events import FrameArriving, LinkDown, LinkFull
+from retinue.core.long_steps import FIRST_NUMBER
 from retinue.core.messages import Heartbeat, LongStep
-from retinue.core.sizes import LARGE_BYTES
+from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
 from retinue.links.frames import encode_frame, split_append
-from retinue.links.handshake import LONG_STEPS_PROTOCOL, Bypass, Protocols
+from retinue.links.handshake import LONG_STEPS_PROTOCOL, WATCHER_PROTOCOL, Bypass, Protocols
 from retinue.links.network import LinkConditions
+from retinue.links.watcher import Watcher
 from tests.links.linking import append, impostor, linked
 from tests.waiting import in_loop, until
 
@@ -47,6 +52,59 @@ async def test_an_older_node_gets_no_announcement():
         assert follower.messages == [BEAT]
 
 
+async def work_until(condition):
+    """Use CPU time, which the watcher of this process sees."""
+    await until(lambda: sum(range(100_000)) and condition())
+
+
+@contextmanager
+def overdue(node, step):
+    """A watcher that has not heard from this node in time."""
+    watcher = Watcher(node.peers, limit_s=60)
+    watcher.expect(time.monotonic(), step)
+    try:
+        yield
+    finally:
+        watcher.stop()
+
+
+@in_loop
+async def test_the_watcher_of_a_follower_reaches_the_leader():
+    async with linked("leader", "follower1") as (leader, follower):
+        follower.peers.set_members((leader.member, follower.member))
+        with overdue(follower, LongStep(FIRST_NUMBER, 0, 1000)):
+            await work_until(lambda: leader.messages)
+        assert FIRST_NUMBER < leader.messages[0].number <= FIRST_NUMBER + time.monotonic() * 1e6
+
+
+@in_loop
+async def test_a_bypass_counts_once_and_cannot_be_sent_back():
+    async with linked("leader", "follower1") as (leader, follower):
+        ((_, _, secret, signed, _),) = leader.peers.watcher_targets(STEP)
+        for node, name in (follower, "leader"), (follower, "leader"), (leader, "follower1"):
+            reader, writer = await asyncio.open_connection("127.0.0.1", node.peers.port)
+            writer.write(encode_frame(Bypass(name, STEP, hmac.digest(secret, signed, "sha256"))))
+            await reader.read()
+            writer.close()
+        assert (follower.messages, leader.messages) == ([STEP], [])
+
+
+@pytest.mark.parametrize(("protocol", "duration_ms"), [(WATCHER_PROTOCOL - 1, 45_000), (WATCHER_PROTOCOL, 1000)])
+@in_loop
+async def test_only_a_leader_that_ignores_the_watcher_gets_a_forecast(protocol, duration_ms):
+    async with linked("leader", "follower1", protocols=Protocols(6, protocol)) as (leader, follower):
+        inspected = []
+        follower.peers.on_older_entries = inspected.extend
+        leader.peers.send("follower1", append(1, size=SMALL_BYTES))
+        await until(lambda: follower.messages)
+        assert len(inspected) == (protocol < WATCHER_PROTOCOL)
+        for node in leader, follower:
+            node.peers.long_step_ms = 45_000
+            node.peers.announce(LongStep(1, 0, 1000))
+        await until(lambda: leader.messages and follower.messages[1:])
+        assert (leader.messages[0].duration_ms, follower.messages[1].duration_ms) == (duration_ms, 1000)
+
+
 @pytest.mark.parametrize("tls", [False, True])
 @in_loop
 async def test_an_announcement_passes_a_full_link(tls):
@@ -57,11 +115,12 @@ async def test_an_announcement_passes_a_full_link(tls):
         for message in first, second, BEAT:
             leader.peers.send("follower1", message)
         assert leader.peers.is_backed_up("follower1", is_response=False)
-        leader.peers.announce(STEP)
-        await until(lambda: follower.messages)
+        with overdue(leader, LongStep(FIRST_NUMBER, 1, 1000)):
+            await work_until(lambda: follower.messages)
+        assert (follower.messages[0].epoch, follower.messages[0].duration_ms) == (1, 1000)
         inbound._transport.resume_reading()
         await until(lambda: BEAT in follower.messages)
-        assert follower.messages == [STEP, first, second, BEAT]
+        assert [each for each in follower.messages if not isinstance(each, LongStep)] == [first, second, BEAT]
         assert follower.events_of(FrameArriving)
         assert not leader.events_of(LinkFull)
 

@@ -19,11 +19,11 @@ def new_sandbox(**sizes: int) -> Sandbox:
     return Sandbox(limits)
 
 
-def new_clock(cpu_s: float = 20, announce: Callable[[], None] = lambda: None, *, is_for_reader=False) -> StepClock:
+def new_clock(cpu_s: float = 20, *, is_for_reader=False) -> StepClock:
     """The clock of a step that begins now."""
     limits = StepLimits(Settings())
     limits.cpu_s = cpu_s
-    clock = StepClock(limits, announce)
+    clock = StepClock(limits, lambda: None)
     clock.is_for_reader = is_for_reader
     return clock
 

@@ -129,19 +129,6 @@ def test_a_write_token_gets_the_heap_that_a_reader_lacks() -> None:
     assert evaluate(sandbox, script) == b":%d\r\n" % (65 << 20)
 
 
-@pytest.mark.parametrize("making", ["ARGV[1]:rep(16)", "ARGV[1] for _ = 1, 4 do s = s .. s end"])
-def test_a_step_is_announced_before_it_can_use_a_very_long_string(making: str) -> None:
-    events = []
-
-    def call(_arguments: list[bytes], _version: int) -> bytes:
-        events.append("used")
-        return b":1\r\n"
-
-    clock = new_clock(announce=lambda: events.append("announced"))
-    evaluate(new_sandbox(), f"local s = {making} redis.call('ping')", bytes(1 << 20), call=call, clock=clock)
-    assert events[0] == "announced"
-
-
 def test_a_second_collection_frees_a_known_share_of_the_longest_concatenation() -> None:
     """`limits.lua` relies on this to distinguish a long string from a large table."""
     freed_kib = lua51.LuaRuntime().execute("""

@@ -9,11 +9,10 @@ from retinue.storage.scrub import Scrub
 from retinue.storage.store import Store
 
 
-def test_large_rows_stay_near_their_size_and_the_scrub_announces_them(tmp_path):
-    value, calls = bytes(LARGE_BYTES + 1), []
+def test_large_rows_stay_near_their_size_and_the_scrub_reads_them(tmp_path):
+    value = bytes(LARGE_BYTES + 1)
     entries = [Entry(version, 1, Kind.PUT, "k", each) for version, each in enumerate([b"a", value, b"b"], 1)]
     with closing(Store(tmp_path, synchronous="OFF")) as store:
         store.load()
         store.commit([SaveEntries(entries), SaveSlice(0, Slice({"k": Row(2, 0, value)}), is_last=True)])
-        assert 2 * LARGE_BYTES < sum(Scrub(store, lambda: calls.append(None)).steps()) < 3 * LARGE_BYTES
-    assert len(calls) >= 2
+        assert 2 * LARGE_BYTES < sum(Scrub(store).steps()) < 3 * LARGE_BYTES

@@ -72,7 +72,7 @@ Reading order
 6. `waits`: the requests in flight on a leader, and why a strong read needs a round.
 7. `takeover`: from the first link to leadership. `Merge` reconciles what the other nodes hold.
 8. `election`: which node tries to lead, and when. `transfer`: leadership transfer. `long_steps`: how a busy node
-   keeps timeouts from running, and `sizes`: which entries need that.
+   keeps timeouts from running, and `sizes`: which entries are large.
 9. `reconfiguration`: changing the write quorum, and admitting a replaced node as a voter. `membership` and
    `member_changes`: adding, removing and replacing members.
 10. `replica`: a node's role, its durable state, and what a read may return.

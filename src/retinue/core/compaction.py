@@ -21,14 +21,12 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
-from itertools import pairwise
+from collections.abc import Iterator
 from operator import itemgetter
 
 from retinue.core.entries import Slice, cut_slices
 from retinue.core.events import DropLog, Save, SaveSlice
 from retinue.core.log import Log
-from retinue.core.sizes import LARGE_BYTES, announcing
 
 SNAPSHOT_LOG_FACTOR = 4
 """The log may grow to this multiple of its usual size while a follower receives a snapshot."""
@@ -71,18 +69,11 @@ class Compaction:
         self._is_shrinking = self._begun_bytes > 2 * log_bytes  # A restart interrupted the truncation.
         self._low_bytes = self._falling_ticks = 0
 
-    def step(
-        self,
-        snapshot_version: int | None = None,
-        *,
-        disk_low: bool = False,
-        announce: Callable[[], None] = lambda: None,
-    ) -> list[Save]:
+    def step(self, snapshot_version: int | None = None, *, disk_low: bool = False) -> list[Save]:
         """Return what to save and delete now. The amount keeps pace with writes, so that no backlog builds up.
 
         `snapshot_version`: a follower is receiving a snapshot at this version, and will need the log after it. Nothing
-        is saved while the disk is low, because a checkpoint takes space before it frees any. `announce` is called
-        before a large row is saved, or a large entry dropped.
+        is saved while the disk is low, because a checkpoint takes space before it frees any.
         """
         log = self._log
         log.forget_requests(log.trusted - self._retention, self._retention)
@@ -92,10 +83,7 @@ class Compaction:
         self._seen_bytes = log.written_bytes
         self._peak_bytes = max(self._peak_bytes, log.rows.size_bytes)
         budget = max(self._slice_bytes, fresh_bytes)
-        return [
-            *(() if disk_low else self._save(budget, announce)),
-            *self._drop(2 * budget, snapshot_version, announce),
-        ]
+        return [*(() if disk_low else self._save(budget)), *self._drop(2 * budget, snapshot_version)]
 
     def restart_at(self, version: int) -> None:
         """Go on with a fresh store, which has a checkpoint at `version` and only the log after it."""
@@ -103,19 +91,10 @@ class Compaction:
         self._log.covered, self._begun_bytes = version, self._floor_bytes
         self._slices, self._is_shrinking = None, False
 
-    def largest_bytes(self, after: int, upto: int) -> float:
-        """The size of the largest entry from version `after + 1` to `upto`, give or take `MARK_BYTES`."""
-        log, version_of = self._log, itemgetter(_VERSION)
-        first, end = bisect_right(log.marks, after, key=version_of), bisect_right(log.marks, upto, key=version_of)
-        marked = [log.marks[first - 1][_BYTES] if first else self._floor_bytes]
-        marked += map(itemgetter(_BYTES), log.marks[first:end])
-        above = filter(None, map(log.above.get, range(max(after, log.trusted) + 1, upto + 1)))
-        return max([0, *(high - low for low, high in pairwise(marked)), *(len(entry.value) for entry in above)])
-
     def _paced(self, budget: int) -> int:
         return max(budget, SHRINK_SLICES * self._slice_bytes) if self._is_shrinking else budget
 
-    def _save(self, budget: int, announce: Callable[[], None]) -> Iterator[Save]:
+    def _save(self, budget: int) -> Iterator[Save]:
         """Yield the next slices of the checkpoint in progress, or start one that is due."""
         log = self._log
         if not self._slice_bytes:
@@ -131,8 +110,7 @@ class Compaction:
             elif not self._is_due():
                 return
             self._begun, self._begun_bytes = log.trusted, log.written_bytes
-            items = announcing(log.rows.live_items(), announce)
-            self._slices = cut_slices(items, dict(log.requests), self._slice_bytes)
+            self._slices = cut_slices(log.rows.live_items(), dict(log.requests), self._slice_bytes)
         budget, rows = min(self._paced(budget), MAX_SLICES * self._slice_bytes), 0
         while budget > 0 and rows < MAX_ROWS and self._slices is not None:
             part = next(self._slices, None)
@@ -165,7 +143,7 @@ class Compaction:
         """
         return self._log.written_bytes - self._begun_bytes > max(self._log_bytes, 2 * self._log.rows.size_bytes)
 
-    def _drop(self, budget: int, snapshot_version: int | None, announce: Callable[[], None]) -> Iterator[Save]:
+    def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
         """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""
         log, shrink = self._log, self._is_shrinking
         too_large = math.ceil(self._interpolate(_BYTES, log.written_bytes - self._log_bytes))
@@ -180,8 +158,6 @@ class Compaction:
             self._is_shrinking = False
         # The end of shrinking is reported even with no log to drop: the old checkpoint may have held the space.
         if floor > log.floor or shrink != self._is_shrinking:
-            if self.largest_bytes(log.floor, floor) >= LARGE_BYTES:
-                announce()
             self._raise_floor(floor)
             yield DropLog(floor, shrink)
 

@@ -1,4 +1,4 @@
-"""Long steps: a node announces that it may be silent for a while, so that no timeout takes it for dead.
+"""Long steps: a node announces that it is at work, so that no timeout takes it for dead.
 
 Heartbeats cannot do that: the time goes into single calls, and they would wait behind a large frame. Each node
 announces only its own steps, so a follower that is frozen or cut off is still noticed while its leader is busy.
@@ -10,15 +10,18 @@ announces only its own steps, so a follower that is frozen or cut off is still n
 | either end of a link | retransmissions, and the timeouts of a take-over |
 | any node | the deadlines of requests |
 
-A step ends once its node runs smoothly again, and on a leader once a write quorum has applied what it has written. It
-also ends with its link, or `Limits.long_step_ms` after the last announcement. Like all timing, this decides only when
-a node acts, never whether it may.
+An announcement holds only for `Limits.announcement_ms`, so a node that freezes in a step is soon missed. A step ends
+once its node runs smoothly again, and on a leader once a write quorum has applied what it has written. It also ends
+with its link, or `Limits.long_step_ms` after the node was last seen to work. Like all timing, this decides only when a
+node acts, never whether it may.
 """
 
 from __future__ import annotations
 
 import math
 from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
 
 from retinue.core.events import Announce
 from retinue.core.messages import LongStep
@@ -31,6 +34,9 @@ CALM_MS = 300.0
 
 DEADLINE_STEPS = 4
 """A request outlives its deadline by at most this many times `long_step_ms`, however many steps follow each other."""
+
+FIRST_NUMBER = 1 << 32
+"""Announcements are numbered from here by the microsecond, so that a node and its watcher agree on their order."""
 
 
 class _PeerStep(NamedTuple):
@@ -54,33 +60,45 @@ class LongSteps:
 
     # --- this node's step ---
 
-    def announce(self, now_ms: float) -> LongStep:
-        """Begin or extend a step, and return the message that the driver must send to all peers at once.
+    @property
+    def has_own_step(self) -> bool:
+        """Whether this node is in a step."""
+        return self._until_ms > 0
+
+    def announce(self, now_ms: float, late_ms: float = 0.0) -> LongStep:
+        """Begin or extend a step that has lasted for `late_ms`, and return the message for all peers.
 
         This is no event, because it may be called in the middle of a step of the core.
         """
-        duration_ms = self.replica.limits.long_step_ms
-        self._until_ms, self._busy_ms, self._version = now_ms + duration_ms, now_ms, None
-        self._hold_deadlines(now_ms, self._until_ms)
-        return self._message(duration_ms)
+        self._until_ms, self._busy_ms, self._version = now_ms + self.replica.limits.long_step_ms, now_ms, None
+        self._hold_deadlines(now_ms - late_ms, now_ms + self.replica.limits.announcement_ms)
+        return self._in_order(self.announcement(now_ms))
 
-    def _message(self, duration_ms: float) -> LongStep:
+    def announcement(self, now_ms: float) -> LongStep:
+        """The message that says that this node is at work. Its watcher sends it while the node cannot."""
         leadership, takeover = self.replica.leadership, self.replica.takeover
         role = leadership if leadership is not None and leadership.able else takeover
-        self._number += 1
-        return LongStep(self._number, 0 if role is None else role.epoch, math.ceil(duration_ms))
+        duration_ms = math.ceil(self.replica.limits.announcement_ms)
+        return LongStep(FIRST_NUMBER + int(now_ms * 1000), 0 if role is None else role.epoch, duration_ms)
 
-    def _end_if_done(self) -> None:
+    def _in_order(self, step: LongStep) -> LongStep:
+        self._number = max(self._number + 1, step.number)
+        return replace(step, number=self._number)
+
+    def _repeat_or_end(self) -> None:
         replica, now = self.replica, self.replica.now
         if self._version is None or now >= replica.election.ticked_ms + CALM_MS:
             self._version, self._busy_ms = replica.log.last, now
         if now >= self._until_ms or (now >= self._busy_ms + CALM_MS and not self._awaits_quorum(self._version)):
             replica.out.append(Announce(self.end()))
+        else:
+            self._hold_deadlines(now, now + replica.limits.announcement_ms)
+            replica.out.append(Announce(self._in_order(self.announcement(now))))
 
     def end(self) -> LongStep:
         """End this node's step, and return the message for all peers."""
         self._until_ms = 0.0
-        return self._message(0)
+        return self._in_order(replace(self.announcement(self.replica.now), duration_ms=0))
 
     def _awaits_quorum(self, version: int) -> bool:
         leadership = self.replica.leadership
@@ -145,7 +163,7 @@ class LongSteps:
         if self._writes_need_busy_follower():  # Clients learn only of the leader's steps, from the other followers.
             replica.out.append(Announce(self.announce(now)))
         elif self._until_ms:
-            self._end_if_done()
+            self._repeat_or_end()
         if self.leader_is_busy:
             replica.election.reset_timer()
         self._peers = {name: step for name, step in self._peers.items() if step.until_ms > now}

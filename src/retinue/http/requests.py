@@ -21,7 +21,6 @@ from retinue.core.names import is_internal
 from retinue.errors import BadRequest, InvalidValue, Overloaded, RequestTimeout, TooLarge, UnsupportedMediaType
 from retinue.http.etags import TAG_LIST, parse_tags
 from retinue.http.values import parse_json, stored_from_json
-from retinue.node.limits import LONG_BYTES
 from retinue.node.versions import names_same_write
 from retinue.settings import KEY_LIMIT_BYTES
 
@@ -180,8 +179,6 @@ class NodeRequest:
         least_bytes = len(body) - (ESCAPE_FACTOR - 1) * body.count(b"\\") - ENVELOPE_BYTES
         if least_bytes > limit_bytes and (least_bytes * 3 // 4 > limit_bytes or b'"base64"' not in body):
             raise _value_too_large(limit_bytes)
-        if least_bytes > LONG_BYTES:
-            self.node.announce_long_step()
         document = {} if may_be_empty and not body else await _parse(body)
         if not isinstance(document, dict):
             raise BadRequest('The body must be a JSON object, such as {"value": "blue"}.')

@@ -1,29 +1,30 @@
-"""Long steps (`core/long_steps.py`) on a link: an announcement must leave before the event loop is blocked.
+"""The announcements of long steps (`core/long_steps.py`) on a link.
 
-It skips the link's queue, and simulated delays and loss. It cannot skip what the transport has buffered, or the rest
-of a large frame, and only the event loop writes those. So a thread then sends it on a connection of its own too, as a
-`Bypass`. That is signed for one link, and its number makes a replay useless.
+An announcement skips the link's queue, and simulated delays and loss. Only the event loop can write to a link. So the
+watcher sends its announcements on connections of their own, each as a `Bypass`. That is signed for one link, and its
+number makes a replay useless.
 """
 
 from __future__ import annotations
 
 import hmac
-import socket
-import threading
-from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from retinue import clock
 from retinue.core.events import FrameArriving, Received
 from retinue.core.messages import LongStep
 from retinue.links.frames import encode_frame
-from retinue.links.handshake import HANDSHAKE_LIMIT_BYTES, HANDSHAKE_TIMEOUT_S, LONG_STEPS_PROTOCOL, Bypass
+from retinue.links.handshake import (
+    LONG_STEPS_PROTOCOL,
+    WATCHER_PROTOCOL,
+    Bypass,
+    split_address,
+)
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
-
     from retinue.links.link import Link
     from retinue.links.peers import Peers
+    from retinue.links.watcher_program import Target
 
 REPEAT_FRACTION = 0.1
 """An announcement is repeated only after this part of its duration."""
@@ -31,8 +32,7 @@ REPEAT_FRACTION = 0.1
 ARRIVING_S = 0.1
 """The interval of `FrameArriving`."""
 
-BYPASS_WAIT_S = 0.1
-"""How long a step waits for the thread, which its calls into C could keep from running."""
+PROOF_BYTES = 32
 
 
 class Announcements:
@@ -45,40 +45,48 @@ class Announcements:
         self._last = LongStep(0, 0, 0)
         self._repeat_s = self._arriving_s = 0.0
         self._received_number = 0
-        self._thread: threading.Thread | None = None
+        self._target: tuple[object, Target] | None = None  # with all that it was made from
+
+    @property
+    def ignores_watcher(self) -> bool:
+        """Whether the peer is an older leader or candidate, which hears only what is sent on this link."""
+        return not self._link.dialed and (self._link.protocol or 0) < WATCHER_PROTOCOL
+
+    def _carries(self, step: LongStep) -> bool:
+        link = self._link
+        is_usable = (link.protocol or 0) >= LONG_STEPS_PROTOCOL and not link.is_closed
+        return is_usable and (link.dialed or not step.needs_dialed_link) and not self._peers.network.cut(link.peer)
 
     def send(self, step: LongStep) -> None:
         """Send an announcement or an end at once, unless the peer cannot use it or knows as much."""
-        link, last, now_s = self._link, self._last, clock.node_s()
-        is_understood = (link.protocol or 0) >= LONG_STEPS_PROTOCOL
-        if not is_understood or link.is_closed or self._peers.network.cut(link.peer) or step.number < last.number:
-            return
-        if step.needs_dialed_link and not link.dialed:
+        last, now_s = self._last, clock.node_s()
+        if not self._carries(step) or step.number < last.number:
             return
         self._last = step
         if (step.epoch, step.duration_ms) == (last.epoch, last.duration_ms) and now_s < self._repeat_s:
             return
         self._repeat_s = now_s + REPEAT_FRACTION * step.duration_ms / 1000
-        # Only a large frame fills a link that the peer has dialed, and that frame follows its announcement.
-        if not link.send_first(encode_frame(step)) and step.duration_ms and link.dialed:
-            self._bypass(step)
+        if step.duration_ms and self.ignores_watcher:
+            step = LongStep(step.number, step.epoch, max(step.duration_ms, self._peers.long_step_ms))
+        self._link.send_first(encode_frame(step))
 
-    def _bypass(self, step: LongStep) -> None:
-        if self._thread is not None and self._thread.is_alive():
-            return
-        credentials = self._peers.credentials
-        frame = encode_frame(Bypass(self._peers.identity().name, step, self._proof(step)))
-        tls = (credentials.for_dialing(), credentials.link_name) if credentials.tls else None
-        address = self._link.remote, self._link.remote_port
-        self._thread = threading.Thread(target=_send_alone, args=(address, tls, frame), name="bypass", daemon=True)
-        with suppress(RuntimeError):  # The process may have no thread left.
-            self._thread.start()
-            self._thread.join(BYPASS_WAIT_S)
+    def target(self, step: LongStep, address: str | None) -> Target | None:
+        """What the watcher needs to announce this step to the peer at `address`; `None` if that is of no use."""
+        if address is None or self.ignores_watcher or not self._carries(step):
+            return None
+        link, credentials = self._link, self._peers.credentials
+        tls = credentials.for_watcher() if credentials.tls else None
+        sources = step, address, tls, link.secret
+        if self._target is None or self._target[0] != sources:
+            remote = (link.remote, link.remote_port) if link.dialed else split_address(address)
+            frame = encode_frame(Bypass(self._peers.identity().name, step, bytes(PROOF_BYTES)))
+            self._target = sources, (remote, tls, link.secret, self._signed(step), bytes(frame[:-PROOF_BYTES]))
+        return self._target[1]
 
-    def _proof(self, step: LongStep) -> bytes:
+    def _signed(self, step: LongStep, *, is_own: bool = True) -> bytes:
+        """The text of a proof. It names the sender's end of the link, so a `Bypass` cannot be sent back."""
         link = self._link
-        signed = b"bypass" + link.proof(link.secret, of_dialer=True) + encode_frame(step)
-        return hmac.digest(link.secret, signed, "sha256")
+        return b"bypass" + link.proof(link.secret, of_dialer=link.dialed == is_own) + encode_frame(step)
 
     def accept(self, step: LongStep) -> bool:
         """Note what the peer has announced. False if that or a later one has arrived already."""
@@ -89,24 +97,14 @@ class Announcements:
 
     def accept_bypass(self, bypass: Bypass) -> None:
         """Treat an announcement as if it had arrived on this link, if the peer has signed it for this link."""
-        if hmac.compare_digest(bypass.proof, self._proof(bypass.step)) and self.accept(bypass.step):
+        proof = hmac.digest(self._link.secret, self._signed(bypass.step, is_own=False), "sha256")
+        if hmac.compare_digest(bypass.proof, proof) and self.accept(bypass.step):
+            self._link.last_received_s = clock.node_s()
             self._peers.on_received([Received(self._link.peer, bypass.step)])
 
     def large_frame_arriving(self) -> None:
-        """Announce a step, because the frame will need one, and the peer's heartbeats get no response until then."""
+        """Announce a step, because the peer's heartbeats wait behind the frame, and so get no response."""
         if self._link.last_received_s >= self._arriving_s:
             self._arriving_s = self._link.last_received_s + ARRIVING_S
-            self._peers.before_long_step()
+            self._peers.on_large_frame()
             self._peers.on_event(FrameArriving(self._link.peer))
-
-
-def _send_alone(address: tuple[str, int], tls: tuple[SSLContext, str] | None, frame: bytes) -> None:
-    """Connect, send one frame, and wait until the peer has closed the connection. A failure risks only an election."""
-    with suppress(OSError), ExitStack() as stack:
-        connection = stack.enter_context(socket.create_connection(address, HANDSHAKE_TIMEOUT_S))
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if tls is not None:
-            connection = stack.enter_context(tls[0].wrap_socket(connection, server_hostname=tls[1]))
-        connection.sendall(frame)
-        while connection.recv(HANDSHAKE_LIMIT_BYTES):
-            pass

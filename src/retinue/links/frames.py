@@ -13,7 +13,7 @@ from __future__ import annotations
 import enum
 import re
 import struct
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
@@ -22,7 +22,6 @@ from retinue.core.collection import HASH, decode_patch
 from retinue.core.entries import Entry, Kind, RichValue, Slice, check_batch, cut_slices, decode_migrated
 from retinue.core.log import decode_configuration
 from retinue.core.messages import Append, Message, Snapshot
-from retinue.core.sizes import announcing
 from retinue.core.table import TableSnapshot
 from retinue.links.network import NetworkPatch
 
@@ -265,14 +264,12 @@ class FrameReader:
         return LENGTH_BYTES + length
 
 
-def snapshot_frames(
-    stream: int, head: Snapshot, state: Slice, announce: Callable[[], None] = lambda: None
-) -> Generator[bytes, None, None]:
-    """Lazily encode a snapshot as a head, snapshot chunks and an end frame. `announce` precedes a large row."""
+def snapshot_frames(stream: int, head: Snapshot, state: Slice) -> Generator[bytes, None, None]:
+    """Lazily encode a snapshot as a head, snapshot chunks and an end frame."""
     crc, count = 0, 0
     yield encode_frame(SnapshotHead(stream, head))
     rows = state.rows.drain() if isinstance(state.rows, TableSnapshot) else state.rows.items()
-    for part in cut_slices(announcing(rows, announce), state.requests, CHUNK_BYTES):
+    for part in cut_slices(rows, state.requests, CHUNK_BYTES):
         encoded = _encoder.encode(part)
         crc = crc32(encoded, crc)
         count += 1

@@ -74,6 +74,9 @@ CIRCUITS_PROTOCOL = 12
 RECORDED_READS_PROTOCOL = 13
 """The version from which a leader answers the reads that it finds in the record of a circuit."""
 
+WATCHER_PROTOCOL = 13
+"""The version from which a node accepts a `Bypass` for a link that it has dialed, as from a follower's watcher."""
+
 NONCE_BYTES = 32
 
 # A Hello lists all members: this is enough for several hundred.
@@ -198,7 +201,7 @@ class InquiryResponse(msgspec.Struct, frozen=True, array_like=True, tag="report"
 
 
 class Bypass(msgspec.Struct, frozen=True, array_like=True, tag="bypass"):
-    """The dialer's only frame if it announces a long step past its full link; see `announcements.py`."""
+    """The only frame of a watcher, which announces a long step past its node's link; see `announcements.py`."""
 
     name: str
     step: LongStep

@@ -149,7 +149,7 @@ class Inquiries:
             return
         self._peers.end_handshake(link)
         link.send_now(encode_frame(report))
-        frames = snapshot_frames(0, snapshot.head, snapshot.state, self._peers.before_long_step)
+        frames = snapshot_frames(0, snapshot.head, snapshot.state)
         link.stream(frames, lambda _is_whole: None)
         try:
             await _while_moving(link.lost, lambda: link.sent_bytes - link.queued_bytes)

@@ -233,13 +233,12 @@ class Link(asyncio.Protocol):
         else:
             self._write(frame)
 
-    def send_first(self, frame: bytes) -> bool:
-        """Send a small frame ahead of the queue, even under backpressure. Returns whether the socket has taken it."""
+    def send_first(self, frame: bytes) -> None:
+        """Send a small frame ahead of the queue, even under backpressure."""
         if self._begun:
             self._begun.append(frame)
-            return False
-        self._write(frame)
-        return self.queued_bytes == self._queue_bytes + self.delayed_bytes
+        else:
+            self._write(frame)
 
     def ping(self) -> None:
         """Send a ping ahead of all queued frames."""
@@ -340,8 +339,6 @@ class Link(asyncio.Protocol):
         if frame is None:
             self._end_stream(whole=True)
             return
-        if len(frame) >= LARGE_BYTES:
-            self._peers.before_long_step()
         self.send_now(frame)
         self._schedule_pump()
 
@@ -397,8 +394,8 @@ class Link(asyncio.Protocol):
                 kind = type(frame := decode_frame(payload))
                 if is_held_back and kind in _DATA_FRAMES:
                     continue
-                if len(payload) >= SMALL_BYTES:
-                    self._peers.on_entries(getattr(frame, "entries", ()))
+                if len(payload) >= SMALL_BYTES and self.announcements.ignores_watcher:
+                    self._peers.on_older_entries(getattr(frame, "entries", ()))
                 if kind in _LINK_FRAMES:
                     self._handle_link_frame(frame, received)  # type: ignore[arg-type]  # mypy does not narrow by a set
                 else:

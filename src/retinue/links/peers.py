@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
+from typing import TYPE_CHECKING
 
 from retinue import clock
 from retinue.core.entries import Entry, Slice
@@ -64,6 +65,9 @@ from retinue.links.refused import REFUSAL_TTL_S, RefusedCallers
 from retinue.local_users.gate import guarded
 from retinue.status import LinkStatus
 from retinue.tls.credentials import Credentials
+
+if TYPE_CHECKING:
+    from retinue.links.watcher_program import Target
 
 # Send queue limit per peer, delayed entries included. Above it the peer counts as not reading.
 QUEUE_LIMIT_BYTES = 64 * 2**20
@@ -140,7 +144,8 @@ class Peers:
     * `is_leader(name)` tells whether that member leads now. Another disk of its name must not displace its link.
     * `on_rotation(link, request)` must respond with `link.reply`.
     * `on_hello(hello)` sees every authenticated dialer first, also one of another cluster. It returns a refusal, or "".
-    * `before_long_step` is called before a large frame, and `on_entries` with received entries that may be large.
+    * `on_large_frame` is called now and then while a large frame arrives.
+    * `on_older_entries` gets entries that may be large, if their sender ignores this node's watcher.
     """
 
     inquiries: Inquiries | None = None
@@ -148,8 +153,9 @@ class Peers:
     on_rotation: Callable[[Link, RotationRequest], None] | None = None
     on_roster: Callable[[str, str, tuple[Member, ...]], str] | None = None
     is_leader: Callable[[str], bool] | None = None
-    before_long_step: Callable[[], None] = staticmethod(lambda: None)
-    on_entries: Callable[[Iterable[Entry]], None] = staticmethod(lambda entries: None)
+    on_large_frame: Callable[[], None] = staticmethod(lambda: None)
+    on_older_entries: Callable[[Iterable[Entry]], None] = staticmethod(lambda entries: None)
+    long_step_ms = 0  # the least duration of an announcement for a peer that ignores the watcher
     _addresses: Mapping[str, str] = MappingProxyType({})  # of the nodes to dial
     _has_roster = False
 
@@ -346,6 +352,11 @@ class Peers:
         for link in list(self._links):
             link.announcements.send(step)
 
+    def watcher_targets(self, step: LongStep) -> list[Target]:
+        """What the watcher needs to announce this step on each link."""
+        targets = [link.announcements.target(step, self._addresses.get(link.peer)) for link in self._links]
+        return list(filter(None, targets))
+
     def is_backed_up(self, name: str, *, is_response: bool) -> bool:
         """Whether a member has yet to read a large entry, or as many bytes."""
         peer = self._peers.get(name) or Peer()
@@ -386,7 +397,7 @@ class Peers:
             self._loop.call_soon(end, True)
             return
         self._snapshots += 1
-        link.stream(snapshot_frames(self._snapshots, head, state, self.before_long_step), end)
+        link.stream(snapshot_frames(self._snapshots, head, state), end)
 
     def _route(self, to: str, message: Message) -> Link | None:
         peer = self._peers.get(to)
@@ -469,8 +480,9 @@ class Peers:
         elif not link.dialed and isinstance(frame, Bypass):
             link.abort()
             peer = self._peers.get(frame.name)
-            if peer is not None and peer.accepted is not None and not self.network.cut(frame.name):
-                peer.accepted.announcements.accept_bypass(frame)
+            if peer is not None and not self.network.cut(frame.name):
+                for each in filter(None, (peer.accepted, peer.dialed)):
+                    each.announcements.accept_bypass(frame)
         elif not link.dialed:
             self._handle_hello(link, frame)
         elif (dialer := self._peer(link.peer).dialer) is not None:

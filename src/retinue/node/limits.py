@@ -15,7 +15,7 @@ ITEM_BYTES = 200
 """What a key or an element counts towards the memory of a step, beside its own bytes."""
 
 LONG_BYTES = 2 * MIB
-"""A step is announced before it handles more bytes, or more than `work.LONG_ITEMS`."""
+"""Work on more bytes, or on more than `work.LONG_ITEMS`, is checked against the memory of a step beforehand."""
 
 ENTRY_SHARE, STEP_SHARE = 32, 16
 """The memory of a node, divided by these, bounds an entry and a step. Each takes several times its size at its peak."""

@@ -160,7 +160,7 @@ class Node:
         self.limits: StepLimits = self.executor.limits
         self.note_taken = self.executor.admission.reserve.note_taken
         self.give_back_recorded = self.executor.pop_receipts.give_back_recorded
-        self.announce_long_step = self.driver.announce_long_step
+        self.note_progress = self.driver.announcer.note_progress
         self.watches = Watches(self.driver)
         self.key_changes: KeyChanges = KeyChanges(self.driver)
         self.member_requests = MemberRequests(self.cluster, self.driver)
@@ -401,7 +401,7 @@ class Node:
         entry = replica.log.above.get(version)
         if entry is None:
             with suppress(StoreDamaged):  # The node heals, and that part of the log is then compacted.
-                entry = next(iter(self.driver.read_range(version - 1, version, 1)), None)
+                entry = next(iter(self.driver.store.read_range(version - 1, version, 1)), None)
         request_ids = [] if entry is None else entry.request_ids()
         return {
             "version": version,

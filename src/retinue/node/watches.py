@@ -235,7 +235,7 @@ class Watches:
     def _read(self, after: int, upto: int) -> list[_Written]:
         """Read at least one version above `after`, which must not be below the floor."""
         try:
-            entries = self._driver.read_range(after, upto, CHUNK_BYTES)
+            entries = self._driver.store.read_range(after, upto, CHUNK_BYTES)
             if not entries:
                 self._driver.store.report_missing(after + 1)
         except StoreDamaged as error:

@@ -20,7 +20,7 @@ STEP_ITEMS = 8192
 """A step of the executor starts no further command after so much, so that it does not block the event loop."""
 
 LONG_ITEMS = 10_000
-"""More work at once is announced to the cluster as a long step."""
+"""More work at once is checked against the memory of a step beforehand."""
 
 WINDOW_ITEMS = 2048
 """No pipeline starts a write while so much is in flight (`resp/connections/scheduler.py`)."""

@@ -22,7 +22,6 @@ from retinue.node.limits import ITEM_BYTES, LONG_BYTES, StepLimits
 from retinue.node.tasks import Pause, TaskQueue
 from retinue.node.ttl import alive, alive_now
 from retinue.node.work import LONG_ITEMS
-from retinue.node.writes.commands import LONG_SEARCH_KEYS
 from retinue.resp.protocol.replies import (
     LOADING,
     WRONG_TYPE,
@@ -99,11 +98,9 @@ class View:
         return self.name_of(raw_key)
 
     def expect(self, count: int, size_bytes: int = 0) -> None:
-        """Announce work on so many keys or elements if it is long. Raises `StepTooLarge` if it needs too much."""
-        if count > LONG_ITEMS or size_bytes > LONG_BYTES:
-            if count * ITEM_BYTES + size_bytes > self.limits.step_bytes:
-                raise StepTooLarge(f"ERR {self.limits.memory_error}")
-            self._node.announce_long_step()
+        """Raises `StepTooLarge` if work on so many keys or elements needs too much memory."""
+        if (count > LONG_ITEMS or size_bytes > LONG_BYTES) and count * ITEM_BYTES + size_bytes > self.limits.step_bytes:
+            raise StepTooLarge(f"ERR {self.limits.memory_error}")
 
     def row(self, raw_key: bytes) -> Row | None:
         """The row of a key; `None` for a key without a value."""
@@ -205,8 +202,6 @@ class View:
     def count(self) -> int:
         """How many keys there are. An expired value counts until it is deleted, as in Redis."""
         rows = self._rows
-        if len(self._replica.log.versions_of) > LONG_ITEMS:
-            self._node.announce_long_step()
         return rows.count_of(self.database) + sum(
             [(self._row(key) is not None) - (key in rows) for key in self._untrusted()]
         )
@@ -275,9 +270,7 @@ class View:
                 found, following = from_place(rows.keys_of(self.database), cursor, 0, count)
                 return following % (1 << PLACE_BITS), found
             self._node.start_index()
-        if (passed := min(count * total // own, most_passed)) > LONG_SEARCH_KEYS:
-            self._node.announce_long_step()
-        following, found = rows.page(cursor, passed)
+        following, found = rows.page(cursor, min(count * total // own, most_passed))
         return following, self.database.among(found)
 
 

@@ -543,6 +543,7 @@ def _draw_limits(rng: random.Random, compacting: bool, failover_ms: float) -> Li
         bootstrap_wait_ms=200.0,
         failover_ms=failover_ms,
         long_step_ms=LONG_STEP_MS,
+        announcement_ms=LONG_STEP_MS,
         state_save_ms=rng.choice((20.0, 200.0, 5000.0)),
     )
 

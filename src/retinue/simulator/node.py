@@ -452,10 +452,6 @@ class SimulatedHost:
         """Whether all members speak this peer protocol."""
         return True
 
-    def announce_long_step(self) -> None:
-        """Make the cluster wait for this node."""
-        self._node.announce_long_step()
-
     def request_flag(self, flag: Mapping[str, str]) -> bool:
         """Begin to commit a flag."""
         node = self._node

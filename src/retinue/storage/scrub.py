@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sqlite3
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 
-from retinue.core.sizes import LARGE_BYTES
 from retinue.storage.directory import Database
 from retinue.storage.manifest import HIGHEST, LOWEST
 from retinue.storage.reading import Head, read_head
@@ -18,10 +16,9 @@ STEP_S = 0.002
 
 
 class Scrub:
-    """Reads a store through a connection of its own, which has no page cached. `announce` precedes a large row."""
+    """Reads a store through a connection of its own, which has no page cached."""
 
-    def __init__(self, store: Store, announce: Callable[[], None] = lambda: None) -> None:
-        self._announce = announce
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._version = self._slice = LOWEST  # the next ones to read
         self._weight = 0
@@ -37,29 +34,17 @@ class Scrub:
                 raise DamagedRow("its newest commits", "they are missing")
             # The pass ends at the rows of its beginning, however fast others are added.
             last, next_slice = tables.position.last, tables.next_slice
-            yield from self._repeat(db, lambda: self._read_entries(db, head, last))
+            yield from self._repeat(lambda: self._read_entries(db, head, last))
             if store.tables.hard.floor == head.hard.floor:
                 head.check_trusted_weight(self._weight)
-            yield from self._repeat(db, lambda: self._read_slices(db, next_slice))
+            yield from self._repeat(lambda: self._read_slices(db, next_slice))
 
-    def _repeat(self, db: Database, step: Callable[[], bool]) -> Iterator[int]:
+    def _repeat(self, step: Callable[[], bool]) -> Iterator[int]:
         is_done = False
         while not is_done:
             self._read_bytes, self._ends_s = 0, time.monotonic() + STEP_S
-            is_done = self._announced(db, step)
+            is_done = step()
             yield self._read_bytes
-
-    def _announced(self, db: Database, step: Callable[[], bool]) -> bool:
-        """Take a step. With a limit, SQLite refuses a large row instead of reading it."""
-        assert isinstance(db, sqlite3.Connection)
-        limit_bytes = db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, LARGE_BYTES)
-        try:
-            return step()
-        except sqlite3.DataError:
-            self._announce()
-        finally:
-            db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit_bytes)
-        return step()
 
     def _read_entries(self, db: Database, head: Head, last: int) -> bool:
         """Check the next entries, and return whether they were the last."""

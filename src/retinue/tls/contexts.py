@@ -41,6 +41,7 @@ class NodeContexts:
         self.dialing = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         # A dialer names its CA as the server name. That CA signs only nodes, so the name needs no check.
         self.link_name = f"{ca_hash(authorities[0].pem)[:32]}.{NODE_NAME}"
+        self.for_watcher = pem, password, self.ca_pem, self.link_name
         self.dialing.check_hostname = False
         with _as_file(pem) as file:
             for context in (self.for_clients, self.accepting, self.dialing):

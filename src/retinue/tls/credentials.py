@@ -87,6 +87,10 @@ class Credentials:
         """The context for a link that this node dials."""
         return self._current().dialing
 
+    def for_watcher(self) -> tuple[bytes, bytes, str, str]:
+        """What another process needs to dial: certificate and key, the key's password, `ca_pem` and `link_name`."""
+        return self._current().for_watcher
+
     @property
     def link_name(self) -> str:
         """The server name for a link that this node dials. It identifies the CA of this node."""

@@ -27,7 +27,7 @@ def test_a_leader_with_a_full_disk_ends_its_step_and_begins_no_other(host, three
         if by_core and not driver.disk_full:  # As for a busy follower.
             driver._perform_rare(Announce(leader.replica.long_steps.announce(driver.now_ms)))
         else:
-            leader.announce_long_step()
+            driver.announcer.announce()
 
     wait_until(lambda: host.run(announce()) or follower.cluster.leader_is_busy)
     host.run(limit_pages(1))

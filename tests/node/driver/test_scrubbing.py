@@ -27,7 +27,7 @@ def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_
     async def cancel_a_stalled_scrub(store):
         commits = GroupCommit(store, pytest.fail)
         commits.start()
-        scrubbing = asyncio.create_task(scrub(store, commits, lambda: None))
+        scrubbing = asyncio.create_task(scrub(store, commits))
         await asyncio.to_thread(has_stalled.wait, WAIT_S)
         scrubbing.cancel()
         for _ in range(10):

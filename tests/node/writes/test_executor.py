@@ -86,9 +86,6 @@ class Harness:
     def now_ms(self):
         return self.cluster.now
 
-    def announce_long_step(self):
-        pass
-
     def wall_ms(self):
         return int(self.cluster.now)
 

@@ -1,33 +1,53 @@
-"""Announces a node's long steps (`core/long_steps.py`), and foresees those that large entries cause."""
+"""Announces a node's long steps (`core/long_steps.py`). A node is busy only while it is seen to work.
+
+| what keeps the node silent | who sees the work |
+|---|---|
+| The event loop is late. | the watcher (`links/watcher_program.py`), and afterwards the loop itself |
+| The core waits for the store. | the loop, at each tick (`GroupCommit.is_at_work`) |
+| A large frame is arriving. | its link |
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import math
+import time
+from collections.abc import Callable
 
 from retinue import clock
-from retinue.core.entries import Entry
-from retinue.core.events import Event, Received
-from retinue.core.messages import Ack, Append, Fetched, Heartbeat, LongStep, Promise, Seal, Snapshot
 from retinue.core.replica import Replica
-from retinue.core.sizes import LARGE_BYTES, is_large
 from retinue.links.peers import Peers
+from retinue.links.watcher import Watcher
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.ticker import Ticker
+
+LATE_S = 0.15
+"""A shorter delay is no long step."""
+
+WORK_S = 0.1
+"""A loop that was late, but has used less CPU time than this, was frozen or starved."""
 
 
 class Announcer:
     """The long steps of one driver."""
 
     def __init__(self, replica: Replica, peers: Peers, ticker: Ticker, commits: GroupCommit) -> None:
-        self.large_version = max((each.version for each in replica.log.above.values() if is_large(each)), default=0)
-        """The last version of a large entry that may not be applied yet; 0 if there is none."""
+        self.late_ms = math.inf
+        """From this time on the loop is late, and must call `notice_delay` before it looks at a deadline."""
         self.on_long_step: Callable[[], None] = lambda: None
         self._replica, self._peers, self._ticker, self._commits = replica, peers, ticker, commits
-        self._has_announced = False
-        self._compacted_version = 0
-        """The trusted version when compaction last met a large value; 0 once the store has no trace of it."""
-        replica.before_long_step, peers.before_long_step = self._before_compaction, self.announce
-        peers.on_entries = self.before_entries
+        self._watcher: Watcher | None = None
+        self._due_s, self._cpu_s = math.inf, 0.0
+        peers.on_large_frame, peers.long_step_ms = self.announce, math.ceil(replica.limits.long_step_ms)
+
+    def use_watcher(self) -> None:
+        """Let a watcher observe this process, which must run no other node."""
+        self._watcher = Watcher(self._peers, self._replica.long_steps.longest_hold_ms / 1000)
+
+    def stop(self) -> None:
+        """End the watcher."""
+        watcher, self._watcher, self.late_ms = self._watcher, None, math.inf
+        if watcher is not None:
+            watcher.stop()
 
     @property
     def is_disk_stuck(self) -> bool:
@@ -35,60 +55,43 @@ class Announcer:
         return self._commits.is_stuck(self._replica.limits.long_step_ms)
 
     def announce(self) -> None:
-        """Announce a long step, or extend the one in progress."""
+        """Announce a long step, or extend the one in progress. It began when the loop was due, if that is past."""
         if self.is_disk_stuck:
             return
         if self._ticker.is_idle:
             self._ticker.wake()
-        self.send(self._replica.long_steps.announce(clock.node_s() * 1000))
+        now_s = clock.node_s()
+        self._peers.announce(self._replica.long_steps.announce(now_s * 1000, max(0, now_s - self._due_s) * 1000))
         self.on_long_step()
 
-    def send(self, step: LongStep) -> None:
-        """Send the announcement of a step, or its end, to all peers."""
-        self._has_announced |= step.duration_ms > 0
-        self._peers.announce(step)
+    def notice_delay(self) -> None:
+        """Announce a step if the loop is late because it has worked."""
+        if (now_s := clock.node_s()) * 1000 >= self.late_ms and time.thread_time() >= self._cpu_s + WORK_S:
+            self.announce()
+            self._expect(now_s)
+
+    def note_progress(self) -> None:
+        """Note that work in the loop has got further. Only the loop can write to the clients that wait for it."""
+        self.notice_delay()
+        self.on_long_step()
 
     def tick(self) -> None:
-        """Report a step in progress to `on_long_step`, or end it if the disk is stuck."""
-        if not self._replica.long_steps.is_active:
-            return
-        if not self.is_disk_stuck:
-            self.on_long_step()
-        elif self._has_announced:
-            self._has_announced = False
-            self.send(self._replica.long_steps.end())
-
-    def _before_compaction(self) -> None:
-        self._compacted_version = self._replica.log.trusted
-        self.announce()
-
-    def before_reclaiming(self, *, has_work: bool) -> None:
-        """Announce a step if the store may be about to free or move a large value."""
-        if self._compacted_version and not self._commits.busy:
-            if has_work:
-                self.announce()
-            elif self._replica.log.covered > self._compacted_version:
-                self._compacted_version = 0
-
-    def before_entries(self, entries: Iterable[Entry]) -> None:
-        """Announce a step if one of these entries, which are about to be sent or saved, is large."""
-        for entry in filter(is_large, entries):
-            self.large_version = max(self.large_version, entry.version)
+        """Announce the work since the last tick, if it was long. Call this first in each tick."""
+        self.notice_delay()
+        self._expect(self._ticker.due_s)
+        if self._commits.is_at_work(LATE_S):
             self.announce()
+        if (long_steps := self._replica.long_steps).is_active:
+            if not self.is_disk_stuck:
+                self.on_long_step()
+            elif long_steps.has_own_step:
+                self._peers.announce(long_steps.end())
 
-    def before_event(self, event: Event) -> None:
-        """Announce a step if this event may apply a large entry, or have a take-over send or save it."""
-        trusted = self._replica.log.trusted
-        if trusted >= self.large_version:
-            self.large_version = 0
-        elif isinstance(event, Received):
-            match event.message:
-                case Append(commit=version) | Heartbeat(commit=version) | Ack(contiguous=version) if version > trusted:
-                    self.announce()
-                case Seal() | Promise() | Fetched() | Snapshot():
-                    self.announce()
+    def inform_watcher(self) -> None:
+        """Tell the watcher the node's role and links. Each tick does that too."""
+        if self._watcher is not None and self._due_s < math.inf:
+            self._watcher.expect(self._due_s, None if self.is_disk_stuck else self._replica.long_steps.announcement(0))
 
-    def before_range(self, after: int, upto: int) -> None:
-        """Announce a step if the store may have to read many bytes for one of these versions."""
-        if self._replica.compaction.largest_bytes(after, upto) >= LARGE_BYTES:
-            self.announce()
+    def _expect(self, due_s: float) -> None:
+        self._due_s, self._cpu_s, self.late_ms = due_s, time.thread_time(), (due_s + LATE_S) * 1000
+        self.inform_watcher()

@@ -1,7 +1,7 @@
 """Group commit: one transaction at a time, whose effects are performed only once it is durable.
 
 Fast commits run in the event loop, because dispatching one to a thread takes longer than its fsync. If recent commits
-were slow, they run in a thread and the loop continues; so does installing a snapshot, which is large. A transaction
+were slow, they run in a thread and the loop continues; so does a large one, such as a snapshot. A transaction
 that hits a full disk is retried until there is space: the core has already stepped, so nothing can be dropped or
 reordered. One that meets damage is *stalled* until a fresh store has its saves (`rewriting.py`).
 
@@ -12,16 +12,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 from retinue import clock
-from retinue.core.events import Install, Save
+from retinue.core.events import Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
+from retinue.links.watcher_program import WorkMeter
 from retinue.storage.memory import AnyStore
+from retinue.storage.space import STEP_BYTES
 
 log = logging.getLogger("retinue.node.driver")
 
@@ -36,6 +40,9 @@ REST_AFTER_S, REST_S = 0.003, 0.001
 
 BLOCKING_S = 0.01
 """The event loop blocks this long for work that holds up commits, which ends sooner if it has the GIL to itself."""
+
+SLOWEST_BYTES_PER_S = 1 << 20
+"""A disk that commits more slowly counts as hung. A commit of this size runs in the thread, so ticks go on."""
 
 DISK_RETRY_S = 0.2
 RECLAIM_PAUSE_S = 0.025
@@ -66,6 +73,8 @@ class GroupCommit:
         self._in_flight: asyncio.Future[None] | None = None
         self._executor = ThreadPoolExecutor(1, "commit")
         self._average_ms = self._begun_s = 0.0
+        self._work: Future[Any] | None = None  # what the thread does for the store
+        self._work_bytes, self._meter = 0.0, WorkMeter()
         self._stopped = False
         self._is_reclaiming = False
 
@@ -78,6 +87,23 @@ class GroupCommit:
         """Whether the transaction in flight waits for space or a fresh store, or has taken longer than this."""
         is_late = self._in_thread is not None and (clock.node_s() - self._begun_s) * 1000 > limit_ms
         return self.disk_full or self.is_stalled or is_late
+
+    def is_at_work(self, longer_than_s: float) -> bool:
+        """Whether the thread has held up the core for so long, and is not hung.
+
+        It shows that by using CPU time between two calls. A wait for the disk uses none, and is judged by its bytes.
+        """
+        if self._work is None or self._work.done():
+            return False
+        uses_cpu = self._meter.shows_work(time.process_time() - time.thread_time())
+        taken_s = clock.node_s() - self._begun_s
+        is_in_time = taken_s < self._work_bytes / SLOWEST_BYTES_PER_S
+        return taken_s > longer_than_s and (is_in_time or uses_cpu)
+
+    def _submit(self, work: Callable[[], _T], size_bytes: float) -> Future[_T]:
+        self._begun_s, self._work_bytes, self._meter = clock.node_s(), size_bytes, WorkMeter()
+        self._work = self._executor.submit(work)
+        return self._work
 
     def start(self) -> None:
         """Bind to the running event loop. Call this before `commit`."""
@@ -112,7 +138,7 @@ class GroupCommit:
     async def run_between(self, work: Callable[[], _T]) -> _T:
         """Run `work` in the thread, between two transactions. A cancellation waits for it, as it uses the store."""
         async with self.paused():
-            working = self._executor.submit(work)
+            working = self._submit(work, 0)
             if not wait([working], BLOCKING_S).done:
                 self._share_gil(working, time.thread_time())
                 ended = asyncio.wrap_future(working)
@@ -132,11 +158,17 @@ class GroupCommit:
 
     def commit(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
         """Make `saves` durable in one transaction, then call `then`: synchronously, or when the thread is done."""
-        needs_thread = self.is_slow
+        size_bytes = 0.0
         for save in saves:
-            needs_thread = needs_thread or type(save) is Install
-        if needs_thread:
-            self._commit_in_thread(saves, then)
+            if type(save) is SaveEntries:
+                for entry in save.entries:
+                    size_bytes += len(entry.value)
+            elif type(save) is SaveSlice:
+                size_bytes += save.slice.size_bytes
+            elif type(save) is Install:
+                size_bytes = math.inf
+        if size_bytes >= SLOWEST_BYTES_PER_S or self.is_slow:
+            self._commit_in_thread(saves, then, size_bytes)
         elif (error := self._save(saves)) is None and not self.disk_full:
             then()
         else:
@@ -157,12 +189,11 @@ class GroupCommit:
         if self._stopped or self.busy or self.pauses:
             self._is_reclaiming = False
         else:
-            self._commit_in_thread((), stepped)
+            self._commit_in_thread((), stepped, STEP_BYTES)
 
-    def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None]) -> None:
+    def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None], size_bytes: float) -> None:
         self._in_flight, self.busy = self._loop.create_future(), True
-        self._begun_s = clock.node_s()
-        work = self._executor.submit(self._save, saves)
+        work = self._submit(partial(self._save, saves), size_bytes)
         ended = self._in_thread = asyncio.wrap_future(work, loop=self._loop)
         ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
         self._share_gil(work, time.thread_time())

@@ -30,7 +30,6 @@ from typing import cast
 import msgspec
 
 from retinue import clock
-from retinue.core.entries import Entry
 from retinue.core.events import (
     SAVES,
     Announce,
@@ -59,7 +58,7 @@ from retinue.core.events import (
 )
 from retinue.core.messages import Ack, Append, Heartbeat
 from retinue.core.replica import Limits, Replica
-from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
+from retinue.core.sizes import LARGE_BYTES
 from retinue.errors import DiskFull, RetinueError, SettingsError, StorageError, StoreDamaged
 from retinue.links.delays import DrawnDelays
 from retinue.links.frames import split_append
@@ -77,6 +76,7 @@ from retinue.node.driver.healing import Healing
 from retinue.node.driver.leaders import Leaders
 from retinue.node.driver.loading import load_snapshot
 from retinue.node.driver.observer import WriteObserver
+from retinue.node.driver.older_leaders import OlderLeaders
 from retinue.node.driver.ticker import Ticker
 from retinue.node.limits import StepLimits
 from retinue.node.requests import CoreRead, CoreRequest, Requests, new_future, resolve
@@ -101,7 +101,7 @@ READ_GAP_S = 0.001
 RANGE_LIMIT_BYTES = 4 << 20
 
 LONG_STEP_FACTOR, MIN_LONG_STEP_MS = 1.5, 10_000.0
-"""An announcement holds for this multiple of `step_limit_ms`, but long enough for the largest entry."""
+"""A long step may delay a response by this multiple of `step_limit_ms`, but long enough for the largest entry."""
 
 
 class Driver:
@@ -145,6 +145,8 @@ class Driver:
         self._scheduled = self._has_blocked_reads = False
         self._commits = GroupCommit(store, self.fail, self.schedule)
         self.announcer = Announcer(self.replica, self.peers, self.ticker, self._commits)
+        self._older_leaders = OlderLeaders(self.replica, self.announcer.announce)
+        self.peers.on_older_entries = self._older_leaders.on_entries
         self.healing: Healing = Healing(self, self._commits)
         self._disk_checked_s = 0.0
         self._stopped = False
@@ -201,6 +203,7 @@ class Driver:
         await self.healing.stop()
         self._stopped = True
         self.ticker.stop()
+        self.announcer.stop()
         self.tasks.stop()
         await self.exclusion.stop()
         await self.bootstrap.stop()
@@ -295,6 +298,7 @@ class Driver:
     @property
     def due_ms(self) -> float:
         """The time up to which deadlines have passed. It is behind `now_ms` during a long step."""
+        self.announcer.notice_delay()
         return self.now_ms if self.announcer.is_disk_stuck else self.replica.long_steps.due_ms(self.now_ms)
 
     async def synced(self) -> None:
@@ -347,10 +351,14 @@ class Driver:
         """Step the core. New entries are sent at once, and the remaining effects are added to the two lists."""
         unstepped = iter(events)
         for event in unstepped:
-            if self.announcer.large_version:
-                self.announcer.before_event(event)
+            if self._older_leaders.large_version:
+                self._older_leaders.on_event(event)
             # Each event gets its own timestamp, so that earlier events do not count towards a write's latency.
             now_ms = clock.node_s() * 1000.0
+            if now_ms >= self.announcer.late_ms:
+                self.announcer.notice_delay()
+            if self.replica.takeover is not None:  # Its role and its links are newer than the last tick.
+                self.announcer.inform_watcher()
             effects = self.replica.step(event, now_ms)
             if self.replica.leadership is not self.executor.leadership:
                 self.executor.follow_leadership()
@@ -437,10 +445,6 @@ class Driver:
         """Whether all members speak this peer protocol, also those that are down; `None` if that is unknown."""
         return self.features.is_open(protocol)
 
-    def announce_long_step(self) -> None:
-        """Make the cluster wait for this node, which is about to be busy."""
-        self.announcer.announce()
-
     def request_flag(self, flag: Mapping[str, str]) -> bool:
         """Begin to commit a flag. False if a member rules it out."""
         return self.features.request_flag(flag)
@@ -479,7 +483,7 @@ class Driver:
         elif isinstance(effect, SendSnapshot):
             self.peers.send_snapshot(effect.to, effect.head, effect.state)
         elif isinstance(effect, Announce):
-            self.announcer.send(effect.message)
+            self.peers.announce(effect.message)
         elif isinstance(effect, OpenLinks):
             self.directory.sync()
             self.peers.open_links()
@@ -492,8 +496,6 @@ class Driver:
         size_bytes = 0
         for entry in effect.message.entries:
             size_bytes += len(entry.value)
-        if size_bytes >= SMALL_BYTES:
-            self.announcer.before_entries(effect.message.entries)
         for message in split_append(effect.message) if size_bytes >= LARGE_BYTES else (effect.message,):
             drawn = self.peers.replicate(effect.to, message, assigned_ms / 1000)
             if drawn is not None:
@@ -513,18 +515,11 @@ class Driver:
             del self.drawn[version]
         self._decided = leadership.pending.decided()
 
-    def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
-        """Like `Store.read_range`. A large entry is announced, since the caller goes on to decode or send it."""
-        self.announcer.before_range(after, upto)
-        entries = self.store.read_range(after, upto, max_bytes)
-        self.announcer.before_entries(entries)
-        return entries
-
     def _send_range(self, effect: SendRange) -> None:
         if self.peers.is_backed_up(effect.to, is_response=effect.fetched):
             return  # Most likely these very entries wait there. If not, the range counts as lost and is repeated.
         try:
-            entries = self.read_range(effect.after, effect.upto, RANGE_LIMIT_BYTES)
+            entries = self.store.read_range(effect.after, effect.upto, RANGE_LIMIT_BYTES)
         except StorageError as error:
             self.fail(error)
             return
@@ -542,13 +537,13 @@ class Driver:
         return bool(has_writes or self._commits.busy or self.is_loading or self.drawn)
 
     def _on_tick(self) -> None:
+        self.announcer.tick()
         self.directory.sync()
         self.leaders.poll()
         self.conflicts.poll()
         self.exclusion.poll()
         self.bootstrap.poll()
         self.healing.poll()
-        self.announcer.tick()
         now_s = clock.node_s()
         if now_s >= self._disk_checked_s + DISK_CHECK_S:
             self._disk_checked_s = now_s
@@ -567,7 +562,6 @@ class Driver:
         if self.replica.log.garbage.unused and (self._freeing is None or self._freeing.done()):
             self._freeing = self.tasks.run(self.replica.log.garbage.free())
         self.replica.compaction.store_is_behind = self.store.is_behind
-        self.announcer.before_reclaiming(has_work=self.store.can_reclaim)
         self._commits.reclaim(partial(self._committed, []))
         if self._commits.busy or self._commits.pauses or self.is_loading:
             self.waiting.expire(self.due_ms - TIMEOUT_GRACE_S * 1000)

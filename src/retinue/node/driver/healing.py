@@ -123,7 +123,7 @@ class Healing:
     async def _scrub(self, store: Store) -> None:
         while not store.damage:
             await asyncio.sleep(self._driver.settings.scrub_interval_s)
-            if await scrub(store, self._commits, self._driver.announce_long_step):
+            if await scrub(store, self._commits):
                 self.scrubs += 1
         self.poll()
 

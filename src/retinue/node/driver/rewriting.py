@@ -16,7 +16,6 @@ import msgspec
 
 from retinue.core.entries import Slice, cut_slices
 from retinue.core.events import Save, SaveEntries, SaveSlice
-from retinue.core.sizes import announcing, is_large
 from retinue.core.table import TableReplaced
 from retinue.errors import DiskFull
 from retinue.node.driver.commits import GroupCommit
@@ -66,8 +65,7 @@ class Rewrite:
             self._compaction.is_paused = False
 
     def _save_state(self, fresh: Store) -> Generator[None, None, None]:
-        rows = announcing(self._rows.drain(), self._driver.announce_long_step)
-        for part in cut_slices(rows, self._requests, self._driver.replica.limits.slice_bytes):
+        for part in cut_slices(self._rows.drain(), self._requests, self._driver.replica.limits.slice_bytes):
             fresh.commit([SaveSlice(self._base, part, is_last=False)])
             yield
         fresh.commit([SaveSlice(self._base, Slice(), is_last=True)])
@@ -76,8 +74,6 @@ class Rewrite:
         while self.backlog:
             saves = [self.backlog.popleft() for _ in range(min(len(self.backlog), _SAVES_PER_STEP))]
             if entries := [save for save in saves if isinstance(save, SaveEntries)]:
-                if any(is_large(entry) for save in entries for entry in save.entries):
-                    self._driver.announce_long_step()
                 fresh.commit(entries)
             if self.backlog:
                 yield

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 
 from retinue.errors import StorageError
@@ -20,15 +20,10 @@ BYTES_PER_S = 4 << 20
 """The pause after each step keeps the scrub within these two."""
 
 
-async def scrub(store: Store, commits: GroupCommit, announce: Callable[[], None]) -> bool:
+async def scrub(store: Store, commits: GroupCommit) -> bool:
     """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
-    loop = asyncio.get_running_loop()
-
-    def announce_in_loop() -> None:
-        loop.call_soon_threadsafe(announce)
-
     try:
-        with closing(Scrub(store, announce_in_loop).steps()) as steps:
+        with closing(Scrub(store).steps()) as steps:
             while True:
                 pause_s = await commits.run_between(lambda: _take_step(steps))
                 if pause_s is None:

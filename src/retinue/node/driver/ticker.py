@@ -30,6 +30,8 @@ class Ticker:
         """While this is set, the driver must call `wake` for anything but heartbeats and their responses."""
         self.quiet_ticks = 0
         """The driver resets this with each save."""
+        self.due_s = 0.0
+        """When the next tick is due."""
         self._replica = replica
         self._peers = peers
         self._on_tick = on_tick
@@ -67,4 +69,5 @@ class Ticker:
     def _set_timer(self, delay_s: float) -> None:
         if self._handle is not None:
             self._handle.cancel()
+        self.due_s = clock.node_s() + delay_s
         self._handle = self._loop.call_later(delay_s, self.tick)

@@ -10,7 +10,7 @@ from retinue.core.entries import ROW_BYTES, RichValue
 from retinue.core.events import Reason, Result
 from retinue.core.leader import Leadership
 from retinue.core.names import MARK_START
-from retinue.node.limits import JSON_BYTES_PER_BYTE, LONG_BYTES, StepLimits
+from retinue.node.limits import JSON_BYTES_PER_BYTE, StepLimits
 from retinue.node.refusals import missing_flag
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, content_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Lane, SoloWrite, Writes
@@ -85,9 +85,7 @@ class Admission:
         return command
 
     def _check_limits(self, lane: Lane, command: Command, writes: Writes, size_bytes: int) -> Reason | None:
-        """Announce the writes of a command if they are large. Returns the limit that refuses them, if any."""
-        if size_bytes > LONG_BYTES:
-            self._host.announce_long_step()
+        """The limit that refuses the writes of a command, if any."""
         if lane.is_internal:
             return None
         limit_bytes = self.limits.entry_bytes
@@ -100,7 +98,7 @@ class Admission:
             return None
         for _, content in writes:
             if isinstance(content, PatchContent):
-                content.patch.base.open()  # Undo a large patch now, while the step is announced.
+                content.patch.base.open()  # Undo a large patch now, so that no later command pays for it.
         return Reason.TOO_LARGE if is_too_large else self._refuse_at_data_limit()
 
     def _refuse_at_data_limit(self) -> Reason:

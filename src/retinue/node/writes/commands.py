@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, chain
 from typing import Protocol
@@ -16,8 +16,7 @@ from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.core.log import Log
 from retinue.core.names import INTERNAL_PREFIX, Database
 from retinue.core.table import Table
-from retinue.node.limits import ITEM_BYTES, LONG_BYTES
-from retinue.node.work import LONG_ITEMS
+from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.batch import Batch, Finish, State
 
 LARGE_BYTES = 16 << 10
@@ -25,9 +24,6 @@ LARGE_BYTES = 16 << 10
 
 LISTED_KEYS, LISTED_BYTES = 10_000, 1 << 20
 """A flush of up to so many keys, with names of this total length, reaches watchers as a delete of each."""
-
-LONG_SEARCH_KEYS = 200_000
-"""Passing over so many keys to find those of one database is a long step."""
 
 FLUSH_PART_BYTES = 512 << 10
 
@@ -192,7 +188,7 @@ class Flush(SoloWrite):
         self.circuit: LaneOwner | None = None
         self._limit_bytes = limit_bytes
 
-    def prepare(self, log: Log, unproposed: Sequence[Iterable[str]], announce_long_step: Callable[[], None]) -> None:
+    def prepare(self, log: Log, unproposed: Sequence[Iterable[str]]) -> None:
         """Make the entry, from all keys that may exist before it."""
         if self.rest is not None:
             self._delete_part(self.rest)
@@ -208,11 +204,7 @@ class Flush(SoloWrite):
         elif count * ITEM_BYTES > self._limit_bytes:
             self._delete_part(chain(own_pending, chain.from_iterable(map(database.among, rows.key_pages()))))
         else:
-            if count > LONG_ITEMS or (count and not rows.is_sorted and len(rows) > LONG_SEARCH_KEYS):
-                announce_long_step()
             names = [*rows.keys_of(database), *own_pending]
-            if sum(map(len, names)) > LONG_BYTES:
-                announce_long_step()
             if all(size_bytes <= self._limit_bytes for size_bytes in accumulate(map(_delete_bytes, names))):
                 self._delete(dict.fromkeys(names))
             else:

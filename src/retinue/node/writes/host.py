@@ -45,9 +45,6 @@ class Host(Protocol):
         It is called again in each step while a command waits, which repeats a request that has failed.
         """
 
-    def announce_long_step(self) -> None:
-        """Make the cluster wait for this node, which is about to be busy."""
-
     def wall_ms(self) -> int:
         """The clock of TTLs."""
 

@@ -10,8 +10,7 @@ from retinue.core.leader import Leadership
 from retinue.core.names import HORIZONS_NAME, MARK_START, TAKEN_JOBS_NAME
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
 from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
-from retinue.node.limits import LONG_BYTES
-from retinue.node.work import LONG_ITEMS, STEP_ITEMS
+from retinue.node.work import STEP_ITEMS
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State, content_bytes
 from retinue.node.writes.commands import Command, FailedCommand, Flush, Lane, SoloWrite, Writes
@@ -144,8 +143,7 @@ class StepRunner:
             return FailedCommand(command, Reason.NOT_LEADER)
         if lane.waiter_keys and conflicts.must_wait(lane.waiter_keys, True, state, leadership):
             return None
-        if (known_keys := len(command.keys)) > LONG_ITEMS:
-            self._host.announce_long_step()
+        known_keys = len(command.keys)
         try:
             writes = command.run(state)
         except Exception:  # This is a step of the driver: an exception would stop the node.
@@ -174,9 +172,7 @@ class StepRunner:
     def _append_internal(self, writes: Writes, state: State) -> None:
         """Add internal strings to the batch. They need no admission, and nobody waits for them or watches them."""
         for key, content in writes:
-            if (size_bytes := ROW_BYTES + len(key) + content_bytes(content)) > LONG_BYTES:
-                self._host.announce_long_step()
-            state.batch.write(key, content, size_bytes)
+            state.batch.write(key, content, ROW_BYTES + len(key) + content_bytes(content))
             state.has_written, self._conflicts.owners[key] = True, state.batch
 
     def _append(self, writes: Writes, state: State) -> None:
@@ -263,7 +259,7 @@ class StepRunner:
         elif is_too_early or self._messages.lacks_versions or not self._pop_receipts.drop_before(flush):
             queue.hold(lane)
         else:
-            flush.prepare(log, [batch.written_keys() for batch in queue.batches()], self._host.announce_long_step)
+            flush.prepare(log, [batch.written_keys() for batch in queue.batches()])
             self._append_solo(lane, flush)
             self._items_left = 0  # The next step finds the flush in the log.
             self._flush_version = log.last + len(queue.closed)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from retinue.node.limits import LONG_BYTES
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.table import ALL_KEYS, PUBLIC, READ, command
 from retinue.resp.execution.transactions import TransactionState
@@ -28,8 +27,6 @@ def execute(client: ClientState, arguments: list[bytes]) -> TransactionState:
     if client.transaction.failed:
         client.discard()
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    if client.transaction.buffered_bytes > LONG_BYTES:
-        client.node.announce_long_step()
     transaction, client.transaction = client.transaction, TransactionState(client.node)
     return transaction
 

@@ -12,7 +12,7 @@ _PUSHES = frozenset((b"lpush", b"rpush", b"lpushx", b"rpushx", b"zadd", b"sadd",
 
 
 def check_request(client: ClientState, arguments: list[bytes]) -> None:
-    """Announce a long request. Raises `CommandError` if it exceeds a limit."""
+    """Raises `CommandError` if a request exceeds a limit."""
     limits = client.limits
     if isinstance(arguments, Oversized) and arguments.is_too_long:
         raise CommandError(

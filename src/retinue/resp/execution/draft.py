@@ -20,7 +20,6 @@ from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import TAKEN_JOBS_NAME
 from retinue.node.limits import ITEM_BYTES, WORKER_KEYS
 from retinue.node.ttl import alive
-from retinue.node.work import LONG_ITEMS
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.messages import Message
@@ -94,7 +93,7 @@ class Draft(View):
     def clock(self) -> StepClock:
         """The clock of the work. Only scripts and long work need one."""
         if self._clock is None:
-            self._clock = StepClock(self.limits, self._node.announce_long_step, self.begun_s)
+            self._clock = StepClock(self.limits, self._node.note_progress, self.begun_s)
         return self._clock
 
     def now_ns(self) -> int:
@@ -113,7 +112,7 @@ class Draft(View):
             self.messages.clear()
             for stored in self._changed.values():
                 if stored is not None and stored.patch is not None:
-                    stored.patch.base.open()  # Undo a large patch now, while the step is announced.
+                    stored.patch.base.open()  # Undo a large patch now, so that no later command pays for it.
             self.checked_s = clock.node_s()
             return error(str(failed)), ()
         finally:
@@ -121,7 +120,7 @@ class Draft(View):
         return reply, [(key, content_for(stored)) for key, stored in self._changed.items()]
 
     def check(self) -> None:
-        """Announce the work if it is long. Raises `CommandError` beyond a limit."""
+        """Raises `CommandError` if the work is beyond a limit."""
         self.checked_s = clock.node_s()
         if self.checked_s > self.begun_s + LONG_S:
             if self.clock.is_over():
@@ -163,8 +162,6 @@ class Draft(View):
         """Every key with `prefix` that may exist, perhaps twice. Until the index is built, this passes over all."""
         if not self._rows.is_sorted:
             self._node.start_index()
-            if len(self._rows) > LONG_ITEMS:
-                self.clock.announce()
         keys = chain(self._rows.keys_of(self.database, prefix), self._untrusted())
         return (key for key in keys if self.key_of(key).startswith(prefix))
 

@@ -1,4 +1,4 @@
-"""The clock of a command, transaction or script: a long one is announced, and an endless one is stopped."""
+"""The clock of a command, transaction or script, which stops an endless one."""
 
 from __future__ import annotations
 
@@ -8,42 +8,39 @@ from retinue import clock
 from retinue.node.limits import StepLimits
 
 LONG_S = 0.05
-"""A step is announced after this time. Its CPU time counts from then on, so a short step reads only a cheap clock."""
+"""The CPU time of a step counts from this time on, so a short step reads only a cheap clock."""
 
-ANNOUNCE_EVERY_S, CHECK_EVERY_S = 0.6, 0.001
+CHECK_EVERY_S = 0.001
 
 READER_LIMIT_S = 0.6
 """The CPU time for the scripts of a `read` token, which must not stall the writers."""
 
 
 class StepClock:
-    """Runs from `begun_s`, or from its creation. `announce` makes the cluster wait for this node."""
+    """Runs from `begun_s`, or from its creation. `on_progress` is called at the checks of a long step."""
 
     __slots__ = (
-        "_announce_at_s",
         "_check_at_s",
         "_cpu_begun_s",
         "_limits",
-        "announce",
+        "_on_progress",
         "has_script",
         "is_for_reader",
     )
 
-    def __init__(self, limits: StepLimits, announce: Callable[[], None], begun_s: float = 0.0) -> None:
-        self.announce = announce
+    def __init__(self, limits: StepLimits, on_progress: Callable[[], None], begun_s: float = 0.0) -> None:
+        self._on_progress = on_progress
         self.has_script = self.is_for_reader = False
         self._limits = limits
-        self._announce_at_s = self._check_at_s = (begun_s or clock.node_s()) + LONG_S
+        self._check_at_s = (begun_s or clock.node_s()) + LONG_S
         self._cpu_begun_s = 0.0
 
     def is_over(self) -> bool:
-        """Whether the step has used up its CPU time. Announces the step if it is long."""
+        """Whether the step has used up its CPU time."""
         if (now_s := clock.node_s()) <= self._check_at_s:
             return False
-        if now_s > self._announce_at_s:
-            self._announce_at_s = now_s + ANNOUNCE_EVERY_S
-            self._cpu_begun_s = self._cpu_begun_s or clock.cpu_s()
-            self.announce()
+        self._cpu_begun_s = self._cpu_begun_s or clock.cpu_s()
+        self._on_progress()
         if clock.cpu_s() - self._cpu_begun_s > self._limit_s:
             return True
         self._check_at_s = now_s + CHECK_EVERY_S
@@ -59,7 +56,7 @@ class StepClock:
 
     @property
     def is_long(self) -> bool:
-        """Whether `is_over` has announced the step."""
+        """Whether `is_over` has found that the step takes longer than `LONG_S`."""
         return self._cpu_begun_s > 0
 
     @property

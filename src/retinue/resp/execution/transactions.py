@@ -10,7 +10,6 @@ import msgspec
 
 from retinue.core.events import Outcome, Result
 from retinue.core.names import Database
-from retinue.node.limits import LONG_BYTES
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.resp.execution.atomic import AtomicCommand
 from retinue.resp.execution.draft import Atomic, Draft
@@ -156,8 +155,6 @@ class TransactionState:
 
     def run(self, draft: Draft) -> bytes:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
-        if self.buffered_bytes > LONG_BYTES:
-            draft.clock.announce()
         self._selected, self._errors = None, []
         is_renamed = self._mark not in ("", draft.database.mark)
         if is_renamed or (self._watched.versions and self._watched.is_broken(self._node.cluster.epoch, draft.find)):

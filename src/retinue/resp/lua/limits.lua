@@ -11,8 +11,8 @@ local host_is_over, now_s, arm = S.host_is_over, S.host_now_s, S.host_arm
 local GROWTH = log(4) / 5
 local TRUSTED_STEP = 500
 local POLL_KIB, POLL_S = 8192, 0.001 -- a poll is due if this much may have been read, and this time has passed
-local LONG_KIB = S.LONG_BYTES / 1024 -- with a string this long, a poll announces the step
-local SLOW_KIB, ANNOUNCED_SLOW_KIB = 8192, 65536 -- with one this long, every instruction is followed by a check
+local LONG_KIB = S.LONG_BYTES / 1024 -- with a string this long, a poll is due at once
+local SLOW_KIB, LONG_SLOW_KIB = 8192, 65536 -- with one this long, every instruction is followed by a check
 local SLACK_KIB = 512 -- garbage that is not worth a GC cycle
 local GC_SHARE = 0.1 -- of the time, for GC cycles that the memory cap does not need
 
@@ -32,7 +32,7 @@ end
 
 local function set_longest(kib)
   local slow_kib = SLOW_KIB
-  if kib >= LONG_KIB then slow_kib, read_kib, poll_at_s = ANNOUNCED_SLOW_KIB, POLL_KIB, 0 end
+  if kib >= LONG_KIB then slow_kib, read_kib, poll_at_s = LONG_SLOW_KIB, POLL_KIB, 0 end
   slow_kib = min(slow_kib, S.memory_limit / 1024 / 16) -- it also bounds the garbage between two checks
   longest, step = kib, max(1, floor(log(slow_kib / kib) / GROWTH))
 end
@@ -72,7 +72,7 @@ local function poll()
   local time_s = now_s()
   if time_s < poll_at_s then return end
   poll_at_s = time_s + POLL_S
-  if host_is_over(longest >= LONG_KIB) then abort("time") end
+  if host_is_over() then abort("time") end
   if heap > live + SLACK_KIB and time_s > collect_at_s then collect_at = 0 end
 end
 

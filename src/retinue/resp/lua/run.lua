@@ -9,7 +9,7 @@ function S.dump(source)
   if sub(source, 1, 1) == "\27" then return nil, "user_script:1: unexpected symbol near 'char(27)'" end
   local at, late = 1, false
   local compiled, problem = load(function()
-    late = late or S.host_is_over(false)
+    late = late or S.host_is_over()
     at = at + CHUNK
     return not late and sub(source, at - CHUNK, at - 1) or nil
   end, "@user_script")

@@ -96,7 +96,6 @@ class Sandbox:
         self._limits = limits
         self._memory_limit = 0
         self._log_lines_left = 0
-        self._has_announced = False
         self._call: Call | None = None
         self._failure: BaseException | None = None
         shared = self._lua.table_from(
@@ -165,7 +164,7 @@ class Sandbox:
             heap_bytes = min(heap_bytes, self._reader_heap_bytes)
         try:
             self._compile(sha, source)
-            self._call, self._log_lines_left, self._has_announced = call, _LOG_LINES_PER_RUN, False
+            self._call, self._log_lines_left = call, _LOG_LINES_PER_RUN
             self._memory_limit = self._lua.get_memory_used() + heap_bytes
             self._pass_inputs(keys, args)
             reply: bytes | None
@@ -244,10 +243,7 @@ class Sandbox:
     def _arm(self) -> None:
         self._lua.set_max_memory(self._memory_limit)
 
-    def _is_over(self, has_long_string: bool) -> bool:
-        if has_long_string and not self._has_announced:  # A few instructions on it can be a long step.
-            self._has_announced = True
-            self._clock.announce()
+    def _is_over(self) -> bool:
         return self._clock.is_over()
 
     def _guarded(self, function: Callable[..., bytes]) -> Callable[..., bytes | None]:
