@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
     from retinue.client.locks import AsyncLock, Lock
+    from retinue.client.redis_urls import database_url
     from retinue.client.results import KeyValue, Listing, WriteReceipt
     from retinue.client.sentinels import redis_access
     from retinue.client.watching import KeyChange
@@ -38,6 +39,7 @@ __all__ = [
     "Lock",
     "WriteReceipt",
     "__version__",
+    "database_url",
     "redis_access",
 ]
 
@@ -52,6 +54,7 @@ _MODULES = {
     "LocalNode": "embedded.node",
     "Lock": "client.locks",
     "WriteReceipt": "client.results",
+    "database_url": "client.redis_urls",
     "redis_access": "client.sentinels",
 }
 

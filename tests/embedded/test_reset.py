@@ -6,7 +6,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from retinue import LocalCluster
+from retinue import LocalCluster, database_url
 from tests.waiting import wait_until
 
 
@@ -18,7 +18,7 @@ def test_idle_connections_go_on_with_their_state(nodes, is_protected):
     with LocalCluster(nodes, tls=is_protected, require_token=is_protected) as cluster, asyncio.Runner() as runner:
         own = cluster.client()
         clients = [
-            redis.asyncio.from_url(url.replace("/0", f"/{db}", 1), client_name=f"app{db}", protocol=protocol)
+            redis.asyncio.from_url(database_url(url, db), client_name=f"app{db}", protocol=protocol)
             for db, (url, protocol) in enumerate(
                 [(cluster.redis_url, 2), (cluster.redis_url, 3), (cluster.proxy_url, 3)]
             )

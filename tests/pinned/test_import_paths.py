@@ -48,7 +48,7 @@ def test_a_name_that_never_existed_is_an_import_error():
 
 def test_the_public_names():
     public = ["AsyncClient", "AsyncLock", "Client", "KeyChange", "KeyValue", "Listing"]
-    public += ["LocalCluster", "LocalNode", "Lock", "WriteReceipt", "redis_access"]
+    public += ["LocalCluster", "LocalNode", "Lock", "WriteReceipt", "database_url", "redis_access"]
     assert retinue.__all__ == sorted([*public, "__version__"])
     assert [getattr(retinue, name).__name__ for name in public] == public
 

@@ -34,6 +34,7 @@ PYTHON = {
         "AsyncLock",
         "LocalCluster",
         "LocalNode",
+        "database_url",
         "redis_access",
     ),
     "retinue.tokens": ("operator_token",),

@@ -50,8 +50,9 @@ class Reader:
         command, _, expected = line.partition(" # prints ")
         if command.startswith(("pip install", "mkdir")):
             return  # The test has its packages and its folder.
-        if command.startswith("export PROXY_URL="):
-            self._environment["PROXY_URL"] = re.search(r"(?i)proxy.*(redis://[\d.:]+)", self._output)[1]
+        if exported := re.fullmatch(r"export (\w+)=\$\((.*)\)", command):
+            self.type(exported[2])
+            self._environment[exported[1]] = self._output.strip()
             return
         if "PID" in command:
             (pid,) = re.findall(r"(?m)^ *\S+ +leader +\S+ +(\d+) ", self._output)

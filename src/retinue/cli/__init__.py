@@ -48,7 +48,7 @@ SHELLS = ("bash", "zsh", "fish")
 _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, *([errno.EINVAL] if IS_WINDOWS else []))
 
 HEADINGS = {
-    "Try it on this machine": ("start", "stop", "restart", "nodes", "logs", "up", "dashboard"),
+    "Try it on this machine": ("start", "stop", "restart", "nodes", "logs", "proxy-url", "up", "dashboard"),
     "Read and write keys": ("put", "get", "delete", "scan", "watch"),
     "Run it on several machines": (
         *("init", "join", "invite", "leave", "serve", "member"),

@@ -32,6 +32,7 @@ from retinue.cli.options import (
 )
 from retinue.cli.progress import spinner
 from retinue.client.cluster_url import DEFAULT_PORT
+from retinue.client.databases import database_number
 from retinue.cluster import holders
 from retinue.cluster import state as cluster_state
 from retinue.cluster.health import START_TIMEOUT_S
@@ -86,7 +87,13 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         mode.add_argument("--background", action="store_true", help="from now on, run a home's node without systemd")
         mode.add_argument("--systemd", action="store_true", help="from now on, run a home's node as a systemd unit")
         add_cluster_options(parser)
-    for parser in (stop, nodes, logs):
+    proxy_url = add_subcommand(
+        subcommands, "proxy-url", _proxy_url, "print the Redis URL of the local cluster's proxy", with_json=False
+    )
+    proxy_url.add_argument(
+        "--db", metavar="N", type=int, help="the database, from 0 to 15 (default: none, so that you can append /N)"
+    )
+    for parser in (stop, nodes, logs, proxy_url):
         parser.add_argument(
             "--data-dir", metavar="DIR", help="directory of the cluster (default: DATA_DIR, else .retinue)"
         )
@@ -389,6 +396,20 @@ def _show_stopped(
 def _nodes(parsed: argparse.Namespace) -> int:
     cluster = _existing(parsed)
     return show_nodes(parsed, cluster, _leader_port(cluster))
+
+
+def _proxy_url(parsed: argparse.Namespace) -> int:
+    db = None if parsed.db is None else database_number(parsed.db)
+    cluster = _existing(parsed)
+    if cluster is None or (proxy := PROXY.running(cluster.data_dir)) is None:
+        raise ClusterError(
+            f"No proxy of a local cluster runs in {parsed.data_dir or data_dir_from(os.environ)}: run `retinue start`, "
+            "or give --data-dir. For any other cluster, run `retinue proxy`, which prints its own URL."
+        )
+    if cluster.leader_settings.needs_token:
+        output.note("The cluster requires a token: give one to the Redis client as its password.")
+    output.print_line(proxy.url(db=db))
+    return EXIT_DONE
 
 
 def _leader_port(cluster: Cluster | None) -> int:

@@ -20,10 +20,16 @@ DATABASE_PATH = "/db/"
 _is_about_keys = re.compile(r"/(kv|batch|watch)\b").match
 
 
-def router_for(db: object) -> Callable[..., Router]:
-    """What makes the router of a client of this database. Raises `SettingsError` and `BadRequest`."""
+def database_number(db: object) -> int:
+    """Check the argument `db`. Raises `SettingsError` and `BadRequest`."""
     if not 0 <= (number := whole_number(db, "db")) < DATABASES:
         raise SettingsError(f"There is no database {number}: give db as a number from 0 to {DATABASES - 1}.")
+    return number
+
+
+def router_for(db: object) -> Callable[..., Router]:
+    """What makes the router of a client of this database. Raises `SettingsError` and `BadRequest`."""
+    number = database_number(db)
     return partial(DatabaseRouter, number) if number else Router
 
 

@@ -19,9 +19,9 @@ class ProxyRecord(msgspec.Struct, frozen=True):
     """0 if there is no process. With `started_s` it identifies the process; see `processes.find`."""
     started_s: float = 0.0
 
-    def url(self, token: str = "") -> str:
-        """The URL for Redis clients, with a token as the password."""
-        return f"redis://{f':{token}@' if token else ''}{HOST}:{self.port}/0"
+    def url(self, token: str = "", db: int | None = 0) -> str:
+        """The URL for Redis clients, with a token as the password. If `db` is `None`, it names no database."""
+        return f"redis://{f':{token}@' if token else ''}{HOST}:{self.port}{'' if db is None else f'/{db}'}"
 
 
 PROXY = Sidecar("proxy", ProxyRecord)

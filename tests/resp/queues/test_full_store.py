@@ -12,6 +12,7 @@ import rq
 from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results.backends import RedisBackend
 
+from retinue import database_url
 from tests.waiting import wait_until
 
 LIMIT_BYTES = 200_000
@@ -74,7 +75,7 @@ def test_huey_records_a_failure_when_results_have_filled_the_reserve(retinue_clu
 
 
 def test_dramatiq_continues_its_pipelines_and_stores_their_results(retinue_cluster):
-    url = retinue_cluster.redis_url.removesuffix("/0") + "/3"
+    url = database_url(retinue_cluster.redis_url, 3)
     broker, other_connection, backend = RedisBroker(url=url), RedisBroker(url=url), RedisBackend(url=url)
     task = dramatiq.actor(abs, broker=broker)
     for number in range(20):

@@ -13,7 +13,7 @@ from dramatiq.brokers.redis import RedisBroker
 from huey.exceptions import RetryTask
 
 from bench.queues.apps import App
-from retinue import LocalCluster
+from retinue import LocalCluster, database_url
 from retinue.errors import ClusterError
 from tests.resp.queues.test_full_store import LIMIT_BYTES, count_accepted
 from tests.tls.encrypted import application_url
@@ -110,7 +110,7 @@ def test_taken_jobs_are_saved_only_while_the_store_may_soon_be_full(retinue_clus
 @pytest.mark.retinue(nodes=1, max_data_bytes=LIMIT_BYTES)
 def test_the_flush_of_a_cache_forgets_no_job(retinue_cluster):
     job, url = str(uuid.uuid4()) + PADDING, retinue_cluster.redis_url
-    with redis.from_url(url) as client, redis.from_url(url.removesuffix("/0") + "/1") as cache:
+    with redis.from_url(url) as client, redis.from_url(database_url(url, 1)) as cache:
         assert (client.lpush("jobs", job), client.rpop("jobs")) == (1, job.encode())
         assert (cache.set("page", ""), cache.flushdb()) == (True, True)
         wait_until(lambda: data_bytes(client) > 0, "the list")
