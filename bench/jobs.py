@@ -4,8 +4,9 @@
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
 
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
---partitions alone 50 kills. docs/reference/queues.md describes the method. The systems run at the same time, on
-loopback. It needs Linux. The exit code is 0 if retinue ran every acknowledged job.
+--partitions alone 50 kills. docs/reference/queues.md describes the method. Each fault follows a job of 3 MiB. The
+systems run at the same time, on loopback, and those with the same faults get each fault together. It needs Linux.
+The exit code is 0 if retinue ran every acknowledged job.
 """
 
 from __future__ import annotations
@@ -53,6 +54,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--slow-faults", type=at_least(0), default=20, metavar="N", help="valkey-default gets only the first N (20)"
     )
+    parser.add_argument("--no-large-jobs", action="store_true", help="leave out the job of 3 MiB before each fault")
     parser.add_argument("--seed", type=int, default=1, help="of the schedule (1)")
     parser.add_argument("--settle", type=at_least(0.0), default=150.0, help="least seconds for recovery (150)")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="(all)")
@@ -75,7 +77,7 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
     faults = arguments.faults
     plan = {name: faults[: arguments.slow_faults] if name == "valkey-default" else faults for name in arguments.systems}
     try:
-        runs = measure_all(plan, folder, arguments.settle)
+        runs = measure_all(plan, folder, arguments.settle, large_jobs=not arguments.no_large_jobs)
     finally:
         for log in folder.rglob("*.log") if arguments.logs else ():
             (kept := arguments.logs / log.relative_to(folder)).parent.mkdir(parents=True, exist_ok=True)
@@ -98,11 +100,23 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
 
 def _cells(tally: Tally) -> list[str]:
     counts = map(len, (tally.errors, tally.exits, tally.lost, tally.stored, tally.repeated))
-    return [f"{number:,}" for number in (tally.acknowledged, *counts, max(tally.stalls_s), tally.logged_errors)]
+    numbers = (tally.acknowledged, *counts, max(tally.stalls_s), tally.logged_errors, tally.large)
+    return [f"{number:,}" for number in numbers]
 
 
 def _show(runs: Sequence[Run]) -> None:
-    columns = ("faults", "jobs", "errors", "exits", "lost", "stuck", "repeated", "longest stall, s", "worker's errors")
+    columns = (
+        "faults",
+        "jobs",
+        "errors",
+        "exits",
+        "lost",
+        "stuck",
+        "repeated",
+        "longest stall, s",
+        "worker's errors",
+        "large jobs",
+    )
     table = new_table("system", "library", *columns, right=columns)
     for run in runs:
         for tally in run.tallies:
@@ -111,7 +125,8 @@ def _show(runs: Sequence[Run]) -> None:
     output.print(table)
     for run in runs:
         idle = f"{run.idle_faults} faults met an idle worker"
-        output.print(f"{run.configuration}: {run.seconds:g} s, {idle}, load average {run.load:g}", highlight=False)
+        load = f"load average {run.load:g}" + ("" if run.cpu_percent is None else f", cores {run.cpu_percent:g} % busy")
+        output.print(f"{run.configuration}: {run.seconds:g} s, {idle}, {load}", highlight=False)
 
 
 def _write(faults: list[Fault], runs: list[Run], file: Path) -> None:

@@ -59,6 +59,9 @@ class Store(Protocol):
     def connect(self, database: int) -> redis.Redis:
         """A client for looking at the data between faults."""
 
+    def prepare(self) -> None:
+        """Wait until all servers are in sync, and find the leader, so that the next fault begins without delay."""
+
     def kill(self) -> AbstractContextManager[None]:
         """Kill the leader with SIGKILL, and restart it afterwards."""
 
@@ -86,8 +89,12 @@ def schedule(counts: Mapping[str, int], seed: int) -> list[Fault]:
     return [Fault(kind, round(rng.uniform(0.2, 1.2), 3)) for kind in kinds]
 
 
-def inject(store: Store, kind: str, sleep: Callable[[float], None] = time.sleep) -> None:
-    """Cause one fault, and return when the system has recovered. Raises `ClusterError`."""
+def inject(
+    store: Store, kind: str, sleep: Callable[[float], None] = time.sleep, before: Callable[[], None] = lambda: None
+) -> None:
+    """Cause one fault right after `before`, and return when the system has recovered. Raises `ClusterError`."""
+    store.prepare()
+    before()
     with getattr(store, kind)():
         sleep(KINDS[kind].least_s)
 

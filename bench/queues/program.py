@@ -7,13 +7,19 @@ beside this file.
 from __future__ import annotations
 
 import importlib
+import random
 import sys
 import time
+from base64 import b64encode
 from pathlib import Path
 from typing import Any
 
 RUNS, ACKNOWLEDGED, ERRORS = LOGS = "runs.log", "acknowledged.log", "errors.log"
 RELEASE, STOP = "release", "stop"
+LARGE = "large"
+"""The beginning of a large job's name, and the file that requests such a job. The producer then deletes the file."""
+
+LARGE_BYTES = 3 << 20
 WORK_S = 0.02
 RESULT_TIMEOUT_S = 60
 
@@ -35,9 +41,24 @@ def noted(file: Path) -> dict[str, list[float]]:
     return found
 
 
-def work(name: str) -> str:
-    """The job. `flaky...` fails in its first run, and `held...` lasts until the file `RELEASE` exists."""
+def large_bytes(name: str) -> bytes:
+    """The payload of a large job. It is random, so that compression does not shorten it."""
+    return random.Random(name).randbytes(LARGE_BYTES)
+
+
+def large_text(name: str) -> str:
+    """The payload of a large job, for a library that stores uncompressed JSON."""
+    return b64encode(large_bytes(name))[:LARGE_BYTES].decode()
+
+
+def work(name: str, payload: bytes | str = b"") -> str:
+    """The job. `flaky...` fails in its first run, and `held...` lasts until the file `RELEASE` exists.
+
+    `large...` logs an error unless its payload has arrived unchanged.
+    """
     note(RUNS, name)
+    if name.startswith(LARGE) and payload != (large_text if isinstance(payload, str) else large_bytes)(name):
+        note(ERRORS, "WrongPayload")
     if name.startswith("flaky") and len(noted(_FOLDER / RUNS)[name]) == 1:
         raise RuntimeError("the first run fails")
     time.sleep(WORK_S)

@@ -90,6 +90,9 @@ class _Retinue:
     def connect(self, database: int) -> redis.Redis:
         return redis.Redis.from_url(self.url(database))
 
+    def prepare(self) -> None:
+        require(self._is_healthy, "The recovery of retinue")
+
     @contextmanager
     def kill(self) -> Iterator[None]:
         with self._failover() as old:
@@ -123,7 +126,7 @@ class _Retinue:
     @contextmanager
     def partition(self) -> Iterator[None]:
         with self._failover() as old:
-            others = [each["name"] for each in old.status()["members"] if each["url"] != old.url]
+            others = [each["name"] for each in self._members if each["url"] != old.url]
             old.request("PATCH", "/config", {"cut": others})
             yield
         old.request("PATCH", "/config", {"cut": []})
@@ -154,7 +157,6 @@ class _Retinue:
     @contextmanager
     def _failover(self) -> Iterator[_Machine]:
         """Give the leader to the block, and then wait until another node leads."""
-        require(self._is_healthy, "The recovery of retinue")
         old = self._leader
         yield old
         require(lambda: self._find_leader([each for each in self._machines if each is not old]), "A failover")
@@ -170,6 +172,7 @@ class _Retinue:
         if not self._find_leader(self._machines):
             return False
         leader = self._leader.status()
+        self._members: list[dict[str, Any]] = leader["members"]
         wanted = {"epoch": leader["epoch"], "voter": True, "caught_up": True}
         spare = leader["failures_survivable"]
         return spare["writes_now"] == spare["elections_now"] == 1 and all(

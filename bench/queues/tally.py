@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from bench.queues.apps import App
-from bench.queues.program import ACKNOWLEDGED, ERRORS, noted
+from bench.queues.program import ACKNOWLEDGED, ERRORS, LARGE, noted
 
 _ERROR_LINE = re.compile(r"^.*(?:Error\b|ERROR|CRITICAL|Could not connect).*$", re.MULTILINE)
 _CELERY_BODY = re.compile(rb'"body": "([^"]+)"')
@@ -24,8 +24,10 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True):
     system: str
     library: str
     acknowledged: int
+    large: int = 0
+    """How many of the acknowledged jobs were large."""
     errors: list[int]
-    """Calls of the producers that raised an error, gave a wrong result, or never returned."""
+    """Calls of the producers that raised an error, gave a wrong result, or never returned; and changed payloads."""
     exits: list[int]
     """Ends of the worker."""
     lost: list[int]
@@ -72,6 +74,7 @@ def count(system: str, app: App, client: Any, faults_s: Sequence[float], ended_s
         system=system,
         library=app.library,
         acknowledged=len(acknowledged_s),
+        large=sum(name.startswith(LARGE) for name in acknowledged_s),
         errors=numbers(errors_s),
         exits=numbers(app.exits_s),
         lost=numbers(acknowledged_s[name] for name in missing - stored),

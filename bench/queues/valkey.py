@@ -150,8 +150,11 @@ class _Valkey:
         return ";".join(f"sentinel://{host}:{port}/{database}" for host, port in self.sentinels)
 
     def connect(self, database: int) -> redis.Redis:
-        require(self._is_healthy, "The recovery of Valkey")
+        self.prepare()
         return redis.Redis(HOST, self._servers.ports[self._primary], database)
+
+    def prepare(self) -> None:
+        require(self._is_healthy, "The recovery of Valkey")
 
     @contextmanager
     def kill(self, *, keeps_data: bool = True) -> Iterator[None]:

@@ -1,8 +1,10 @@
 """The job benchmarks: the schedule of faults, the counting, the plot, and short runs."""
 
 import json
+import runpy
 import time
 from collections import Counter
+from concurrent.futures import CancelledError
 
 import pytest
 import redis
@@ -11,11 +13,12 @@ from bench import jobs
 from bench.queues import plot
 from bench.queues.apps import DEFAULTS, App
 from bench.queues.faults import KINDS, schedule
-from bench.queues.program import ACKNOWLEDGED, ERRORS, RUNS, STOP, noted
-from bench.queues.run import DATABASES, SYSTEMS, Run
+from bench.queues.program import ACKNOWLEDGED, ERRORS, LARGE, LARGE_BYTES, RUNS, STOP, noted
+from bench.queues.run import DATABASES, SYSTEMS, Pace, Run
 from bench.queues.tally import Tally, count, missing_jobs, stalls_s
 from bench.systems import job_load
 from bench.systems.contract import Work
+from retinue import database_url
 from tests.waiting import wait_until
 
 NOTHING = {name: [] for name in plot.TOTALS} | {"acknowledged": 9, "longest_wait_s": 1.0, "logged_errors": 0}
@@ -42,6 +45,28 @@ def test_a_seed_gives_one_schedule_with_all_faults():
 )
 def test_the_flags_of_earlier_releases_give_the_same_numbers_of_faults(options, counts):
     assert Counter(fault.kind for fault in jobs._arguments(options.split()).faults) == counts
+
+
+def test_a_system_waits_only_for_those_with_the_same_faults():
+    faults = schedule({"kill": 2}, seed=1)
+    pace = Pace({"retinue": faults, "valkey": faults, "valkey-default": faults[:1]})
+    pace.aborted.set()  # So a step that has to wait raises an error.
+    with pytest.raises(CancelledError):
+        pace.step("retinue")
+    for system in ("valkey", "valkey-default", "valkey-default"):
+        pace.step(system)
+    with pytest.raises(CancelledError):
+        pace.step("valkey")
+
+
+def test_a_changed_payload_is_logged_as_an_error(tmp_path):
+    app = App("rq", "redis://127.0.0.1", tmp_path / "app", recipes=DEFAULTS)
+    myapp = runpy.run_path(str(app.folder / "myapp.py"))
+    for make in (myapp["large_bytes"], myapp["large_text"]):
+        (app.folder / ERRORS).write_text("")
+        for payload in (make("large-1"), make("large-1")[:-1], make("large-2")):
+            myapp["work"]("large-1", payload)
+        assert len(noted(app.folder / ERRORS)["WrongPayload"]) == 2
 
 
 def test_a_stall_belongs_to_the_fault_after_which_it_ends():
@@ -75,7 +100,7 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
             return count("retinue", app, client, [], time.time())
 
     node = retinue_node.leader
-    url = f"redis://127.0.0.1:{node.redis_address[1]}/4"
+    url = database_url(node.redis_url, 4)
     with App(library, url, tmp_path / "app", recipes=DEFAULTS) as app:
         (app.folder / "worker.log").touch()
         kinds = {"plain", "chords"} if library == "celery" else {"plain"}
@@ -95,6 +120,23 @@ def test_jobs_count_as_stuck_then_lost_or_repeated_and_a_dead_store_as_errors(li
     assert (after.stored, after.lost, after.repeated) == ([], before.stored[1:], [0])
     assert before.refused == len(before.errors) > 0
     assert not before.is_clean
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", DATABASES)
+def test_a_large_job_is_large_in_the_store_and_arrives_unchanged(library, retinue_node, tmp_path):
+    url = retinue_node.redis_url
+    with App(library, url, tmp_path / "app", recipes=DEFAULTS) as app, redis.from_url(url) as client:
+        (app.folder / LARGE).touch()
+        wait_until(lambda: not (app.folder / LARGE).exists(), "the enqueue", 60)
+        (app.folder / STOP).touch()
+        values = [value for key in client.scan_iter(_type="hash") for value in client.hvals(key)]
+        assert max(map(len, values + client.lrange("celery", 0, -1))) >= LARGE_BYTES
+        app.start_worker()
+        wait_until(lambda: not app.is_producing() and not missing_jobs(app), "the jobs", 60)
+        app.stop_worker()
+        tally = count("retinue", app, client, [], time.time())
+    assert (tally.large, tally.errors) == (1, [])
 
 
 @pytest.mark.long

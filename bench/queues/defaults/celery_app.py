@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from celery import Celery, chord
-from myapp import RESULT_TIMEOUT_S, work
+from myapp import RESULT_TIMEOUT_S, large_text, work
 from store import SENTINELS, URL
 
 app = Celery(broker=URL, backend=URL)
@@ -42,6 +42,12 @@ def chords(name: str) -> Iterator[str]:
     result = chord(task.s(each) for each in header)(collect.s(body))
     yield from names
     _expect(result.get(RESULT_TIMEOUT_S), [each.upper() for each in names])
+
+
+def large(name: str) -> Iterator[str]:
+    """A job with a large payload."""
+    task.delay(name, large_text(name))
+    yield name
 
 
 TRAFFIC = {plain: 4.0, awaited: 8.0, chords: 1.5}

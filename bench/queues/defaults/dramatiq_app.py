@@ -4,16 +4,16 @@ from collections.abc import Iterator
 
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker
-from myapp import work
+from myapp import large_text, work
 from store import SENTINELS, URL, connect
 
 dramatiq.set_broker(RedisBroker(client=connect()) if SENTINELS else RedisBroker(url=URL))
 
 
 @dramatiq.actor
-def actor(name: str) -> None:
+def actor(name: str, payload: str = "") -> None:
     """The job, without a result, for which dramatiq has no store by default."""
-    work(name)
+    work(name, payload)
 
 
 def plain(name: str) -> Iterator[str]:
@@ -25,6 +25,12 @@ def plain(name: str) -> Iterator[str]:
 def delayed(name: str) -> Iterator[str]:
     """A job to run a second later."""
     actor.send_with_options(args=(name,), delay=1000)
+    yield name
+
+
+def large(name: str) -> Iterator[str]:
+    """A job with a large payload."""
+    actor.send(name, large_text(name))
     yield name
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from datetime import timedelta
 
-from myapp import work
+from myapp import large_bytes, work
 from rq import Queue
 from store import DATABASE, SENTINELS, URL, connect
 
@@ -23,6 +23,12 @@ def plain(name: str) -> Iterator[str]:
 def scheduled(name: str) -> Iterator[str]:
     """A job that the scheduler enqueues a second later."""
     queue.enqueue_in(timedelta(seconds=1), work, name)
+    yield name
+
+
+def large(name: str) -> Iterator[str]:
+    """A job with a large payload."""
+    queue.enqueue(work, name, large_bytes(name))
     yield name
 
 

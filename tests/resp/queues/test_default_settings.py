@@ -25,6 +25,7 @@ def run_jobs(faults, folder, settle_s, packages=None):
         print(log, log.read_text()[-3000:], sep="\n")
     assert [tally for tally in run.tallies if not tally.is_clean] == []
     assert [tally.acknowledged > len(faults) for tally in run.tallies] == [True] * 3
+    assert sum(tally.large for tally in run.tallies) == len(faults)
     assert run.idle_faults == 0
 
 
