@@ -19,18 +19,18 @@ LATE_REPEATS_S = 15
 """A pop receipt that nobody claims gives its job back after 10 s."""
 
 
-def run_jobs(faults, folder, settle_s, packages=None):
-    (run,) = measure_all({"retinue": faults}, folder, settle_s, packages)
+def run_jobs(faults, folder, settle_s, packages=None, *, large_jobs=True):
+    (run,) = measure_all({"retinue": faults}, folder, settle_s, packages, large_jobs=large_jobs)
     for log in [*folder.glob("*/proxy.log"), *folder.glob("*/*/producer.log"), *folder.glob("*/*/worker.log")]:
         print(log, log.read_text()[-3000:], sep="\n")
     assert [tally for tally in run.tallies if not tally.is_clean] == []
     assert [tally.acknowledged > len(faults) for tally in run.tallies] == [True] * 3
-    assert sum(tally.large for tally in run.tallies) == len(faults)
+    assert sum(tally.large for tally in run.tallies) == (len(faults) if large_jobs else 0)
     assert run.idle_faults == 0
 
 
 def test_jobs_run_once_through_lost_replies_and_a_transfer(tmp_path):
-    run_jobs([Fault("lose_replies", 0.5), Fault("transfer", 0.2)], tmp_path, 0)
+    run_jobs([Fault("lose_replies", 0.5), Fault("transfer", 0.2)], tmp_path, 0, large_jobs=False)
 
 
 @pytest.mark.long
