@@ -24,7 +24,7 @@ def test_the_help_follows_the_table(monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("PYTHON_COLORS", "0")
     sections = re.findall(r"^(\w.*):\n((?:  .*\n)+)", cli.build_parser().format_help(), re.MULTILINE)
-    listed = [(heading, tuple(re.findall(r"^  (\w+) +\w", lines, re.MULTILINE))) for heading, lines in sections]
+    listed = [(heading, tuple(re.findall(r"^  (\w[\w-]*) +\w", lines, re.MULTILINE))) for heading, lines in sections]
     assert listed == [("options", ()), *cli.HEADINGS.items()]
 
 

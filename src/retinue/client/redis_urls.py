@@ -16,7 +16,7 @@ def database_url(url: str, db: int) -> str:
     Raises `SettingsError` for another kind of URL or a database that does not exist, and `BadRequest` if `db` is not
     a whole number.
     """
-    found = _REDIS_URL.fullmatch(url) if isinstance(url, str) else None
+    found = _REDIS_URL.fullmatch(str(url))
     if found is None:  # The message leaves out the URL, which may contain a token.
         raise SettingsError("database_url needs a URL like redis://HOST:PORT/0: give it proxy_url or redis_url.")
     # redis-py prefers the option `db` to the path.
