@@ -44,6 +44,7 @@ def seeds():
         Entry(6, 7, Kind.BATCH, msgspec.json.encode(Migrated(1, 2, 3)).decode(), b'{"a":"1"}', request_id="id"),
         Entry(7, 7, Kind.CONFIG, value=msgspec.json.encode(CONFIGURATION)),
         Entry(8, 7, Kind.FLUSH, value=b'{"a":null}'),
+        Entry(8, 7, Kind.SPARING_FLUSH, value=b"{}"),
     ]
     members = (handshake.Member("leader", "a:1", "http://a:2"),)
     contents = [

@@ -53,6 +53,7 @@ INVALID = [
     Append(7, 3, 2, [Entry(3, 7, Kind.PUT, "key", b"", 2)]),
     Append(7, 3, 2, [Entry(3, 7, Kind.PUT, "key", encode_patch((True, {})), STREAM + 1)]),
     Append(7, 3, 2, [Entry(3, 7, 6, "key")]),
+    Append(7, 3, 2, [Entry(3, 7, 7, "key")]),
     Append(7, 3, 2, [Entry(3, 7, 5, "", b"[]")]),
     Append(7, 3, 2, [Entry(3, 7, 1, "key", request_id=" id")]),
     Append(7, 3, 2, [Entry(3, 7, 1, "key", request_id=" id x")]),

@@ -1,16 +1,13 @@
 """Clients of the proxy through the death of a leader, and of the proxy."""
 
-import hashlib
 import re
 import socket
-import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
-from retinue.node.writes.commands import LISTED_KEYS
 from retinue.proxy.dialer import OPENING_LINKS
 from tests.proxy.serving import Proxied, ask, read, send
 from tests.resp.serving import Raw, encoded
@@ -78,50 +75,6 @@ def test_lost_replies_are_recovered_and_nothing_runs_twice():
         assert "closed the client" not in proxied.cluster.proxy_log()
 
 
-def test_the_first_write_of_a_cluster_and_a_flush_take_effect_once():
-    with Proxied() as proxied, closing(Raw(proxied.port)) as first:
-        with proxied.losing_replies():
-            send(first, "INCR first")
-        assert read(first, 1) == ":1"
-        subscriber = proxied.connect()
-        ask(subscriber, "SUBSCRIBE news")
-        direct = proxied.direct()
-        with proxied.losing_replies():
-            send(first, "FLUSHALL")
-            time.sleep(0.1)
-            send(direct, "SET later 1")
-        assert (read(first, 1), ask(first, "KEYS *")) == ("+OK", "*1 $5 later")
-        ask(first, "PUBLISH news 1")
-        assert read(subscriber, 1) == "*3 $7 message $4 news $1 1"
-        assert "closed the client" not in proxied.cluster.proxy_log()
-
-
-@pytest.mark.slow
-def test_a_large_flush_whose_reply_is_lost_closes_its_client_and_is_not_repeated():
-    with Proxied() as proxied:
-        conn = proxied.connect()
-        assert conn("MSET", *range(2 * LISTED_KEYS + 2)) == b"+OK"
-        with proxied.losing_replies():
-            send(conn, "FLUSHALL; SET after 1")
-        assert conn.rest() == b""
-        assert "may have been deleted, by a flush" in proxied.cluster.proxy_log()
-        assert ask(proxied.connect(), "DBSIZE") == ":0"
-
-
-@pytest.mark.slow
-def test_a_flush_in_parts_goes_on_after_its_client_has_left():
-    with Proxied(entry_limit_bytes=1 << 20) as proxied:
-        conn, direct = proxied.connect(), proxied.direct()
-        assert ask(conn, "SET kept 1; SELECT 1") == ask(direct, "SET kept 1; SELECT 1")
-        for first in range(0, 200_000, 2000):
-            assert conn("MSET", *range(first, first + 2000)) == b"+OK"
-        send(conn, "FLUSHDB")
-        wait_until(lambda: direct("DBSIZE") != b":100000")
-        conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        conn.close()
-        wait_until(lambda: direct("DBSIZE") == b":0")
-
-
 def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
     with Proxied(write_timeout_ms=50, min_delay_ms=120, max_delay_ms=120) as proxied:
         assert proxied.direct()("SET", "direct", 1).startswith(b"-UNKNOWN")
@@ -149,18 +102,6 @@ def test_clients_do_not_all_dial_a_leader_that_refuses_them():
         for node in followers:
             node.resume()
         assert [conn("INCR", "n") for conn in conns] == [b":%d" % number for number in range(1, 201)]
-
-
-def test_the_scripts_of_direct_clients_outlast_a_flush_and_a_failover():
-    with Proxied() as proxied:
-        direct, writing = proxied.direct(), b"return redis.call('incr', 'n')"
-        dropped = direct("SCRIPT", "LOAD", "return 1")[-40:]
-        assert direct("SCRIPT", "FLUSH") == b"+OK"
-        loaded = direct("SCRIPT", "LOAD", "return 2")[-40:]
-        assert (direct("FLUSHALL"), direct("EVAL", writing, 0), direct("INCR", "n")) == (b"+OK", b":1", b":2")
-        proxied.cluster.leader.kill()
-        shas = dropped, loaded, hashlib.sha1(writing).hexdigest()
-        assert proxied.direct()("SCRIPT", "EXISTS", *shas) == b"*3\r\n:0\r\n:1\r\n:1"
 
 
 @pytest.mark.slow
@@ -191,20 +132,6 @@ def test_large_replies_are_recovered_or_their_client_is_closed():
         assert blocked.reply().endswith(element + b"\r\n")
         assert greedy.reply().count(element) in (0, 6)
         assert ask(popping, "LLEN a; LLEN b; LLEN c") == ":0 :0 :1"
-
-
-@pytest.mark.slow
-def test_no_write_overtakes_a_flush_that_spares_the_records():
-    with Proxied(min_delay_ms=1, max_delay_ms=120) as proxied:
-        ask(proxied.connect(), "SET old 1")
-        flushing, writing = proxied.direct(), proxied.direct()
-        for number in range(30):
-            ask(writing, "SET old 1")
-            send(flushing, "FLUSHALL")
-            time.sleep(0.01)
-            has_seen_old = ask(writing, f"SET new{number} 1; EXISTS old") == "+OK :1"
-            assert read(flushing, 1) == "+OK"
-            assert not (has_seen_old and ask(writing, f"EXISTS new{number}") == ":1")
 
 
 @pytest.mark.slow

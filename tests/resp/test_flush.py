@@ -4,13 +4,18 @@ import sqlite3
 from contextlib import closing
 from itertools import islice
 
+import msgspec
 import pytest
 
 from retinue import Client
 from retinue.cluster.ports import free_ports
-from retinue.node.writes.commands import LISTED_KEYS
+from retinue.core.entries import Change, Kind
+from retinue.core.names import HORIZONS_NAME, INTERNAL_EXPIRES_MS
+from retinue.links.handshake import SPARING_FLUSH_PROTOCOL
+from retinue.node.writes.circuits import Horizons
+from retinue.node.writes.commands import LISTED_KEYS, Lane
 from tests.resp.serving import encoded, in_threads
-from tests.serving import event_stream, lone_leader
+from tests.serving import Cluster, event_stream, lone_leader
 from tests.waiting import wait_until
 
 
@@ -102,3 +107,29 @@ def test_a_flush_outlasts_a_restart_and_shows_in_sql(host, connect, tmp_path):
         wait_until(lambda: connect(served)("KEYS", "*") == b"*1\r\n$5\r\nlater")
     finally:
         host.stop(served)
+
+
+@pytest.mark.parametrize("protocol", [SPARING_FLUSH_PROTOCOL - 1, SPARING_FLUSH_PROTOCOL])
+def test_a_large_flush_spares_even_uncommitted_horizons_unless_a_member_is_too_old(host, connect, request, protocol):
+    async def limit_protocol(peers):
+        peers.protocols = peers.protocols._replace(newest=protocol)
+        peers.reset_links()
+
+    async def write_horizons():
+        change = Change(Kind.PUT, HORIZONS_NAME, msgspec.msgpack.encode(Horizons(0, 0)), 0, INTERNAL_EXPIRES_MS)
+        leader.node.submit_alone(Lane(), (change,), lambda _: None)
+
+    cluster = Cluster(host, write_quorum=1, failover_ms=0, write_timeout_ms=60_000)
+    request.addfinalizer(cluster.stop)
+    leader, conn = cluster.leader, connect(cluster.leader)
+    host.run(limit_protocol(cluster.followers[0].node.driver.peers))
+    wait_until(lambda: leader.node.driver.peers.common_protocol == protocol)
+    fill(conn, LISTED_KEYS + 1)
+    version = leader.last_version
+    with cluster.holding_back():
+        host.run(write_horizons())
+        wait_until(lambda: leader.last_version == version + 1)
+        conn.send(encoded("FLUSHALL"))
+        wait_until(lambda: leader.last_version == version + 2)
+    assert (conn.line(), conn("DBSIZE")) == (b"+OK", b":0")
+    assert (HORIZONS_NAME in leader.node.replica.log.rows) == (protocol == SPARING_FLUSH_PROTOCOL)

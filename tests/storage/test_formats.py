@@ -40,6 +40,7 @@ def format_on_disk(folder):
         (batch({"k": RichValue('{"encoding":2}', encoding=1), "encoding": "2", '"encoding":2': None}), 4),
         (configured(Configuration(1)), 4),
         (Entry(1, 1, Kind.FLUSH), 5),
+        (Entry(1, 1, Kind.SPARING_FLUSH, "", b"{}"), 8),
         (configured(TOKENS), 5),
         (configured(FLAGGED), 6),
         *((Entry(1, 1, Kind.PUT, "k", b"patch", encoding), 6) for encoding in (2, 6)),

@@ -9,7 +9,7 @@ from pathlib import Path
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
 from retinue.core.entries import Change, Entry, Kind, Row, Slice, encode_batch
 from retinue.core.events import SaveEntries, SaveSlice
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.names import POP_RECEIPTS_NAME, RECORDS_PREFIX
 from tests.storage.samples import batch, load, put, tamper, write
 
 PATCH = encode_patch((False, {b"secret": b"x"}))
@@ -58,6 +58,13 @@ def test_a_flush_does_not_list_the_reserved_key(tmp_path: Path) -> None:
     listed = encode_batch({"a": None, POP_RECEIPTS_NAME: None}).value
     write(tmp_path, SaveEntries([Entry(1, 1, Kind.FLUSH, "", listed), Entry(2, 1, Kind.FLUSH)]))
     assert select(tmp_path, "SELECT value FROM log") == [('{"a":null}',), ("",)]
+
+
+def test_a_sparing_flush_shows_as_a_flush_without_its_record(tmp_path: Path) -> None:
+    flush = Entry(2, 1, Kind.SPARING_FLUSH, "", encode_batch({RECORDS_PREFIX: "reply"}).value)
+    write(tmp_path, SaveEntries([put(1, "before"), flush, put(3, "after")]))
+    assert select(tmp_path, "SELECT kind, value FROM log WHERE version = 2") == [("flush", "")]
+    assert select(tmp_path, "SELECT key FROM kvstore") == [("after",)]
 
 
 def test_a_store_of_an_earlier_release_gets_the_view_and_keeps_its_format(tmp_path: Path) -> None:

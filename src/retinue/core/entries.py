@@ -27,7 +27,11 @@ class Kind(enum.IntEnum):
     CONFIG = 4
     FLUSH = 5
     """Deletes all keys. For watches, the value lists them like a batch of deletes; it is empty if they are many."""
+    SPARING_FLUSH = 6
+    """Deletes all keys but the internal strings, and lists none. The value is a batch that writes internal strings."""
 
+
+FLUSH_KINDS = frozenset({int(Kind.FLUSH), int(Kind.SPARING_FLUSH)})
 
 KindNumber = Annotated[int, msgspec.Meta(ge=min(Kind).value, le=max(Kind).value)]
 """A `Kind` as an `int`, which avoids an enum lookup on every use."""
@@ -235,7 +239,7 @@ def merge_changes(changes: Sequence[Change]) -> Change:
 ROW_BYTES = 80
 """Approximate size of a row without its key and value."""
 
-_PUT, _DELETE, _BATCH, _FLUSH = int(Kind.PUT), int(Kind.DELETE), int(Kind.BATCH), int(Kind.FLUSH)
+_PUT, _DELETE, _BATCH = int(Kind.PUT), int(Kind.DELETE), int(Kind.BATCH)
 
 _pack_head = struct.Struct("<qqqqIII").pack
 
@@ -295,7 +299,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return decode_batch(self.value)
         if self.kind == _PUT:
             return {self.key: RichValue("", self.value, self.encoding, self.expires_ms)}
-        if self.kind == _FLUSH and self.value:
+        if self.kind in FLUSH_KINDS and self.value:
             return decode_batch(self.value)
         return {self.key: None} if self.kind == _DELETE else {}
 

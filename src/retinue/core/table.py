@@ -342,6 +342,20 @@ class Table(_Rows):
         if small is not None and self._count > SMALL_KEYS:
             self._split()
 
+    def inherit_internal_strings(self, old: Table) -> None:
+        """Give this empty table the internal strings of another. `load` would take several times as long."""
+        names = self.internal_strings = old.internal_strings.copy()
+        self._count, self._internal_string_bytes = len(names), old._internal_string_bytes
+        self.size_bytes = self._internal_string_bytes - KEY_OVERHEAD_BYTES * self._count
+        self.prefix_counts = {key: count for key, count in old.prefix_counts.items() if is_internal(key)}
+        if self._count <= SMALL_KEYS:
+            self._small = {name: old[name] for name in names}
+            return
+        self._split()
+        for name in names:
+            shard = crc32(name.encode()) >> _SHIFT
+            self._shards[shard][name] = old._shards[shard][name]
+
     def _patch(self, rows: dict[str, _Stored], key: str, patch: Row) -> None:
         """Apply a patch or a chunk. A chunk adds to what is there: an incomplete checkpoint may lack the others.
 
@@ -433,13 +447,18 @@ class Table(_Rows):
                 snapshot.preserve(key, is_deleted=content is None)
 
     def release(self) -> Generator[None, None, None]:
-        """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on."""
+        """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on.
+
+        The internal strings stay: a flush may have spared them, and a checkpoint in progress still reads this table.
+        """
         for snapshot in self.live_snapshots():
             snapshot.is_void = True
         if self._small is not None and self.collection_count > SMALL_SCAN_KEYS:
             self._split()
         for rows in self._shards if self._small is None else [self._small]:
+            spared = {name: rows[name] for name in self.internal_strings.intersection(rows)}
             rows.clear()
+            rows.update(spared)
             yield
         if self._order is not None:
             yield from self._order.release()

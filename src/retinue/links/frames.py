@@ -34,7 +34,7 @@ CHUNK_BYTES = 2**20
 LENGTH_BYTES = 4
 
 _REQUEST_LIST = re.compile(r"(?: \S++ [0-9]{1,10}+)++")
-_BATCH, _CONFIG, _FLUSH = int(Kind.BATCH), int(Kind.CONFIG), int(Kind.FLUSH)
+_BATCH, _CONFIG, _FLUSH, _SPARING_FLUSH = map(int, (Kind.BATCH, Kind.CONFIG, Kind.FLUSH, Kind.SPARING_FLUSH))
 
 _LENGTH = struct.Struct(">I")
 _pack_length, _unpack_length = _LENGTH.pack, _LENGTH.unpack_from
@@ -162,7 +162,7 @@ def decode_frame(payload: bytes | memoryview) -> Frame:
 
 def _check_content(entry: Entry) -> None:
     """Validate the encoded value of an entry, before it is accepted, stored and replicated."""
-    if entry.kind == _BATCH:
+    if entry.kind in (_BATCH, _SPARING_FLUSH):
         contents = check_batch(entry.value)
         if entry.value.find(b'"encoding"') >= 0:  # `in` would first try to read these bytes as a number.
             for content in contents.values():

@@ -77,6 +77,9 @@ RECORDED_READS_PROTOCOL = 13
 WATCHER_PROTOCOL = 13
 """The version from which a node accepts a `Bypass` for a link that it has dialed, as from a follower's watcher."""
 
+SPARING_FLUSH_PROTOCOL = 13
+"""The version from which a node understands a flush that spares the internal strings."""
+
 NONCE_BYTES = 32
 
 # A Hello lists all members: this is enough for several hundred.

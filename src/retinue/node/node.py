@@ -406,7 +406,7 @@ class Node:
         return {
             "version": version,
             "state": state,
-            "kind": None if entry is None else Kind(entry.kind).name.lower(),
+            "kind": None if entry is None else Kind(entry.kind).name.lower().removeprefix("sparing_"),
             "keys": [] if entry is None else [*filter(None, map(self.names.databases[db].text_of, entry.contents()))],
             "idempotency_key": request_ids[0] if len(request_ids) == 1 else None,
             "idempotency_keys": request_ids,

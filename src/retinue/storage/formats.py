@@ -14,15 +14,18 @@ from retinue.storage.rows import EXTENDED_FORMAT, FORMAT
 COLLECTIONS_FORMAT = 6
 """From the collections flag on, or from a patch that arrives before it."""
 
-DATABASES_FORMAT = NEWEST_FORMAT = 7
+DATABASES_FORMAT = 7
 """From the databases flag on."""
+
+SPARING_FLUSH_FORMAT = NEWEST_FORMAT = 8
+"""From the first `Kind.SPARING_FLUSH` on. An older release could not replay it."""
 
 ENCODING_FIELD = b'"encoding":'
 """A batch without these bytes has no patch."""
 
 # Exact without decoding the batch: quotes within strings are escaped, and the content of a key is never a number.
 _find_patch = re.compile(ENCODING_FIELD + rb"[2-9]").search
-_BATCH, _CONFIG, _FLUSH = int(Kind.BATCH), int(Kind.CONFIG), int(Kind.FLUSH)
+_BATCH, _CONFIG, _FLUSH, _SPARING_FLUSH = map(int, (Kind.BATCH, Kind.CONFIG, Kind.FLUSH, Kind.SPARING_FLUSH))
 
 
 def format_of_configuration(configuration: Configuration) -> int:
@@ -45,4 +48,6 @@ def format_of_entries(entries: Iterable[Entry], needed: int = FORMAT) -> int:
             needed = max(needed, format_of_configuration(decode_configuration(entry)))
         elif entry.kind == _FLUSH:
             needed = max(needed, EXTENDED_FORMAT)
+        elif entry.kind == _SPARING_FLUSH:
+            needed = max(needed, SPARING_FLUSH_FORMAT)
     return needed

@@ -76,9 +76,9 @@ VIEWS = {
     "writes": f"""CREATE VIEW writes
   (version, place, epoch, kind, key, value, encoding, expires_ms, request_id, in_batch) AS
 SELECT version, 0, epoch,
-  CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' WHEN 5 THEN 'flush' ELSE 'configuration' END,
+  CASE kind WHEN 0 THEN 'noop' WHEN 1 THEN 'put' WHEN 2 THEN 'delete' WHEN 4 THEN 'configuration' ELSE 'flush' END,
   key, CASE WHEN kind = 5 AND value != '' THEN json_remove(value, {_INTERNAL_PATHS})
-    WHEN encoding < {HASH} THEN value END,
+    WHEN kind = 6 THEN '' WHEN encoding < {HASH} THEN value END,
   encoding, expires_ms, request_id, 0
 FROM entries WHERE kind != 3 AND key NOT IN ({_INTERNAL}) AND key NOT GLOB {_OWN_PREFIX}
 UNION ALL
@@ -108,7 +108,7 @@ FROM (
     WHERE number >= (SELECT ifnull(max(number - place), 0) FROM slices WHERE is_last)
   ))
 WHERE age = 1 AND kind = 'put' AND (expires_ms = 0 OR expires_ms > strftime('%s', 'now') * 1000)
-  AND version > (SELECT ifnull(max(version), 0) FROM entries WHERE kind = 5)
+  AND version > (SELECT ifnull(max(version), 0) FROM entries WHERE kind IN (5, 6))
 ORDER BY key""",  # noqa: S608
     "kvstore": "CREATE VIEW kvstore(key, value) AS SELECT key, value FROM keyspace ORDER BY key",
 }

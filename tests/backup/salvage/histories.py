@@ -49,7 +49,7 @@ class SingleNode:
     def _change(self, version: int) -> Change:
         if self.rng.random() < 0.002:
             self.keys.clear()
-            return Change(Kind.FLUSH, "")
+            return Change(Kind.FLUSH, "") if version % 2 else Change(Kind.SPARING_FLUSH, "", b"{}")
         numbers = self.rng.sample(range(self.key_count), self.rng.choice((1, 1, 5)))
         return merge_changes([self._write(f"key {number}", number % 10, version) for number in numbers])
 

@@ -10,7 +10,7 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.backup.salvage.pages import Record
-from retinue.core.entries import Entry, Kind
+from retinue.core.entries import FLUSH_KINDS, Entry
 from retinue.storage.rows import DamagedRow, entries_of, row_of, slice_checksum, slices_of
 
 MAX_GUESSES = 1 << 21
@@ -30,7 +30,7 @@ def guess_entry(records: Iterable[Record]) -> Entry | None:
             key_end, id_end = len(key), len(key + request_id)
             row = version, epoch, kind, data[:key_end], data[id_end:], encoding, expires_ms, data[key_end:id_end]
             (entry,) = entries_of([(*row, checksum)])
-            if entry.kind != Kind.FLUSH and entry.contents():
+            if entry.kind not in FLUSH_KINDS and entry.contents():
                 return entry
     return None
 

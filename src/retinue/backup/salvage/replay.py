@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from retinue.backup.salvage.history import Checkpoint, History
 from retinue.core.collection import HASH, STREAM, decode_patch
-from retinue.core.entries import CollectionRow, Entry, Kind, Row, patched_row
+from retinue.core.entries import FLUSH_KINDS, CollectionRow, Entry, Row, patched_row
 from retinue.core.names import is_internal
 from retinue.core.streams import LAST_ID
 from retinue.storage.rows import slices_of
@@ -66,7 +66,7 @@ class Replay:
         self.may_lack_keys = False
 
     def _apply(self, entry: Entry, *, is_guessed: bool) -> None:
-        if entry.kind == Kind.FLUSH:
+        if entry.kind in FLUSH_KINDS:
             self._keep_only(set())
         for key, row in entry.rows().items():
             if self._has(key, entry.version):  # Checkpoints are fuzzy.

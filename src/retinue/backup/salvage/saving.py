@@ -99,7 +99,10 @@ def _mark(remains: Remains, history: History, replay: Replay) -> str | None:
     for configuration in filter(None, [saved, *map(decode_configuration, entries)]):
         if DATABASES_FLAG in configuration.metadata:
             return configuration.metadata[DATABASES_FLAG]
-    may_be_lost = remains.format >= DATABASES_FORMAT or (not remains.format and saved is None)
+    if remains.format > DATABASES_FORMAT:  # A store can reach a later format without the flag.
+        may_be_lost = saved is None or bool(history.lost or history.guessed)
+    else:
+        may_be_lost = remains.format == DATABASES_FORMAT or (not remains.format and saved is None)
     return likely_mark(replay.rows) if may_be_lost else None
 
 

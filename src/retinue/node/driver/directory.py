@@ -18,12 +18,18 @@ from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Location
 from retinue.core.events import Joined
 from retinue.core.names import DATABASES_FLAG, new_mark
 from retinue.errors import DiskFull, StorageError
-from retinue.links.handshake import COLLECTIONS_PROTOCOL, DATABASES_PROTOCOL, ROSTER_PROTOCOL, Member
+from retinue.links.handshake import (
+    COLLECTIONS_PROTOCOL,
+    DATABASES_PROTOCOL,
+    ROSTER_PROTOCOL,
+    SPARING_FLUSH_PROTOCOL,
+    Member,
+)
 from retinue.node.driver.addresses import members_of, refuse_members, refuse_roster, with_own_url
 from retinue.node.driver.moves import Moves
 from retinue.node.naming import Naming
 from retinue.settings import HOME_IDENTITY_FILE
-from retinue.storage.formats import COLLECTIONS_FORMAT, DATABASES_FORMAT
+from retinue.storage.formats import COLLECTIONS_FORMAT, DATABASES_FORMAT, SPARING_FLUSH_FORMAT
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
@@ -31,7 +37,11 @@ if TYPE_CHECKING:
 log = logging.getLogger("retinue.node.members")
 
 _FLAG_PROTOCOLS = dict.fromkeys(COLLECTIONS_FLAG, COLLECTIONS_PROTOCOL) | {DATABASES_FLAG: DATABASES_PROTOCOL}
-_FORMAT_PROTOCOLS = {COLLECTIONS_FORMAT: COLLECTIONS_PROTOCOL, DATABASES_FORMAT: DATABASES_PROTOCOL}
+_FORMAT_PROTOCOLS = {
+    COLLECTIONS_FORMAT: COLLECTIONS_PROTOCOL,
+    DATABASES_FORMAT: DATABASES_PROTOCOL,
+    SPARING_FLUSH_FORMAT: SPARING_FLUSH_PROTOCOL,
+}
 
 
 def protocol_of_flags(metadata: Mapping[str, str]) -> int:

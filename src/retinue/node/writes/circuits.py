@@ -13,7 +13,7 @@ and sends again what has no reply. The rules here, each with a mutant in `simula
 - *Owned pop receipts.* A blocking pop has a pop receipt instead of a record. The fence undoes it if its reply was lost.
 - *Horizons.* One row has the versions up to which records and messages may have been deleted. A circuit that needs an
   older one is closed. A circuit neither writes nor subscribes before that row exists. While it does, all messages are
-  logged (`messages.py`), and only the flush of a large table deletes internal strings, and the row with them.
+  logged (`messages.py`), and a flush spares the internal strings. If an older member prevents that, the row goes too.
 """
 
 from __future__ import annotations
@@ -165,7 +165,7 @@ class Circuit:
         return self.write() if has_replies and state.has_written else ()
 
     def record_flush(self, *, is_complete: bool) -> Writes:
-        """The record for an entry with the deletes of a flush."""
+        """The record for an entry of a flush."""
         self.replies[self.position], self.has_written = b"+OK\r\n" if is_complete else UNKNOWN_REPLY, True
         return self.write()
 

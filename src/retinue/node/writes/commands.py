@@ -169,10 +169,11 @@ class Flush(SoloWrite):
     A flush entry replaces the whole table. A database that shares the table gets a batch of deletes instead. If those
     exceed `limit_bytes`, they cannot be atomic anyway, so they are made in small parts that keep nobody waiting.
 
-    With `keeps_internal`, a table of up to `LISTED_KEYS` gets deletes too, which spare the internal strings.
+    With `keeps_internal`, the internal strings stay, and the entry has the record of `circuit`. A table of up to
+    `LISTED_KEYS` then gets deletes too, which older releases can read. A larger one gets a sparing flush.
     """
 
-    __slots__ = ("_limit_bytes", "circuit", "database", "keeps_internal", "pop_receipts", "rest")
+    __slots__ = ("_limit_bytes", "can_spare", "circuit", "database", "keeps_internal", "pop_receipts", "rest")
 
     def __init__(
         self, finish: Finish, since_ms: float, deadline: float, database: Database | None = None, limit_bytes: int = 0
@@ -185,6 +186,8 @@ class Flush(SoloWrite):
         self.pop_receipts: list[bytes] | None = None
         """The pop receipts that must go first, or a failover would bring their elements back."""
         self.keeps_internal = False
+        self.can_spare = False
+        """Whether all members understand a sparing flush."""
         self.circuit: LaneOwner | None = None
         self._limit_bytes = limit_bytes
 
@@ -220,19 +223,22 @@ class Flush(SoloWrite):
                 break
         self._delete(deletes)
 
-    def _delete(self, deletes: dict[str, None]) -> None:
+    def _delete(self, deletes: dict[str, None], kind: int = Kind.BATCH) -> None:
         record = () if self.circuit is None else self.circuit.record_flush(is_complete=self.rest is None)
-        self._set_change(encode_batch(deletes | dict(record)))
+        self._set_change(Change(kind, "", encode_batch(deletes | dict(record)).value))
 
     def to_write(self, call_id: int) -> Write:
         """Build the `Write` that is proposed to the core."""
-        return Write(call_id, self._change, self.deadline, is_flush=self._change.kind != Kind.FLUSH)
+        return Write(call_id, self._change, self.deadline, is_flush=self._change.kind == Kind.BATCH)
 
     def list_keys(self, *sources: Table | Sequence[str]) -> None:
         """Make a flush entry. It lists these keys, unless they are too many."""
         keys = dict.fromkeys(_without_internal(chain(*sources))) if sum(map(len, sources)) <= LISTED_KEYS else None
         if keys is None or sum(map(len, keys)) > LISTED_BYTES:
-            self._set_change(Change(Kind.FLUSH, ""))
+            if self.keeps_internal and self.can_spare:
+                self._delete({}, Kind.SPARING_FLUSH)
+            else:
+                self._set_change(Change(Kind.FLUSH, ""))
         elif self.keeps_internal:
             self._delete(keys)
         else:
@@ -280,7 +286,7 @@ class LaneOwner(Protocol):
         """The write that must join the entry of these commands."""
 
     def record_flush(self, *, is_complete: bool) -> Writes:
-        """The write that must join the deletes of a flush."""
+        """The write that must join the entry of a flush."""
 
     def note_failure(self, commands: Sequence[object], result: Result) -> None:
         """These commands are about to get a result other than `COMMITTED`."""

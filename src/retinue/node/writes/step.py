@@ -9,7 +9,7 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.core.leader import Leadership
 from retinue.core.names import HORIZONS_NAME, MARK_START, TAKEN_JOBS_NAME
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
-from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL
+from retinue.links.handshake import FLUSH_PROTOCOL, SHARED_IDS_PROTOCOL, SPARING_FLUSH_PROTOCOL
 from retinue.node.work import STEP_ITEMS
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State, content_bytes
@@ -249,7 +249,9 @@ class StepRunner:
         is_deleting = log.trusted < self._flush_version <= log.last
         is_cut = lane.circuit is not None and not lane.circuit.is_live
         flush.circuit = None if is_cut else lane.circuit
-        flush.keeps_internal = HORIZONS_NAME in log.rows.internal_strings
+        unproposed = [batch.written_keys() for batch in queue.batches()]
+        flush.keeps_internal = any(HORIZONS_NAME in names for names in (log.rows, log.versions_of, *unproposed))
+        flush.can_spare = bool(self._host.members_speak(SPARING_FLUSH_PROTOCOL))
         may_delete = flush.database is not None or flush.keeps_internal
         is_too_early = log.flushes or (may_delete and (is_deleting or not leadership.recovered))
         if is_cut and flush.rest is None:  # One that has begun goes on, as it does if a direct client leaves.
@@ -259,7 +261,7 @@ class StepRunner:
         elif is_too_early or self._messages.lacks_versions or not self._pop_receipts.drop_before(flush):
             queue.hold(lane)
         else:
-            flush.prepare(log, [batch.written_keys() for batch in queue.batches()])
+            flush.prepare(log, unproposed)
             self._append_solo(lane, flush)
             self._items_left = 0  # The next step finds the flush in the log.
             self._flush_version = log.last + len(queue.closed)

@@ -1,0 +1,94 @@
+"""Flushes while a proxy is in use."""
+
+import hashlib
+import socket
+import struct
+import time
+from contextlib import closing
+
+import pytest
+
+from retinue.links.handshake import SPARING_FLUSH_PROTOCOL
+from retinue.node.writes.commands import LISTED_KEYS
+from tests.proxy.serving import Proxied, ask, read, send, status_of
+from tests.resp.serving import Raw
+from tests.waiting import wait_until
+
+
+def test_the_first_write_of_a_cluster_and_a_flush_take_effect_once():
+    with Proxied() as proxied, closing(Raw(proxied.port)) as first:
+        with proxied.losing_replies():
+            send(first, "INCR first")
+        assert read(first, 1) == ":1"
+        subscriber = proxied.connect()
+        ask(subscriber, "SUBSCRIBE news")
+        direct = proxied.direct()
+        with proxied.losing_replies():
+            send(first, "FLUSHALL")
+            time.sleep(0.1)
+            send(direct, "SET later 1")
+        assert (read(first, 1), ask(first, "KEYS *")) == ("+OK", "*1 $5 later")
+        ask(first, "PUBLISH news 1")
+        assert read(subscriber, 1) == "*3 $7 message $4 news $1 1"
+        assert "closed the client" not in proxied.cluster.proxy_log()
+
+
+def test_a_large_flush_around_a_failover_closes_no_client_and_repeats_nothing():
+    with Proxied() as proxied:
+        flushing, earlier, later, subscriber, watcher = (proxied.connect() for _ in range(5))
+        assert flushing("MSET", "n", 5, *range(2 * LISTED_KEYS)) == b"+OK"
+        ask(subscriber, "SUBSCRIBE news")
+        ask(watcher, "WATCH n absent")
+        leader = proxied.cluster.leader
+        with proxied.losing_replies():
+            for conn, pipeline in (earlier, "INCR n; PUBLISH news 1"), (flushing, "FLUSHALL"), (later, "SET later 1"):
+                version = status_of(leader)["last_version"]
+                send(conn, pipeline)
+                wait_until(lambda version=version: status_of(leader)["last_version"] > version)
+        assert (read(earlier, 2), read(flushing, 1), read(later, 1)) == (":6 :1", "+OK", "+OK")
+        assert ask(flushing, "KEYS *") == "*1 $5 later"
+        ask(later, "PUBLISH news 2")
+        assert read(subscriber, 2) == "*3 $7 message $4 news $1 1 *3 $7 message $4 news $1 2"
+        assert ask(watcher, "MULTI; INCR n; EXEC") == "+OK +QUEUED *-1"
+        assert "closed the client" not in proxied.cluster.proxy_log()
+        wait_until(lambda: status_of(leader)["oldest_peer_protocol"] == SPARING_FLUSH_PROTOCOL)
+
+
+@pytest.mark.slow
+def test_a_flush_in_parts_goes_on_after_its_client_has_left():
+    with Proxied(entry_limit_bytes=1 << 20) as proxied:
+        conn, direct = proxied.connect(), proxied.direct()
+        assert ask(conn, "SET kept 1; SELECT 1") == ask(direct, "SET kept 1; SELECT 1")
+        for first in range(0, 200_000, 2000):
+            assert conn("MSET", *range(first, first + 2000)) == b"+OK"
+        send(conn, "FLUSHDB")
+        wait_until(lambda: direct("DBSIZE") != b":100000")
+        conn.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        conn.close()
+        wait_until(lambda: direct("DBSIZE") == b":0")
+
+
+def test_the_scripts_of_direct_clients_outlast_a_flush_and_a_failover():
+    with Proxied() as proxied:
+        direct, writing = proxied.direct(), b"return redis.call('incr', 'n')"
+        dropped = direct("SCRIPT", "LOAD", "return 1")[-40:]
+        assert direct("SCRIPT", "FLUSH") == b"+OK"
+        loaded = direct("SCRIPT", "LOAD", "return 2")[-40:]
+        assert (direct("FLUSHALL"), direct("EVAL", writing, 0), direct("INCR", "n")) == (b"+OK", b":1", b":2")
+        proxied.cluster.leader.kill()
+        shas = dropped, loaded, hashlib.sha1(writing).hexdigest()
+        assert proxied.direct()("SCRIPT", "EXISTS", *shas) == b"*3\r\n:0\r\n:1\r\n:1"
+
+
+@pytest.mark.slow
+def test_no_write_overtakes_a_flush_that_spares_the_records():
+    with Proxied(min_delay_ms=1, max_delay_ms=120) as proxied:
+        ask(proxied.connect(), "SET old 1")
+        flushing, writing = proxied.direct(), proxied.direct()
+        for number in range(30):
+            ask(writing, "SET old 1")
+            send(flushing, "FLUSHALL")
+            time.sleep(0.01)
+            has_seen_old = ask(writing, f"SET new{number} 1; EXISTS old") == "+OK :1"
+            assert read(flushing, 1) == "+OK"
+            assert not (has_seen_old and ask(writing, f"EXISTS new{number}") == ":1")
