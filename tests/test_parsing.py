@@ -31,6 +31,7 @@ TYPED = {
         *("[a:1, b:2]", "['a:1', 'b:2']", '\'["a:1", "b:2"]\'', "HTTP://A:1/, b:2 # the others"),
     ],
     ("followers", ("http://[::1]:1", "http://[::1]:2")): ["[::1]:1 [::1]:2", "[[::1]:1, [::1]:2]"],
+    ("no_pop_receipt_keys", ("[ab]:*", "c d")): ["[ab]:*, c d", "'[ab]:*','c d',"],
     ("allowed_hosts", ("a", "::1")): ["a ::1", "a;[::1]"],
     ("data_dir", Path("my data #1")): ["my data #1", '"my data #1"', "my data #1\r"],
     ("host", "::1"): ['"[::1]"'],

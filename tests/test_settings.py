@@ -297,3 +297,9 @@ def test_any_text_is_accepted_or_raises_settings_error(name: str, text: str) -> 
     with contextlib.suppress(SettingsError):
         settings = load({name: text}, {})
         assert Settings(**{name: getattr(settings, name)}, sources=settings.sources) == settings
+
+
+@pytest.mark.parametrize("patterns", [[1], ["a,b"], "x" * 1025, '["a", "b"]'], ids=["number", "comma", "long", "JSON"])
+def test_key_patterns_that_would_not_match_as_meant_are_refused(patterns):
+    with pytest.raises(SettingsError, match="no_pop_receipt_keys"):
+        Settings(no_pop_receipt_keys=patterns)

@@ -14,6 +14,8 @@ from decimal import Decimal
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from retinue.core.names import TEXT_KEY_BYTES
+
 Parse = Callable[[object], object]
 """Parses one value, from text or from TOML. The message of its `ValueError` states what to use instead.
 
@@ -288,6 +290,18 @@ def node_urls(raw: object) -> tuple[str, ...]:
 def host_names(raw: object) -> tuple[str, ...]:
     """Host names or addresses."""
     return tuple(host_name(item) for item in address_items(raw))
+
+
+def key_patterns(raw: object) -> tuple[str, ...]:
+    """Glob patterns of keys. Only commas separate them, because keys may have spaces and patterns have brackets."""
+    items = cleaned(raw).split(",") if isinstance(raw, str) else raw
+    if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
+        raise ValueError("use a list of patterns")
+    if any("," in item or len(item.encode()) > TEXT_KEY_BYTES for item in items):
+        raise ValueError(f"a pattern has at most {TEXT_KEY_BYTES} bytes, and ? in place of a comma")
+    if any(item.startswith(('["', "['")) for item in items):
+        raise ValueError("separate the patterns by commas, without brackets around the list")
+    return tuple(filter(None, map(unquoted, items)))
 
 
 def address_items(raw: object) -> list[str]:

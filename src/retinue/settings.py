@@ -35,6 +35,7 @@ from retinue.parsing import (
     host_name,
     host_names,
     integer,
+    key_patterns,
     member_name,
     milliseconds,
     node_url,
@@ -350,6 +351,13 @@ class Settings:
         "in case the client never got it; 0 turns this off",
         5000.0,
         unit="ms",
+    )
+    no_pop_receipt_keys: tuple[str, ...] = _setting(
+        key_patterns,
+        "keys in any database whose popped elements are never put back, such as semaphores; patterns as for `KEYS`, "
+        "separated by commas",
+        (),
+        default_text="none",
     )
     value_limit_bytes: int = _setting(
         size(1, VALUE_BYTES_MAX),

@@ -19,6 +19,7 @@ LOST_REPLIES = [
     ("PING", "SET lock mine NX", "+OK"),
     ("RPUSH popped 1 2", "LPOP popped", "$1 1"),
     ("RPUSH jobs 1 2", "BLPOP jobs 0", "*2 $4 jobs $1 1"),
+    ("RPUSH tokens 1 2", "BLPOP tokens 0", "*2 $6 tokens $1 1"),
     ("RPUSH from 1 2", "BLMOVE from to LEFT LEFT 0", "$1 1"),
     ("RPUSH read 1", "LRANGE read 0 -1; DEL read", "*1 $1 1 :1"),
     ("PING", "LPOP empty; RPUSH empty 1", "$-1 :1"),
@@ -45,7 +46,7 @@ WATCHES = [
 
 
 def test_lost_replies_are_recovered_and_nothing_runs_twice():
-    with Proxied(tls=True, require_token=True) as proxied:
+    with Proxied(tls=True, require_token=True, no_pop_receipt_keys="tokens") as proxied:
         subscriber, publisher, reader, *conns = (proxied.connect() for _ in range(3 + len(LOST_REPLIES)))
         for conn, (before, _, _) in zip(conns, LOST_REPLIES, strict=True):
             ask(conn, before)

@@ -306,6 +306,20 @@ def test_a_new_leader_gives_back_the_last_pop_of_each_client_in_its_order(three,
     assert (conn("ZSCORE", "z", "m"), conn("GET", "replaced")) == (b"$3\r\n1.5", b"$4\r\ntext")
 
 
+def test_a_new_leader_gives_back_jobs_but_no_tokens_of_semaphores(host, connect, request):
+    cluster = Cluster(host, write_quorum=1, failover_ms=0, pop_receipt_ms=LONG_MS, no_pop_receipt_keys="sem:*,*:free")
+    request.addfinalizer(cluster.stop)
+    worker, holder, other = [connect(cluster.leader) for _ in range(3)]
+    worker("RPUSH", "q", "job"), worker("RPUSH", "sem:a", "token")
+    assert holder("BLPOP", "sem:a", "q", 0).endswith(b"token")
+    assert worker("BLPOP", "sem:a", "q", 0).endswith(b"job")
+    other("SELECT", 1), other("ZADD", b"sem:\xff", 1, "token")
+    assert b"token" in other("BZPOPMIN", b"sem:\xff", 0)
+    new = fail_over(cluster)
+    wait_until(lambda: not has_receipts(new))
+    assert (elements(new), len(new.node.replica.log.rows)) == ([b"job"], 1)
+
+
 def test_a_planned_transfer_gives_nothing_back_and_closes_waiters(three, connect):
     conn, new = connect(three.leader), three.followers[0]
     waiter = block(connect(three.leader), three.leader, "BLPOP", "other", 0)

@@ -21,7 +21,7 @@ from retinue.resp.connections.keepalives import Keepalives
 from retinue.resp.connections.requests import Spools
 from retinue.resp.connections.scheduler import Scheduler
 from retinue.resp.execution.scripts import Scripts
-from retinue.resp.keys import View
+from retinue.resp.keys import Pattern, View
 from retinue.resp.metrics import ERROR_CODES, OTHER_CODE, RespMetrics
 from retinue.resp.protocol.replies import OK, CommandError, error
 from retinue.resp.pubsub import PubSub
@@ -102,6 +102,7 @@ class RespServer:
         self.refused = 0
         self.calls = {"unknown": 0} | {command.name: 0 for command in COMMANDS.values()}
         self.errors = dict.fromkeys(ERROR_CODES, 0)
+        self.no_pop_receipt_keys = [Pattern(each.encode()) for each in settings.no_pop_receipt_keys]
         self.slowlog = SlowLog(settings)
         secrets = tuple if settings.peer_secret_file is None else lambda: node.credentials.trusted
         self._tokens = Authenticator(settings.token_file, secrets) if settings.needs_token else None

@@ -54,8 +54,12 @@ def _blocking(
     return Blocking(keys, work, attempt, type_, timeout_s, is_pop=not is_move and type_ != STREAM)
 
 
-def _keep(edits: Edits, popped: Popped, reply: bytes) -> Taken:
+def _keep(edits: Edits, raw_key: bytes, popped: Popped, reply: bytes) -> Taken:
     """Finish a pop. Raises `CommandError` if its pop receipt exceeds `batch_limit_bytes`."""
+    for pattern in edits.draft.client.server.no_pop_receipt_keys:
+        if pattern.matches(raw_key):
+            edits.keep()
+            return reply, None
     if len(popped.elements) > 1:
         check_batch(edits.draft.client, 1, len(reply))
     row = edits.draft.find(popped.key)
@@ -69,7 +73,7 @@ def _pop_list(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
         return None
     raw_key, elements = found
     reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(draft, elements, raw_key)
-    return _keep(edits, Popped(draft.name_of(raw_key), LIST, elements, wanted.is_left), reply)
+    return _keep(edits, raw_key, Popped(draft.name_of(raw_key), LIST, elements, wanted.is_left), reply)
 
 
 def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
@@ -82,7 +86,7 @@ def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | 
         reply = array([bulk(raw_key), bulk(member), score_reply(edits.protocol, score)])
     else:
         reply = sorted_sets.popped_reply(draft, raw_key, pairs)
-    return _keep(edits, Popped(draft.name_of(raw_key), ZSET, pairs), reply)
+    return _keep(edits, raw_key, Popped(draft.name_of(raw_key), ZSET, pairs), reply)
 
 
 @command("blpop brpop", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
