@@ -10,11 +10,11 @@ from retinue.resp.protocol import frames
 from tests.fuzz.proxy_frames import received, with_header
 
 
-def cut(text):
+def cut(text, may_mix=False):
     rounds = Rounds()
     for command in text.split():
         rounds.add(command.encode().split(b":"), command.encode(), 0)
-    taken = iter(lambda: " ".join(each.encoded.decode() for each in rounds.take()), "")
+    taken = iter(lambda: " ".join(each.encoded.decode() for each in rounds.take(may_mix=may_mix)), "")
     return " | ".join(taken)
 
 
@@ -37,6 +37,11 @@ def test_a_round_ends_where_sending_it_again_would_change_a_reply(wanted):
     assert cut(wanted.replace("|", "")) == wanted
 
 
+def test_writes_follow_reads_in_a_round_if_all_members_know_that():
+    wanted = f"GET SET MULTI SET EXEC MULTI SET EXEC | BLPOP | GET | SET:{'v' * frames.ROUND_BYTES} | GET"
+    assert cut(wanted.replace("|", ""), may_mix=True) == wanted
+
+
 @pytest.mark.parametrize("size", [1, 5, 13, 1000])
 def test_frames_are_read_from_chunks_of_any_size(size):
     sent = [
@@ -57,7 +62,7 @@ def test_a_header_with_a_deeply_nested_unknown_field_is_malformed():
 def test_the_state_in_the_reply_to_a_resumption_reaches_the_next_link():
     sent = []
     circuit = Circuit(b"id", SimpleNamespace(cursor=0, now_ms=0.0, send_to_client=print, send_to_leader=sent.append))
-    circuit.waiting.add([b"WATCH", b"a"], b"WATCH a", 0)
+    circuit.waiting.add([b"WATCH", b"a"], b"WATCH a", circuit.arrival)
     for state in b"watching", b"broken":
         circuit.opened()
         circuit.receive(frames.frame(frames.Replies(1, 0, state=state)))

@@ -38,7 +38,7 @@ class Client:
         wait(self.cluster)
 
     def send(self, text):
-        self.circuit.waiting.add(text.split(), request(*text.split()), self.cursor)
+        self.circuit.waiting.add(text.split(), request(*text.split()), self.circuit.arrival)
         self.circuit.advance()
         wait(self.cluster)
 

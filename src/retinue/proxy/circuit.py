@@ -2,15 +2,21 @@
 
 It keeps all that a new link needs: the position, the cursor, the client's state as the leader has reported it, the
 subscriptions, and the requests of an open transaction.
+
+Only the proxy knows whether a client has got a popped job. So a circuit that has popped outlives its client until it
+has *settled*: the leader has dropped the pop receipts of the jobs that were delivered, and given back the others.
 """
 
 from __future__ import annotations
 
 from typing import Protocol
 
-from retinue.proxy.rounds import REQUEST_OVERHEAD_BYTES, Kind, Request, Rounds
+from retinue.proxy.rounds import REQUEST_OVERHEAD_BYTES, Arrival, Kind, Request, Rounds, is_mixed
 from retinue.resp.protocol import frames
 from retinue.resp.protocol.frames import Acknowledge, Closed, End, Replies, Resume, Round, frame, request
+from retinue.resp.protocol.replies import NO_LIST
+
+_SETTLEMENT = b"settlement"
 
 
 class Ports(Protocol):
@@ -30,7 +36,7 @@ class Ports(Protocol):
         """Send on the current link."""
 
     def close(self, reason: str) -> None:
-        """Close the client's connection, and the link. The reason is empty if the client has asked for it."""
+        """Close the client's connection, and `abandon` or `leave` the circuit. An ordinary end has no reason."""
 
 
 class Circuit:
@@ -49,13 +55,23 @@ class Circuit:
         """Whether it has a link on which rounds can be sent."""
         self.has_begun = False
         """Whether a leader may have got a request."""
+        self.is_authenticated = False
+        """Whether the client may do more than authenticate."""
+        self.has_popped = False
+        """Whether the cluster may have a pop receipt for a reply that the proxy has got."""
+        self.is_stopping = False
+        """The proxy has ended the client's input, so a blocking command that gives up has not timed out."""
         self.subscriptions: dict[bytes, None] = {}
         self._transaction: list[bytes] = []
         self._state, self._cursor, self._links = b"", 0, 0
         self._sent_ms = 0.0
         self._since = 0
-        self._held_end = 0
-        self._last_kind = Kind.NEUTRAL
+        self._outages = 0
+        self._delivered: int | None = None
+        """Set once the client has left: it has got the replies before this position."""
+        self._may_mix: bool | None = None
+        """See `Replies.may_mix`."""
+        self._round_may_mix = False
         self._awaits_horizons = True
         """Whether an empty round has to precede the next write or subscription."""
         self._was_cut = self._has_left = self._has_ended_input = False
@@ -69,9 +85,23 @@ class Circuit:
         return self.waiting.size_bytes + sum(map(len, parts)) + REQUEST_OVERHEAD_BYTES * len(parts)
 
     @property
+    def arrival(self) -> Arrival:
+        """That of a request which reaches the proxy now."""
+        return Arrival(self._ports.cursor, self._outages)
+
+    @property
     def has_requests(self) -> bool:
-        """Whether the client waits for a reply."""
-        return bool(self.round or self.waiting.requests)
+        """Whether a request of the client, or the settlement, has no reply yet."""
+        return bool(self.round or self.waiting.requests) or self._must_settle
+
+    @property
+    def can_settle(self) -> bool:
+        """Whether its last leader knew settlements."""
+        return self._may_mix is not None
+
+    @property
+    def _must_settle(self) -> bool:
+        return self._delivered is not None and self.has_popped and self.can_settle
 
     @property
     def is_idle(self) -> bool:
@@ -87,22 +117,27 @@ class Circuit:
     @property
     def is_urgent(self) -> bool:
         """Whether it needs a link soon: for a reply, for messages, or to claim the pop receipt of its last job."""
-        return self.has_requests or bool(self.subscriptions) or Kind.BLOCKS in self._last_kind
+        return self.has_requests or bool(self.subscriptions) or self.has_popped
 
     @property
     def _is_round_empty(self) -> bool:
         return bool(self.round) and not self.round[0].encoded
 
+    @property
+    def _is_settling(self) -> bool:
+        return self._is_round_empty and self.round[0].name == _SETTLEMENT
+
     # --- the client ---
 
     def advance(self, *, continues: bool = False) -> None:
-        """Send the next round of `waiting`, if that is possible now."""
-        if self.is_ready and not self.round and self.waiting.requests:
-            if self._awaits_horizons and self.waiting.needs_horizons:
-                self.round = [Request(b"", b"", Kind.ALONE, bool(self._transaction), 0)]
-                self._held_end += self.answered < self._held_end
+        """Send the next round, if that is possible now."""
+        if self.is_ready and not self.round and self.has_requests:
+            self._round_may_mix = bool(self._may_mix)
+            if self._must_settle or (self._awaits_horizons and self.waiting.needs_horizons):
+                name = _SETTLEMENT if self._must_settle else b""
+                self.round = [Request(b"", name, Kind.ALONE, bool(self._transaction), self.arrival)]
             else:
-                self.round = self.waiting.take()
+                self.round = self.waiting.take(may_mix=self._round_may_mix)
             self._since, self._sent_ms, self.has_begun = self._ports.cursor, self._ports.now_ms, True
             self._send_round(continues, 0.0)
 
@@ -112,16 +147,33 @@ class Circuit:
             self._has_ended_input = True
             self._ports.send_to_leader(frame(frames.EndOfInput()))
 
+    def lose_client(self) -> None:
+        """The client gets no further reply. Its requests still run."""
+        if self._delivered is None:
+            self._delivered = self.answered
+
+    def abandon(self) -> bool:
+        """Drop the client's requests, and return whether the circuit has to settle. That may need a new link."""
+        self.lose_client()
+        self.waiting = self.rounds_class()
+        if self._must_settle and self.round:
+            self.round = []
+            self.lose_link()
+        return self._must_settle
+
     def leave(self) -> None:
-        """The client has gone. Nothing more of it is sent."""
+        """End the circuit. Nothing more of it is sent."""
         self._has_left = True
         if self.is_ready:
             self.is_ready = False
             self._ports.send_to_leader(frame(End(self.answered)))
 
     def _send_round(self, continues: bool, waited_ms: float) -> None:
-        held_since = self.round[0].cursor if self.answered < self._held_end else None
-        header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty)
+        arrival = self.round[0].arrival
+        held_since = arrival.cursor if arrival.outages < self._outages else None
+        header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty, self._round_may_mix)
+        if self._is_settling:
+            header.delivered = self._delivered
         self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
 
     # --- links ---
@@ -134,7 +186,7 @@ class Circuit:
 
     def move(self) -> None:
         """Prepare an idle circuit to go on in another cluster."""
-        self._cursor, self._awaits_horizons = 0, True
+        self._cursor, self._awaits_horizons, self.has_popped = 0, True, False
 
     def opened(self) -> None:
         """The leader has accepted the new link."""
@@ -153,10 +205,11 @@ class Circuit:
         self.is_ready, self._was_cut, self._chunks = False, True, []
 
     def _go_on(self) -> None:
-        self.is_ready = True
-        if self._was_cut:
-            self._held_end = self.answered + len(self.round) + len(self.waiting.requests)
-        if self.round:
+        self.is_ready, self._has_ended_input = True, False
+        self._outages += self._was_cut
+        if self._may_mix is None and is_mixed(self.round):
+            self._ports.close("the leader cannot resume it: it runs an earlier release")
+        elif self.round:
             self._send_round(False, self._ports.now_ms - self._sent_ms)
         else:
             self.advance()
@@ -170,6 +223,11 @@ class Circuit:
             if not is_last:
                 continue
             chunks, self._chunks = self._chunks, []
+            if isinstance(header, Replies) and self._is_false_timeout(chunks):
+                self.waiting = self.rounds_class()
+                self._note(header)
+                self._ports.close("")
+                return
             if isinstance(header, Replies):
                 self._ports.send_to_client(*chunks)
                 if self._has_left:
@@ -183,11 +241,15 @@ class Circuit:
             elif self.round:
                 self._ports.send_to_client(*chunks)
 
+    def _is_false_timeout(self, chunks: list[bytes]) -> bool:
+        """A client that has waited until the stop is closed without a reply, as by a node that stops."""
+        return self.is_stopping and self.is_blocking and b"".join(chunks) in NO_LIST.values()
+
     def _note(self, replies: Replies) -> None:
-        self._cursor = replies.cursor
+        self._cursor, self._may_mix, self.is_authenticated = replies.cursor, replies.may_mix, replies.is_authenticated
         self._ports.cursor = max(self._ports.cursor, replies.cursor)
         # The empty round of a client without a token is answered without horizons.
-        is_awaited = replies.answered > self.answered and self._is_round_empty
+        is_awaited = replies.answered > self.answered and self._is_round_empty and not self._is_settling
         self._awaits_horizons = not (replies.has_horizons or is_awaited)
         if replies.state is not None:
             self._state = replies.state
@@ -200,6 +262,10 @@ class Circuit:
             else:
                 self.subscriptions.pop(subscription, None)
         if (count := replies.answered - self.answered) > 0:
+            if self._is_settling:
+                self.has_popped = False
+            elif replies.needs_acknowledgement and self.is_blocking:
+                self.has_popped = True
             self._note_answered(count)
             self.advance(continues=True)
             if replies.needs_acknowledgement and not self.round:
@@ -209,6 +275,8 @@ class Circuit:
                 self._since = replies.cursor
             if replies.retry_as is not None:
                 self.round[0] = self.round[0]._replace(encoded=request(*replies.retry_as))
+        if replies.is_paused:
+            self._ports.send_to_leader(frame(Acknowledge(self.answered)))
 
     def _note_answered(self, count: int) -> None:
         for each in self.round[:count]:
@@ -216,6 +284,5 @@ class Circuit:
                 self._transaction.append(each.encoded)
             elif self._transaction:
                 self._transaction = []
-        self._last_kind = self.round[count - 1].kind
         del self.round[:count]
         self.answered += count

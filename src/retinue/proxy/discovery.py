@@ -19,7 +19,7 @@ from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import NotSent, parse_address
 from retinue.client.trust import Trust, dialed_host
 from retinue.errors import RetinueError, SettingsError, Unauthorized, Unreachable
-from retinue.settings import START_GRACE_S
+from retinue.settings import START_GRACE_S, join_address
 
 log = logging.getLogger("retinue.proxy")
 
@@ -30,6 +30,9 @@ SILENT_S, SEARCH_S = 0.75, 1.0
 """A search lasts while the leader has been silent for `SILENT_S`, and for `SEARCH_S` after a link was lost."""
 
 TIMEOUT_S = 2.0
+
+LOCATE_S = 1.0
+"""While links fail, the leader's port and the trusted certificates are read again this often."""
 
 
 class Access(Protocol):
@@ -59,6 +62,7 @@ class Leader:
     port: int
     tls: ssl.SSLContext | None
     server_name: str
+    needs_token: bool
 
 
 @dataclass
@@ -79,8 +83,8 @@ class _Node:
 class Discovery:
     """Follows the leader and the members. `on_leader` is called for each new leadership.
 
-    `find_access` is called again when a node refuses the token or the directory, which may have been replaced. With
-    `needs_tokens`, a leader that serves clients without a token is a `SettingsError`.
+    `find_access` is called again when a link fails, or a node refuses the token or the directory: any of these may have
+    been replaced. With `needs_tokens`, a leader that serves clients without a token is a `SettingsError`.
     """
 
     def __init__(self, find_access: Callable[[], Access], on_leader: Callable[[], None], *, needs_tokens: bool) -> None:
@@ -95,7 +99,10 @@ class Discovery:
         self._access = find_access()
         self._given = [parse_address(url).url for url in self._access.urls]
         self._nodes: dict[str, _Node] = {}
-        self._heard_s = self._search_ends_s = self._access_found_s = 0.0
+        self._heard_s = self._search_ends_s = self._access_found_s = self._located_s = 0.0
+        self._link_problem = ""
+        """Why the last link to `leader` could not be opened, until that leader is located again."""
+        self._logged_link_problems: set[str] = set()
         self._watch(self._given)
 
     @property
@@ -108,6 +115,14 @@ class Discovery:
         was_searching, self._search_ends_s = clock.node_s() < self._search_ends_s, clock.node_s() + SEARCH_S
         for node in () if was_searching else self._nodes.values():
             node.wakeup.set()
+
+    def note_failed_link(self, problem: str) -> None:
+        """A link could not be opened. If the leader still serves, log each reason once, and locate the leader anew."""
+        self._link_problem = problem
+
+    def note_open_link(self) -> None:
+        """A link is open, so the next failure is news."""
+        self._logged_link_problems.clear()
 
     def tick(self) -> None:
         """Search if clients have no leader."""
@@ -169,7 +184,11 @@ class Discovery:
         if not self._may_be_alias(url, node):
             self._log_failure(url, node, error)
         is_other_directory = isinstance(error, Unreachable) and "other_directory" in error.fields
-        if (is_refused or is_other_directory) and clock.node_s() > self._access_found_s + IDLE_POLL_S:
+        if is_refused or is_other_directory:
+            self._refresh_access()
+
+    def _refresh_access(self) -> None:
+        if clock.node_s() > self._access_found_s + IDLE_POLL_S:
             self._access_found_s = clock.node_s()
             with suppress(RetinueError):
                 self._access = self._find_access()
@@ -191,6 +210,7 @@ class Discovery:
         return url not in self._given and any(each.name == node.name or not each.is_polled for each in given)
 
     async def _poll(self, url: str, node: _Node, client: AsyncClient) -> None:
+        link_problem = self._link_problem
         status = await client.status()
         node.cluster_id, node.name, leader = status["cluster_id"], status["node"], self.leader
         if leader is None or node.cluster_id == leader.cluster_id:
@@ -203,11 +223,30 @@ class Discovery:
             if self._is_new(url, status):
                 self.leader, self.cursor, self._heard_s = found, status["trusted"], clock.node_s()
                 log.info("%s leads in epoch %d", url, found.epoch)
+                self._link_problem, self._logged_link_problems = "", set()
                 self._on_leader()
         elif leader is not None and url == leader.url:
             is_serving = status["serving"] and (node.cluster_id, status["epoch"]) == (leader.cluster_id, leader.epoch)
             self._heard_s = clock.node_s() if is_serving else 0.0
             self.cursor = max(self.cursor, status["trusted"] if is_serving else 0)
+            if self.has_clients and not status.get("writable", True):
+                self.search()  # It keeps its links, although it may have a successor.
+            if is_serving and link_problem and clock.node_s() > self._located_s + LOCATE_S:
+                await self._locate_again(leader, status, client)
+
+    async def _locate_again(self, leader: Leader, status: dict[str, Any], client: AsyncClient) -> None:
+        problem, self._link_problem, self._located_s = self._link_problem, "", clock.node_s()
+        if problem and problem not in self._logged_link_problems:
+            self._logged_link_problems.add(problem)
+            log.warning(
+                "%s leads, but a link to its Redis port at %s has failed: %s. The proxy keeps trying. If this lasts, "
+                "check that the port is reachable, that the proxy has the current CA, and the node's log.",
+                *(leader.url, join_address(leader.host, leader.port), problem.rstrip(".")),
+            )
+        self._refresh_access()
+        found = await self._locate(leader.url, status, client)
+        if self.leader is leader:
+            self.leader = found
 
     def _note_members(self, status: dict[str, Any]) -> None:
         """Only a leader's list removes a node. One that was given stays: it may lead to a restored cluster."""
@@ -229,7 +268,8 @@ class Discovery:
         address, config = parse_address(url), await client.request("GET", "/config")
         if not config["resp_port"]:
             raise SettingsError(f"{url} does not serve the Redis protocol: start the node with resp=true.")
-        if self._needs_tokens and not (config["require_token"] or config["token_file"]):
+        needs_token = bool(config["require_token"] or config["token_file"])
+        if self._needs_tokens and not needs_token:
             raise SettingsError(
                 f"Other machines reach this proxy, and {url} requires no token: set require_token on the nodes, listen "
                 "on 127.0.0.1, or pass --insecure."
@@ -237,4 +277,5 @@ class Discovery:
         trust = Trust(self._access.ca)
         tls = await asyncio.to_thread(trust.context, address, TIMEOUT_S) if address.tls else None
         name = trust.server_name(address) if address.tls else ""
-        return Leader(status["cluster_id"], status["epoch"], url, dialed_host(address), config["resp_port"], tls, name)
+        host, port = dialed_host(address), config["resp_port"]
+        return Leader(status["cluster_id"], status["epoch"], url, host, port, tls, name, needs_token)

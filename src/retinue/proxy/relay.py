@@ -2,6 +2,10 @@
 
 A client that does not read pauses its link, and one that sends faster than it is answered is not read from. If the
 cluster has no circuits, because a member runs an earlier release, the relay passes bytes on unchanged.
+
+Whether the client ends its input, is gone, or the proxy stops, the relay runs the requests that have arrived, lets none
+of them block, and closes. The exception is a client that leaves during an outage: it may have timed out, and may send
+its requests again on another connection.
 """
 
 from __future__ import annotations
@@ -9,19 +13,17 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-import sys
 import weakref
-from collections import deque
 from typing import TYPE_CHECKING, cast
 
 from retinue import clock
 from retinue.proxy.circuit import Circuit
+from retinue.proxy.client_input import ClientInput
 from retinue.proxy.discovery import Leader
+from retinue.proxy.link import Link
 from retinue.resp.protocol import frames
-from retinue.resp.protocol.parser import BULK_MAX, RequestParser
 from retinue.resp.protocol.replies import OK, error
 from retinue.settings import join_address
-from retinue.tls.layer import TlsLayer
 
 if TYPE_CHECKING:
     from retinue.proxy.server import ProxyServer
@@ -42,86 +44,13 @@ SILENT_S = 5.0
 """A link is replaced if it is silent for so long while its leader responds. That sends a frame each second."""
 
 UNLINKED_S = 1.0
-"""After so long without a link, a client that ends its input may have given up, so its requests are not sent."""
+"""A client that has waited so long for a link, while no leader accepts links, is in an outage."""
 
 OUTAGE_S = 120.0
 """A client whose request has had no working link for so long is closed. So is one that is stuck in sending."""
 
 _TOO_MANY_CLIENTS = b"-ERR max number of clients"
 _RETRY, _FOREIGN = (f"-{code} ".encode() for code in (frames.RETRY, frames.FOREIGN))
-
-
-class Link(asyncio.Protocol):
-    """A connection to the leader. It concerns its relay only while it is the current one."""
-
-    transport: asyncio.Transport | None = None
-
-    def __init__(self, relay: Relay, leader: Leader) -> None:
-        self.leader = leader
-        self.heard_s = clock.node_s()
-        self.is_open = self.is_full = False
-        self._relay = relay
-        self._reply = b""
-        self._connecting = asyncio.create_task(self._connect())
-
-    async def _connect(self) -> None:
-        leader = self.leader
-        protocol = self if leader.tls is None else TlsLayer(self, leader.tls, server_name=leader.server_name)
-        try:
-            await asyncio.get_running_loop().create_connection(lambda: protocol, leader.host, leader.port)
-        except OSError as failed:
-            self.connection_lost(failed)
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Ask for a circuit."""
-        self.transport = cast(asyncio.Transport, transport)
-        if self._relay.link is self:
-            self.write(self._relay.opening(self.leader))
-        else:
-            self.transport.abort()
-
-    def data_received(self, data: bytes) -> None:
-        """Pass on the reply to that request, and then all input."""
-        self.heard_s = clock.node_s()
-        if self._relay.link is not self:
-            return
-        if self.is_open:
-            self._relay.receive(data)
-        elif (reply := self._reply + data).endswith(b"\r\n"):
-            self.is_open = True
-            self._relay.opened(reply)
-        else:
-            self._reply = reply
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """Have the relay go on without this link."""
-        if self._relay.link is self:
-            self._relay.lose_link(f"{self.leader.host}:{self.leader.port}: {exc or 'closed'}")
-
-    def pause_writing(self) -> None:
-        """The leader does not read."""
-        self.is_full = True
-        self._relay.regulate()
-
-    def resume_writing(self) -> None:
-        """The leader reads again."""
-        self.is_full = False
-        self._relay.regulate()
-
-    def write(self, data: bytes) -> None:
-        """Send, unless the connection is about to be lost."""
-        if self.transport is not None and not self.transport.is_closing():
-            self.transport.write(data)
-
-    def end(self, *, flushes: bool) -> None:
-        """Close the connection, or the attempt."""
-        if self.transport is None:
-            self._connecting.cancel()
-            del self._connecting  # A cancelled task keeps its frames, which refer back to this link.
-        elif flushes:
-            self.transport.close()
-        else:
-            self.transport.abort()
 
 
 class Relay(asyncio.Protocol):
@@ -133,13 +62,18 @@ class Relay(asyncio.Protocol):
         self.link: Link | None = None
         self._server, self._discovery = server, server.discovery
         self._circuit = Circuit(secrets.token_urlsafe(16).encode(), self)
-        self._parser = RequestParser(BULK_MAX, sys.maxsize)
-        self._input: deque[bytes] = deque()
-        self._input_bytes = self._unread_bytes = 0
+        self._input = ClientInput()
+        self._unread_bytes = 0
         self._reply_bytes = 0
         """The largest write since the client had read everything. The transport keeps all of it until its end."""
-        self._cluster_id = self._problem = ""
-        self._is_plain = self._is_closed = self._has_eof = self._is_output_full = self._is_paused = False
+        self._cluster_id = ""
+        self._problem = ""
+        """Set during an outage."""
+        self._is_plain = self._is_output_full = self._is_paused = False
+        self._has_eof = self._is_gone = False
+        """The client has ended its input, and its socket is closed."""
+        self._is_closed = self._has_ended = False
+        """No more requests of the client are sent, and the circuit has ended. In between, the circuit settles."""
         self._retry: asyncio.TimerHandle | None = None
         self._retry_s = RETRY_S
         self._served_s = self._read_s = clock.node_s()
@@ -151,7 +85,21 @@ class Relay(asyncio.Protocol):
             unsent_bytes = max(unsent_bytes, self._reply_bytes)
         if self.link is not None and self.link.transport is not None:
             unsent_bytes += self.link.transport.get_write_buffer_size()
-        return self._input_bytes + self._parser.buffered_bytes + self._circuit.buffered_bytes + unsent_bytes
+        input_bytes = self._input.unparsed_bytes + self._input.parser.buffered_bytes
+        return input_bytes + self._circuit.buffered_bytes + unsent_bytes
+
+    @property
+    def is_worker(self) -> bool:
+        """Whether its client has taken a job with a blocking pop, or may be about to."""
+        return self._circuit.has_popped or self._circuit.is_blocking
+
+    @property
+    def _is_waiting(self) -> bool:
+        return self._circuit.has_requests or self._input.unparsed_bytes > 0
+
+    @property
+    def _has_input_ended(self) -> bool:
+        return self._has_eof or self._circuit.is_stopping
 
     # --- the ports of the circuit ---
 
@@ -176,7 +124,7 @@ class Relay(asyncio.Protocol):
             self._reply_bytes = max(kept_bytes, sum(map(len, chunks)))
             self.transport.writelines(chunks)
         if self.transport.is_closing():
-            self.close("")
+            self._lose_client()
 
     def send_to_leader(self, data: bytes) -> None:
         """Send on the current link."""
@@ -185,21 +133,32 @@ class Relay(asyncio.Protocol):
             self.link.write(data)
 
     def close(self, reason: str, *, flushes: bool = True) -> None:
-        """End the circuit, and close the client's connection."""
-        if not self._is_closed:
-            if reason:
-                peer = self.transport.get_extra_info("peername") or ("", 0)
-                log.warning("closed the client at %s: %s", join_address(*peer[:2]), reason)
-            self._is_closed = True
-            self._circuit.leave()
-            self._end_link(flushes=flushes)
-            # Free the buffers now, since the client may be slow to read. The weak reference avoids a cycle.
-            self._input.clear()
-            self._input_bytes, self._parser, self._circuit = 0, RequestParser(0, 0), Circuit(b"", weakref.proxy(self))
+        """Close the client's connection, and end the circuit once it has settled. A second call ends it at once."""
+        was_closed, self._is_closed, self._is_output_full = self._is_closed, True, False
+        if reason and not was_closed:
+            peer = self.transport.get_extra_info("peername") or ("", 0)
+            log.warning("closed the client at %s: %s", join_address(*peer[:2]), reason)
+        self._input = ClientInput()
+        if was_closed or not flushes or not self._circuit.abandon():
+            self._end(flushes=flushes)
+        elif self._circuit.is_ready:
+            self._circuit.advance()
+            self.regulate()
+        else:
+            self._connect()
         if flushes:
             self.transport.close()
         else:
             self.transport.abort()
+
+    def _end(self, *, flushes: bool) -> None:
+        self._has_ended = True
+        self._circuit.leave()
+        self._end_link(flushes=flushes)
+        # Free the buffers now, since the client may be slow to read. The weak reference avoids a cycle.
+        self._circuit = Circuit(b"", weakref.proxy(self))
+        if self._is_gone:
+            self._server.forget(self)
 
     # --- the client ---
 
@@ -208,20 +167,35 @@ class Relay(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(OUTPUT_BYTES)
         if self._server.admit(self):
-            self.connect()
+            self._connect()
         else:
             self.transport.write(error("ERR max number of clients reached"))
             self.close("the proxy has no file descriptors for more clients: raise its limit on open files")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End the circuit."""
-        self.close("")
-        self._server.forget(self)
+        """Run what the client has sent."""
+        self._is_gone = True
+        if self._has_ended:
+            self._server.forget(self)
+        else:
+            self._lose_client()
+            self._advance()
+
+    def _lose_client(self) -> None:
+        """A leader of an earlier release gives a job back only at the end of its circuit."""
+        circuit = self._circuit
+        self._has_eof, self._is_output_full = True, False
+        circuit.lose_client()
+        circuit.end_input()
+        if self._is_plain or (circuit.round and circuit.is_blocking and not circuit.can_settle):
+            self.close("")
+        self.regulate()
 
     def data_received(self, data: bytes) -> None:
-        """Add input. Until the first link is open, it is not known whether it has to be parsed."""
-        self._input.append(data)
-        self._input_bytes += len(data)
+        """Add input. A proxy that stops discards it: to close a socket with unread input would drop the replies."""
+        if self._circuit.is_stopping:
+            return
+        self._input.add(data, self._circuit.arrival)
         if self.link is None:
             self._server.dialer.promote(self)
         self._advance()
@@ -230,11 +204,14 @@ class Relay(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Reply to what the client has sent, as far as that needs no waiting: it may be gone."""
         self._has_eof = True
-        if self._is_plain and self.link is not None and self.link.transport is not None:
-            self.link.transport.write_eof()
-        else:
-            self._advance()
+        self._advance()
         return True
+
+    def stop(self, *, only_if_blocking: bool = False) -> None:
+        """End the client's input, because the proxy stops."""
+        if self._circuit.is_blocking or not only_if_blocking:
+            self._circuit.is_stopping = True
+            self._advance()
 
     def pause_writing(self) -> None:
         """The client does not read."""
@@ -249,58 +226,77 @@ class Relay(asyncio.Protocol):
         self.regulate()
 
     def _advance(self) -> None:
-        circuit, parser = self._circuit, self._parser
-        is_decided = self._is_plain or circuit.is_ready or circuit.has_begun
-        while self._input and is_decided and not circuit.waiting.is_full:
-            self._input_bytes -= len(data := self._input.popleft())
-            if self._is_plain:
-                self.send_to_leader(data)
-                continue
-            for arguments in parser.feed(data):
-                circuit.waiting.add(arguments, frames.request(*arguments), self._discovery.cursor)
+        if self._is_closed:
+            if not (self._has_ended or self._circuit.has_requests):
+                self._end(flushes=True)
+        elif self._is_plain:
+            self._forward()
+        else:
+            self._advance_circuit()
+        if self._is_paused or self._input.unparsed_bytes > INPUT_BYTES:
+            self.regulate()
+
+    def _forward(self) -> None:
+        if data := self._input.take():
+            self.send_to_leader(data)
+        if self._has_input_ended and self.link is not None:
+            self.link.write_eof()
+
+    def _advance_circuit(self) -> None:
+        circuit, parser = self._circuit, self._input.parser
+        # Until the first link is open, it is not known whether the input has to be parsed.
+        while (circuit.is_ready or circuit.has_begun) and self._input.parse(circuit):
             if parser.buffered_bytes + parser.missing_bytes > (limit_bytes := self._server.request_bytes):
                 self.close(f"its request exceeds {limit_bytes >> 20} MiB: give the proxy more memory")
                 return
+        if self._server.is_stopping and circuit.is_blocking:
+            circuit.is_stopping = True
         if parser.foreign:
             self.close(f"it speaks {parser.foreign}; the proxy takes redis://, without TLS", flushes=False)
         elif self._has_eof and self._problem:
-            self.close("it has ended its input during a failover" if circuit.has_requests else "")
+            self.close("it has ended its input during a failover" if self._is_waiting else "")
         elif circuit.has_requests:
             circuit.advance()
-            if self._has_eof:
+            if self._has_input_ended:
                 circuit.end_input()
         elif parser.error:
             self.send_to_client(error(f"ERR {parser.error}"))
             self.close(parser.error)
-        elif self._has_eof and not (self._input or self._is_plain):
+        elif self._has_input_ended and not self._is_waiting:
             self.close("")
-        if self._is_paused or self._input_bytes > INPUT_BYTES:
-            self.regulate()
 
     def regulate(self) -> None:
         """Apply backpressure. Most libraries send a whole pipeline before they read, so those are read ahead."""
         link = self.link
         if link is not None and link.is_open and link.transport is not None and not link.transport.is_closing():
             (link.transport.pause_reading if self._is_output_full else link.transport.resume_reading)()
-        has_much_input = self._input_bytes > INPUT_BYTES or (self._is_plain and link is not None and link.is_full)
-        wants_more = self._is_output_full or (self._input_bytes < PIPELINE_BYTES and not self._is_plain)
-        self._is_paused = has_much_input and not (wants_more and self._server.has_room)
+        input_bytes = self._input.unparsed_bytes
+        has_much_input = input_bytes > INPUT_BYTES or (self._is_plain and link is not None and link.is_full)
+        wants_more = self._is_output_full or (input_bytes < PIPELINE_BYTES and not self._is_plain)
+        may_read_ahead = self._server.has_room and (self._is_plain or self._circuit.is_authenticated)
+        self._is_paused = has_much_input and not (wants_more and may_read_ahead)
         if not (self.transport.is_closing() or self._has_eof):
             (self.transport.pause_reading if self._is_paused else self.transport.resume_reading)()
 
     # --- links ---
 
-    def connect(self) -> None:
-        """Begin a link to the latest leader, in place of the current one."""
+    def follow_leader(self, *, is_new_cluster: bool) -> None:
+        """Go on with the leader that the proxy has just found."""
+        if is_new_cluster:
+            self._input.move(self.cursor)
+        self._circuit.lose_link()
         if self.link is not None:
-            self.lose_link("there is a new leader")
-        if self._is_closed:
-            return
+            self._begin_outage("there is a new leader")
+        self._connect()
+
+    def _connect(self) -> None:
+        """Begin a link to the latest leader, in place of the current one."""
         self._end_link(flushes=False)
-        if self._discovery.leader is None:
-            self._circuit.lose_link()
-        else:
-            self._server.dialer.enqueue(self, is_urgent=self._circuit.is_urgent or bool(self._input))
+        if self._has_ended or (leader := self._discovery.leader) is None:
+            return
+        if not self._circuit.has_begun:
+            self._circuit.is_authenticated = not leader.needs_token
+        self._server.dialer.enqueue(self, is_urgent=self._circuit.is_urgent or self._is_waiting)
 
     def dial(self) -> None:
         """It is the turn of this link."""
@@ -326,8 +322,10 @@ class Relay(asyncio.Protocol):
         self._server.dialer.release(self, has_failed=must_retry)
         if reply == OK:
             self._problem = self._problem if has_begun else ""
+            self._discovery.note_open_link()
             self._circuit.opened()
         elif must_retry:
+            self._discovery.note_failed_link(text)
             self.lose_link(text)
         elif has_begun:
             self.close(f"the leader cannot resume it: {text}")
@@ -337,12 +335,8 @@ class Relay(asyncio.Protocol):
         else:
             self._server.note_plain_forwarding(text if frames.UNSUPPORTED in text else "it runs an earlier release")
             self._is_plain, self._problem = True, ""
-            self._advance()
-            if self._has_eof:
-                self.eof_received()
-        if not self._is_closed:
-            self._advance()
-            self.regulate()
+        self._advance()
+        self.regulate()
 
     def receive(self, data: bytes) -> None:
         """Handle input from the link."""
@@ -358,22 +352,30 @@ class Relay(asyncio.Protocol):
         is_served = circuit.answered > answered or not circuit.round or (was_ready and circuit.is_blocking)
         if self._problem and circuit.is_ready and is_served:
             self._problem, self._retry_s = "", RETRY_S
-        if not self._is_closed and (self._input or self._has_eof or self._parser.error):
+        is_ending = self._has_eof or self._is_closed or self._server.is_stopping or self._input.parser.error
+        if self._input.unparsed_bytes or is_ending:
             self._advance()
         self._server.track(len(data))
 
     def lose_link(self, problem: str) -> None:
-        """Try again soon. Bytes that were passed on unchanged cannot be sent again."""
+        """Try again soon."""
+        self._discovery.search()
+        if self.link is not None and not self.link.is_open:
+            self._discovery.note_failed_link(problem)
         self._server.dialer.release(self, has_failed=True)
         self._end_link(flushes=False)
         self._circuit.lose_link()
-        self._problem = problem
-        if self._is_plain or self._has_eof:
-            self.close("it has ended its input during a failover" if self._circuit.has_requests else "")
-            return
-        self._discovery.search()
-        self._retry = asyncio.get_running_loop().call_later(self._retry_s, self.connect)
+        self._retry = asyncio.get_running_loop().call_later(self._retry_s, self._connect)
         self._retry_s = min(2 * self._retry_s, MAX_RETRY_S)
+        self._begin_outage(problem)
+
+    def _begin_outage(self, problem: str) -> None:
+        """Bytes that were passed on unchanged cannot be sent again."""
+        self._problem = problem
+        if self._is_plain:
+            self.close("")
+        elif self._has_eof:
+            self._advance()
 
     def _end_link(self, *, flushes: bool) -> None:
         self._server.dialer.release(self)
@@ -389,21 +391,20 @@ class Relay(asyncio.Protocol):
             self.regulate()
         self._close_if_stuck(now_s)
         circuit, link = self._circuit, self.link
-        is_waiting = circuit.has_requests or bool(self._input)
-        if self._is_closed or self._is_plain or (self._is_output_full and (link is None or link.is_open)):
+        if self._has_ended or self._is_plain or (self._is_output_full and (link is None or link.is_open)):
             self._served_s = now_s
             return
         is_silent = link is None or now_s > link.heard_s + SILENT_S
         expects_frames = circuit.round or circuit.subscriptions or not circuit.is_ready
-        if not is_waiting or not (is_silent or self._problem):
+        has_no_leader = now_s < responding_s or self._server.dialer.is_probing
+        if not self._is_waiting or not (is_silent or self._problem):
             self._served_s = now_s
         if now_s > self._served_s + OUTAGE_S:
             self.close(f"no leader has served it for {OUTAGE_S:g} s ({self._problem or 'none responds'})")
         elif link is not None and is_silent and expects_frames and now_s > responding_s + SILENT_S:
-            self.lose_link("its link is silent")
-        elif link is None and not self._problem and now_s > self._served_s + UNLINKED_S:
-            self._problem = "none responds"
-            self._advance()
+            self.lose_link(f"nothing has arrived for {SILENT_S:g} s")
+        elif link is None and has_no_leader and not self._problem and now_s > self._served_s + UNLINKED_S:
+            self._begin_outage("none responds")
 
     def _close_if_stuck(self, now_s: float) -> None:
         """A client that reads only after a pipeline which exceeds the read-ahead would wait, and hold that, forever."""

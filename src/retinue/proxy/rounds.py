@@ -1,21 +1,25 @@
 """Cutting a client's requests into rounds, each of which can be sent again if its replies are lost.
 
-The leader records only the replies of writes. So there are two rules, with mutants in `simulator/circuit_mutants.py`:
+*A blocking command travels alone.* When it is woken, it runs outside the order of its connection's other writes. This
+rule has a mutant in `simulator/circuit_mutants.py`.
 
-- *No write follows a read in a round.* The second time, the read would see that write.
-- *A blocking command travels alone.* When it is woken, it runs outside the order of its connection's other writes.
+A member before peer protocol 13 would run a read again, which would then see the writes behind it. While the cluster
+has such a member, no write follows a read in a round.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterable
 from enum import Flag, auto
+from itertools import dropwhile, islice
 from typing import NamedTuple
 
 from retinue.resp.commands import COMMANDS
+from retinue.resp.protocol.frames import ROUND_BYTES
 from retinue.tokens import Role
 
-ROUND_REQUESTS, ROUND_BYTES = 1000, 1 << 20
+ROUND_REQUESTS = 1000
 REQUEST_OVERHEAD_BYTES = 200
 
 
@@ -25,7 +29,7 @@ class Kind(Flag):
     NEUTRAL = 0
     """Its reply depends on no data, and it changes none."""
     READS = auto()
-    """It runs again, and may then get another reply."""
+    """It may get another reply if it runs again."""
     WRITES = auto()
     ALONE = auto()
     BLOCKS = auto()
@@ -56,6 +60,15 @@ _UNKNOWN = _BLOCKING_POP
 _NOT_QUEUED = {name for name, each in COMMANDS.items() if not each.queued} - {b"multi"}
 
 
+class Arrival(NamedTuple):
+    """When a request has reached the proxy."""
+
+    cursor: int
+    """The newest committed version that was known."""
+    outages: int
+    """How many outages its circuit had behind it."""
+
+
 class Request(NamedTuple):
     """A request of a client."""
 
@@ -64,8 +77,13 @@ class Request(NamedTuple):
     kind: Kind
     is_in_transaction: bool
     """Whether `MULTI` is open after it."""
-    cursor: int
-    """The newest committed version that was known at its arrival."""
+    arrival: Arrival
+
+
+def is_mixed(requests: Iterable[Request]) -> bool:
+    """Whether a write follows a read."""
+    from_first_read = dropwhile(lambda each: Kind.READS not in each.kind, requests)
+    return any(Kind.WRITES in each.kind for each in islice(from_first_read, 1, None))
 
 
 class Rounds:
@@ -86,7 +104,7 @@ class Rounds:
         """Whether one of the requests could not be resumed without the horizons (`node/writes/circuits.py`)."""
         return any(each.kind & (Kind.WRITES | Kind.SUBSCRIBES) for each in self.requests)
 
-    def add(self, arguments: list[bytes], encoded: bytes, cursor: int) -> None:
+    def add(self, arguments: list[bytes], encoded: bytes, arrival: Arrival) -> None:
         """Add a request. Whether it opens or ends a transaction follows from its words, whatever its reply is."""
         name, is_bare = arguments[0].lower(), len(arguments) == 1
         kind = Kind.NEUTRAL if self._is_in_transaction and name not in _NOT_QUEUED else self.kind_of(name)
@@ -96,14 +114,14 @@ class Rounds:
             self._is_in_transaction = True
         elif name == b"exec" or (is_bare and name in (b"discard", b"reset")):
             self._is_in_transaction = False
-        self.requests.append(Request(encoded, name, kind, self._is_in_transaction, cursor))
+        self.requests.append(Request(encoded, name, kind, self._is_in_transaction, arrival))
         self.size_bytes += len(encoded) + REQUEST_OVERHEAD_BYTES
 
     def kind_of(self, name: bytes) -> Kind:
         """The kind of a request that is not queued for `EXEC`."""
         return KINDS.get(name, _UNKNOWN)
 
-    def take(self) -> list[Request]:
+    def take(self, *, may_mix: bool) -> list[Request]:
         """Remove the next round."""
         requests, left_bytes = self.requests, self.size_bytes - ROUND_BYTES
         taken: list[Request] = []
@@ -112,10 +130,12 @@ class Rounds:
             kind = requests[0].kind
             if taken and kind is not Kind.NEUTRAL and (Kind.ALONE in kind or (has_read and Kind.WRITES in kind)):
                 break
+            if taken and len(requests[0].encoded) > ROUND_BYTES:
+                break
             taken.append(requests.popleft())
             self.size_bytes -= len(taken[-1].encoded) + REQUEST_OVERHEAD_BYTES
             if kind is not Kind.NEUTRAL:
                 if Kind.ALONE in kind:
                     break
-                has_read = has_read or Kind.READS in kind
+                has_read = has_read or (not may_mix and Kind.READS in kind)
         return taken

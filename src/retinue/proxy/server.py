@@ -16,6 +16,7 @@ from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
 from retinue.local_users.gate import guarded, keep_users_of_closed_clients
 from retinue.node.memory import usable_bytes
+from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
 from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
 from retinue.proxy.relay import Relay
@@ -26,6 +27,9 @@ log = logging.getLogger("retinue.proxy")
 
 DEFAULT_PORT = 6390
 TICK_S = 0.25
+
+STOP_GRACE_S = 3.5
+"""How long a proxy that stops waits for the replies to the requests that have arrived. That covers a failover."""
 
 MAX_CLIENTS, RESERVED_FILES = 10_000, 128
 MEMORY_SHARE = 4
@@ -46,6 +50,10 @@ class ProxyServer:
         self.request_bytes = self.memory_bytes // 2
         """The limit of one request. For a moment, it takes four times its size."""
         self.relays: dict[Relay, None] = {}
+        self.is_stopping = False
+        self._is_empty = asyncio.Event()
+        self._is_empty.set()
+        self._cluster_id = ""
         open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
         self._max_clients = min(MAX_CLIENTS, max((open_files - RESERVED_FILES) // 2, 1))
         self._loop = asyncio.get_running_loop()
@@ -69,12 +77,30 @@ class ProxyServer:
         keep_users_of_closed_clients(self._listener.sockets)
         return int(self._listener.sockets[0].getsockname()[1])
 
+    async def drain(self) -> None:
+        """End the input of all clients, and wait a few seconds at most until their circuits have ended.
+
+        Blocking commands end first. A worker that has just got a job then has a moment to record it, as Celery does
+        on another connection.
+        """
+        self.is_stopping = True
+        if workers := [relay for relay in self.relays if relay.is_worker]:
+            for relay in workers:
+                relay.stop(only_if_blocking=True)
+            await asyncio.sleep(DRAIN_HOLD_MS / 1000)
+        if self._listener is not None:
+            self._listener.close()
+        for relay in list(self.relays):
+            relay.stop()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._is_empty.wait(), STOP_GRACE_S)
+
     def stop(self) -> None:
         """Close all clients, and stop listening."""
         if self._listener is not None:
             self._listener.close()
         for relay in list(self.relays):
-            relay.close("")
+            relay.close("the proxy stops, and cannot wait for its replies", flushes=False)
         self.discovery.stop()
 
     # --- services for relays ---
@@ -84,14 +110,17 @@ class ProxyServer:
         if len(self.relays) >= self._max_clients:
             return False
         self.relays[relay] = None
+        self._is_empty.clear()
         if self._ticker is None:
             self.discovery.has_clients = True
             self._tick()
         return True
 
     def forget(self, relay: Relay) -> None:
-        """Unregister a client that is gone."""
+        """Unregister a client that is gone, and whose circuit has ended."""
         self.relays.pop(relay, None)
+        if not self.relays:
+            self._is_empty.set()
 
     @property
     def has_room(self) -> bool:
@@ -120,8 +149,10 @@ class ProxyServer:
 
     def _follow_leader(self) -> None:
         self._has_noted_plain_forwarding = False
+        assert self.discovery.leader is not None
+        earlier_id, self._cluster_id = self._cluster_id, self.discovery.leader.cluster_id
         for relay in list(self.relays):
-            relay.connect()
+            relay.follow_leader(is_new_cluster=earlier_id != self._cluster_id)
         self.dialer.is_probing = False
 
     def _tick(self) -> None:
@@ -162,6 +193,7 @@ def run(
             on_url(f"redis://{join_address(shown_host, await server.listen(host, port))}/0")
             with suppress(asyncio.CancelledError):
                 await ended
+            await server.drain()
         finally:
             server.stop()
 

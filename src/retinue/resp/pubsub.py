@@ -236,7 +236,7 @@ class PubSub:
             if is_pattern:
                 compiled[name] = self._compiled.get(name) or Pattern(name)
             new[name] = not sentinel.is_for_events(name, compiled.get(name))
-        if any(new.values()):
+        if any(new.values()) and client.proxied is None:  # A circuit gets from the log what it misses here.
             self._check_leader()
         replies = []
         for name in names:
@@ -244,10 +244,10 @@ class PubSub:
                 self._add(client, name, compiled.get(name), new[name])
             replies.append(_confirmation(client, b"psubscribe" if is_pattern else b"subscribe", bulk(name)))
             yield None
-        if client.subscriptions.needing_leader and not self._server.sentinel_events.is_leading:
-            client.end()  # The leadership has ended meanwhile.
-        elif client.proxied is not None:
+        if client.proxied is not None:
             replies.append((yield from client.proxied.subscribed(new, is_pattern)))
+        elif client.subscriptions.needing_leader and not self._server.sentinel_events.is_leading:
+            client.end()  # The leadership has ended meanwhile.
         return b"".join(replies)
 
     def _check_leader(self) -> None:

@@ -182,8 +182,8 @@ class _Proxy:
             send([b"FLUSHDB", counter, list_], self._flushed)
         elif name == "pop":
             send([b"LPOP", list_], self._popped)
-        elif name == "block":  # Its timeout can pass beside elements, while pop receipts are drained.
-            send([b"BLPOP", list_, b"0.02"], lambda reply: reply if reply == NULL else self._popped(reply))
+        elif name == "block":
+            send([b"BLPOP", list_, b"0.02"], self._popped)
         else:
             sequence = self._jobs if name == "job" else self.messages
             words = [b"RPUSH" if name == "job" else b"PUBLISH", sequence.key, sequence.next()]
@@ -266,7 +266,7 @@ class _Client:
 
     def send(self, words: list[bytes], model: Callable[[bytes], bytes]) -> None:
         self.expecting.append((words, model))
-        self.circuit.waiting.add(words, request(*words), self.cursor)
+        self.circuit.waiting.add(words, request(*words), self.circuit.arrival)
 
     # --- ports ---
 

@@ -15,7 +15,7 @@ import msgspec
 
 from retinue.core.collection import LIST
 from retinue.core.datatypes import List
-from retinue.core.entries import CollectionRow
+from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
 from retinue.core.names import HORIZONS_NAME
 from retinue.core.table import Table
@@ -33,8 +33,6 @@ from retinue.simulator.virtual_time import VirtualTime
 
 OK, NULL, DISK_FULL, MESSAGE = b"+OK", b"_", b"-DISK_LOW", b">"
 END = b"\r\n"
-
-_READS = b"GET", b"SUBSCRIBE"
 
 HEARTBEAT_MS = 100.0
 
@@ -111,6 +109,18 @@ class _Write(_Slot):
         return [(key, patch_content(elements, 0))]
 
 
+class _Read(_Write):
+    """A `GET` in the lane."""
+
+    def run(self, state: State) -> Writes:
+        self.commit_reply, self.needs_confirmation = _count_in(state.get(self.keys[0])), False
+        return ()
+
+
+def _count_in(row: Row | None) -> bytes:
+    return (b"0" if row is None else row.value) + END
+
+
 class _Flush(Flush):
     """`FLUSHDB` of a database that has only the keys which the request names."""
 
@@ -147,7 +157,7 @@ class _BlockingPop(_Slot):
 class SimulatedLink:
     """The connection that a `LeaderEnd` works with. `to_proxy` gets its frames, and then an empty string."""
 
-    is_authenticated = may_subscribe = True
+    is_authenticated = True
 
     def __init__(self, node: SimulatedNode, id_: bytes, number: int, to_proxy: Callable[[bytes], None]) -> None:
         self.is_closed = self.closing = self.has_failed_write = self._has_ended_input = False
@@ -189,6 +199,10 @@ class SimulatedLink:
         self._backlog += _requests(chunk)
         self.advance()
 
+    def go_on(self) -> None:
+        """Start the requests behind a pause."""
+        self.soon(self.advance)
+
     def end_input(self) -> None:
         """Let no command block from now on."""
         self._has_ended_input = True
@@ -206,7 +220,7 @@ class SimulatedLink:
             while slots and (reply := slots[0].reply) is not None:
                 slots.popleft()
                 self._out.append(reply)
-            if not self._backlog or (slots and (self._backlog[0][0] in _READS or type(slots[-1]) is not _Write)):
+            if not self._backlog or self._must_wait(self._backlog[0][0]):
                 break
             self._start(self._backlog.popleft())
             self.started_requests += 1
@@ -218,12 +232,20 @@ class SimulatedLink:
         if self.end.resume is not None and not self.is_busy:
             self.end.fence(self.defer())
 
+    def _must_wait(self, name: bytes) -> bool:
+        """A read behind writes joins their lane, or waits for their replies."""
+        if self.slots and not isinstance(self.slots[-1], _Write):
+            return True
+        if name == b"GET":
+            return bool(self.slots) and not (self.end.round.may_mix and self._node.time.chance(0.5))
+        return bool(self.slots) if name == b"SUBSCRIBE" else self.end.pauses_write()
+
     def _start(self, words: list[bytes]) -> None:
         name, key, end = words[0], words[1].decode(), self.end
         self.last_command = name.decode().lower()
-        if name == b"GET":
-            row = self._executor.replica.read_committed(key)
-            self._out.append((b"0" if row is None else row.value) + END)
+        if name == b"GET" and not (self.slots or end.is_recorded):
+            end.note_unrecorded()
+            self._out.append(_count_in(self._executor.replica.read_committed(key)))
         elif name == b"SUBSCRIBE":
             self.subscriptions.channels[words[1]] = True
             self.subscriptions.needing_leader += 1
@@ -241,9 +263,9 @@ class SimulatedLink:
             pop.waiter = self._executor.waiters.begin(end.lane, pop, self, [key], LIST)
             pop.waiter.is_pop = True
             timeout_s = 0 if self._has_ended_input else end.rest_of_timeout_s(float(words[2]))
-            self.soon(pop.waiter.give_up, 1000 * timeout_s)
+            self.soon(pop.waiter.time_out if timeout_s else pop.waiter.give_up, 1000 * timeout_s)
         else:
-            self.slots.append(write := _Write(self, words))
+            self.slots.append(write := _Read(self, words) if name == b"GET" else _Write(self, words))
             end.circuit.positions[write] = end.circuit.position
             self._executor.submit(end.lane, write)
 
@@ -290,6 +312,10 @@ class SimulatedLink:
             self.end.flush()
 
     # --- output ---
+
+    def write(self, reply: bytes) -> None:
+        """Add to the output buffer, which `advance` flushes."""
+        self._out.append(reply)
 
     def take_output(self) -> list[bytes]:
         """Empty the output buffer."""

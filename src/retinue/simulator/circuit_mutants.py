@@ -23,10 +23,10 @@ from retinue.simulator.mutant_registry import mutant
 # --- rounds ---
 
 
-@mutant("no write follows a read in a round", draw_circuits)
-class _WritesFollowReads(Rounds):
-    def kind_of(self, name: bytes) -> Kind:
-        return super().kind_of(name) & ~Kind.READS
+@mutant("a write waits until the proxy has the replies that are not recorded", draw_circuits)
+class _WritesFollowReads(LeaderEnd):
+    def note_unrecorded(self) -> None:
+        pass
 
 
 @mutant("a blocking command travels alone", draw_circuits)

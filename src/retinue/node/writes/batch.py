@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 
 import msgspec
 
@@ -161,6 +161,8 @@ class State(msgspec.Struct):
     has_read_batch: bool = False
     has_written: bool = False
     """After a write, or a read of the batch, the replies are valid only if the batch commits."""
+    overwritten: Container[str] = ()
+    """The keys to which the running command gave a value before their last write. The command sets them."""
     internal_writes: Sequence[tuple[str, Content]] = ()
     messages: Sequence[tuple[bytes, bytes]] = ()
     """A command sets these to have them logged with its writes, unless it is refused. No limit on data counts them."""

@@ -3,13 +3,13 @@
 A circuit has one *link* to a leader at a time, and numbers its requests by *position*. The proxy sends them in rounds,
 and sends again what has no reply. The rules here, each with a mutant in `simulator/circuit_mutants.py`:
 
-- *Records.* The entry of a circuit's writes also has its record: the replies to all writes of the round so far, also to
-  those that changed nothing. A write that is in the record is answered, not run.
+- *Records.* The entry of a circuit's writes also has its record: all unacknowledged replies of its lane, also those of
+  reads, and of writes that changed nothing. A command that is in the record is answered, not run.
 - *Prefix.* The first failure that a retry might cure cuts the link, and nothing more of it runs. A link ends with its
   leadership, and ends the older link of its circuit. So the effects of a circuit are a prefix of its requests.
 - *Slow commits.* While the leader has its quorum, the write timeout does not cut a link: the fence would time out too.
 - *Fence.* A link that resumes a round reads the record in the executor, behind the entries in flight, and commits it
-  again. A replaced leader cannot do that.
+  again. A replaced leader cannot do that. While the leader cannot write, the fence waits, and other circuits go on.
 - *Owned pop receipts.* A blocking pop has a pop receipt instead of a record. The fence undoes it if its reply was lost.
 - *Horizons.* One row has the versions up to which records and messages may have been deleted. A circuit that needs an
   older one is closed. A circuit neither writes nor subscribes before that row exists. While it does, all messages are
@@ -19,6 +19,7 @@ and sends again what has no reply. The rules here, each with a mutant in `simula
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import islice, takewhile
 from typing import Protocol, cast
 
@@ -27,7 +28,7 @@ import msgspec
 from retinue.core.entries import Row
 from retinue.core.events import Outcome, Reason, Result
 from retinue.core.names import HORIZONS_NAME, POP_RECEIPTS_NAME, RECORDS_PREFIX
-from retinue.links.handshake import CIRCUITS_PROTOCOL
+from retinue.links.handshake import CIRCUITS_PROTOCOL, RECORDED_READS_PROTOCOL
 from retinue.node.writes.batch import State, internal_content
 from retinue.node.writes.commands import Command, FailedCommand, Lane, Writes
 from retinue.node.writes.messages import LOGGED_BYTES, Kept, MessageLog
@@ -112,8 +113,7 @@ class Circuit:
     @property
     def outwaits_timeout(self) -> bool:
         """Whether its commands go on waiting after the write timeout."""
-        leadership = self._replica.leadership
-        return self.is_live and leadership is not None and leadership.able and self._host.now_ms < self.deadline
+        return self.is_live and self._circuits.is_able and self._host.now_ms < self.deadline
 
     # --- rounds ---
 
@@ -121,6 +121,11 @@ class Circuit:
     def needs_acknowledgement(self) -> bool:
         """Whether the proxy should acknowledge the replies without waiting for the next round."""
         return bool(self.pop_receipt) or self._record_bytes > SMALL_RECORD_BYTES
+
+    @property
+    def is_record_full(self) -> bool:
+        """Whether the record is large, and an acknowledgement would empty it."""
+        return self._record_bytes > SMALL_RECORD_BYTES and bool(self.replies) and not self.unreplayed
 
     def begin_round(self, first: int) -> None:
         """The proxy has passed on all replies before this position."""
@@ -190,6 +195,13 @@ class Circuit:
             else:
                 self.replies.pop(self.position, None)
 
+    def correct(self, command: object, reply: bytes | None) -> None:
+        """A command of a refused lane has another reply than the refusal; with `None`, it will start again."""
+        if (position := self.positions.get(command)) is not None:
+            self.replies.pop(position, None)
+            if reply is not None:
+                self.replies[position] = reply
+
     # --- the beginning and the end ---
 
     def resume(self, lane: Lane, answered: int, since: int | None, then: Callable[[bool], None]) -> None:
@@ -198,11 +210,14 @@ class Circuit:
         `since` is set if writes from there on were sent before: they can have only versions above it.
         """
         self._circuits.pop_receipts.reclaim(self.id, answered)
-        self.deadline = self._host.now_ms + ROUND_MS
         if since is None:
             then(True)
         else:
-            self._circuits.queue.submit(lane, self.fence(answered, since, then), is_limited=False)
+            self._circuits.when_able(self, partial(self._submit_fence, lane, self.fence(answered, since, then)))
+
+    def _submit_fence(self, lane: Lane, fence: Command) -> None:
+        self.deadline = self._host.now_ms + ROUND_MS
+        self._circuits.queue.submit(lane, fence, is_limited=False)
 
     def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
         """The command that finds out what has run."""
@@ -211,7 +226,8 @@ class Circuit:
     def cut(self) -> None:
         """End this link. The circuit may come back on another."""
         if not self._has_ended:
-            self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
+            if self._circuits.attached.get(self.name) is self:
+                self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
             self._has_ended = True
             self._circuits.detach(self, is_closed=False)
             self._link.cut()
@@ -308,6 +324,7 @@ class Circuits(InternalCommand):
         """The records of circuits that may come back, each with the time since which it waits, oldest first."""
         self._closed: dict[str, None] = {}
         self._waiting: list[Callable[[], None]] = []
+        self._postponed: dict[Circuit, Callable[[], None]] = {}
         self._deleted: tuple[list[str], list[Kept]] = [], []
         self._used_ms = self._cleaned_ms = 0.0
 
@@ -315,6 +332,11 @@ class Circuits(InternalCommand):
     def are_possible(self) -> bool:
         """Whether internal strings may be written. A member that was never seen does not prevent it."""
         return self._host.members_speak(CIRCUITS_PROTOCOL) is not False
+
+    @property
+    def may_record_reads(self) -> bool:
+        """Whether any next leader would answer a read from a record."""
+        return self._host.members_speak(RECORDED_READS_PROTOCOL) is not False
 
     @property
     def logs_messages(self) -> bool:
@@ -350,6 +372,7 @@ class Circuits(InternalCommand):
     def detach(self, circuit: Circuit, *, is_closed: bool) -> None:
         """A link has ended. The record of a circuit that had other links stays: one of those may yet arrive."""
         del self._live[circuit]
+        self._postponed.pop(circuit, None)
         if self.attached.get(circuit.name) is circuit:
             del self.attached[circuit.name]
             self._used_ms = self._host.now_ms
@@ -358,15 +381,24 @@ class Circuits(InternalCommand):
             elif circuit.has_record:
                 self._closed[circuit.name] = None
 
+    def when_able(self, circuit: Circuit, retry: Callable[[], None]) -> None:
+        """Retry a write of a live link once this leader can write. Until then, each try would cost another link."""
+        if self.is_able:
+            retry()
+        else:
+            self._postponed[circuit] = retry
+
     def write_horizons(self, then: Callable[[], None]) -> None:
         """Call `then` after the next attempt to write the horizons."""
         self._waiting.append(then)
         self.submit()
 
     def tick(self) -> None:
-        """Submit this command if it has something to write."""
+        """Retry what was postponed, and submit this command if it has something to write."""
         if not self.replica.serving:
             return
+        while self._postponed and self.is_able:
+            self._postponed.pop(next(iter(self._postponed)))()
         is_due = self._host.now_ms >= self._cleaned_ms + CLEANUP_MS
         if is_due:
             self._cleaned_ms = self._host.now_ms

@@ -11,13 +11,14 @@ Before a planned transfer or stop the pop receipts are *drained*: no pop takes a
 
 The pop receipt of a circuit (`circuits.py`) names it as its *owner*. If the circuit loses its link or its leader, the
 pop receipt is an *orphan*: the circuit has `orphan_ms` to come back and say whether its client has got the reply.
+That time runs only on a leader that can write: one that is cut off from its followers may be cut off from the proxy.
 """
 
 from __future__ import annotations
 
 import itertools
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -83,6 +84,8 @@ class PopReceipts(InternalCommand):
         self._removed: list[bytes] = []
         self._orphans: dict[bytes, float] = {}
         """Each orphan with the time since which it is one."""
+        self._settling: dict[bytes, tuple[list[bytes], Callable[[], None]]] = {}
+        """By owner, the pop receipts that a settlement waits for, and its reply."""
 
     @property
     def is_draining(self) -> bool:
@@ -167,7 +170,9 @@ class PopReceipts(InternalCommand):
             before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - hold_ms
             for client in list(itertools.takewhile(lambda each: self._held[each].replied_ms <= before_ms, self._held)):
                 self.drop(client)
-        if self._orphans:
+        if self._orphans and not self.is_able:
+            self._orphans = dict.fromkeys(self._orphans, self._host.now_ms)
+        elif self._orphans:
             before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - self.orphan_ms
             for pop_receipt in [each for each, since_ms in self._orphans.items() if since_ms <= before_ms]:
                 del self._orphans[pop_receipt]
@@ -177,7 +182,7 @@ class PopReceipts(InternalCommand):
 
     def reset(self) -> None:
         """Pop receipts belong to the next leader, even if that is this node."""
-        self._held, self.due, self._orphans = {}, {}, {}
+        self._held, self.due, self._orphans, self._settling = {}, {}, {}, {}
         for pop_receipt in self.inherited() if self._replica.serving else ():
             if len(pop_receipt) == _ID.size:
                 self.due[pop_receipt] = True
@@ -200,6 +205,18 @@ class PopReceipts(InternalCommand):
                 self.due.pop(pop_receipt, None)
                 self.drop(owner)
                 self.hold(owner, pop_receipt)
+
+    def settle(self, owner: bytes, delivered: int, then: Callable[[], None]) -> None:
+        """Remove the pop receipts of a circuit, and call `then`. Its client has the replies before `delivered`."""
+        self._held.pop(owner, None)
+        if not (owned := dict(_owned(self._stored(), owner))):
+            then()
+            return
+        for pop_receipt, position in owned.items():
+            self._orphans.pop(pop_receipt, None)
+            self.due[pop_receipt] = self.due.get(pop_receipt, False) or position >= delivered
+        self._settling[owner] = [*owned], then
+        self.submit()
 
     def undo(self, state: State, owner: bytes, answered: int, keys: list[str]) -> Writes:
         """The writes that give back what a circuit has popped from `answered` on. Their keys are added to `keys`."""
@@ -228,7 +245,11 @@ class PopReceipts(InternalCommand):
         if result.outcome is Outcome.COMMITTED:
             for pop_receipt in removed:
                 self.due.pop(pop_receipt, None)
-            if any(self.due.values()) or len(self.due) >= COMMAND_POP_RECEIPTS:
+            for owner, (pop_receipts, then) in list(self._settling.items()):
+                if self.due.keys().isdisjoint(pop_receipts):
+                    del self._settling[owner]
+                    then()
+            if self._settling or any(self.due.values()) or len(self.due) >= COMMAND_POP_RECEIPTS:
                 self.submit()
 
 

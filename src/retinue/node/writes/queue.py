@@ -246,6 +246,11 @@ class InternalCommand(Command):
         self._queue, self._host, self._replica = queue, queue.host, queue.replica
         self._is_submitted = False
 
+    @property
+    def is_able(self) -> bool:
+        """Whether this node leads, with the followers and the disk space for a write."""
+        return (leadership := self._replica.leadership) is not None and leadership.able
+
     def claim(self) -> bool:
         """Whether this node leads, and the command is neither queued nor in flight. If so, the caller must run it."""
         is_free = not self._is_submitted and self._replica.serving

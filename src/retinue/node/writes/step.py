@@ -166,7 +166,7 @@ class StepRunner:
                 self._append_internal([*state.internal_writes, *self._messages.add(state.messages)], state)
         elif admitted is not None:
             state.has_refusal = True
-        state.internal_writes = state.messages = ()
+        state.internal_writes = state.messages = state.overwritten = ()
         return admitted
 
     def _append_internal(self, writes: Writes, state: State) -> None:
@@ -188,7 +188,7 @@ class StepRunner:
                     self._waiters.ready[key] = None
             else:
                 batch.write(key, content, 0)
-            if watched and content is not None and key in watched:
+            if watched and key in watched and (content is not None or key in state.overwritten):
                 watched.mark(key)
 
     def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> Sequence[str]:

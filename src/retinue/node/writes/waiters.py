@@ -5,6 +5,8 @@ oldest first, while it has elements. They join the batch of the patch, so delive
 
 A waiter that cannot join that batch is *deferred* to a later step, and no pipeline passes it. A waiter that leaves
 without having run passes the wake on. Reading a stream takes nothing, so all its waiters are woken.
+
+A pop that draining (`pop_receipts.py`) keeps from an element does not time out, because that would call its key empty.
 """
 
 from __future__ import annotations
@@ -70,7 +72,7 @@ class Waiter:
         """Set while the command is about to run, or has found something; else it waits."""
         self.is_pop = False
         """The command takes elements out of the store, so no patch wakes it while pop receipts are being drained."""
-        self.has_given_up = self._has_ended = False
+        self.has_given_up = self.is_overdue = self._has_ended = False
 
     def may_find(self, row: Row) -> bool:
         """Whether the row of one of its keys is worth an attempt."""
@@ -82,6 +84,12 @@ class Waiter:
         """The next attempt, for the executor."""
         self.attempt = _Attempt(self)
         return self.attempt
+
+    def time_out(self) -> None:
+        """Wait no longer for new elements. An attempt in flight decides the reply."""
+        self.is_overdue = True
+        if self.attempt is None and not self.waiters.holds_back(self):
+            self.end(None)
 
     def give_up(self) -> None:
         """Wait no longer. An attempt in flight decides the reply."""
@@ -145,6 +153,8 @@ class _Attempt:
         elif waiter.attempt is None and (waiter.has_given_up or not is_committed):
             # The attempt found nothing. A failed batch may have hidden elements, for which no patch wakes it.
             waiter.end(None if is_committed else result)
+        elif waiter.is_overdue:
+            waiter.time_out()
 
 
 class _Deferred(NamedTuple):
@@ -195,6 +205,11 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 elif waiter.type != STREAM:
                     self.look_again(key)
 
+    def holds_back(self, waiter: Waiter) -> bool:
+        """Whether a waiter has missed an element. Then `tick` gives it another attempt."""
+        rows = map(self._queue.replica.read_committed, waiter.keys)
+        return self._may_have_missed and waiter.is_pop and any(row and waiter.may_find(row) for row in rows)
+
     def is_delivered(self, waiter: Waiter, result: Result) -> bool:
         """Whether the client gets what its pop has taken."""
         is_cut = waiter.circuit is not None and not waiter.circuit.is_live
@@ -243,7 +258,13 @@ class Waiters(dict[str, dict[Waiter, None]]):
         if replica.serving and (row := replica.read_local(key)) is not None:
             idle = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == row.encoding)
             for waiter in idle if self._wakes_all(row.encoding) else islice(idle, 1):
-                self._queue.submit(Lane(circuit=waiter.circuit), waiter.wake(), is_limited=False)
+                self._submit(waiter)
+
+    def _submit(self, waiter: Waiter) -> None:
+        self._queue.submit(Lane(circuit=waiter.circuit), waiter.wake(), is_limited=False)
+
+    def _idle(self) -> list[Waiter]:
+        return [*{waiter: None for waiters in self.values() for waiter in waiters if waiter.attempt is None}]
 
     def reset(self) -> None:
         """This node may serve again before the next tick has ended the waits."""
@@ -253,10 +274,12 @@ class Waiters(dict[str, dict[Waiter, None]]):
         """End all waits if this node no longer leads, and wake the waiters that may have missed a patch."""
         replica = self._queue.replica
         if not replica.serving:
-            for waiter in {waiter: None for waiters in self.values() for waiter in waiters}:
-                if waiter.attempt is None:
-                    waiter.end(DEPOSED)
+            for waiter in self._idle():
+                waiter.end(DEPOSED)
         elif self._may_have_missed and not self.pop_receipts.is_draining:
             self._may_have_missed = False
             for key in list(self):
                 self.look_again(key)
+            for waiter in self._idle():
+                if waiter.is_overdue:
+                    self._submit(waiter)

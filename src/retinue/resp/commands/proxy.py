@@ -26,7 +26,7 @@ def proxy(client: ClientState, arguments: list[bytes]) -> None:
     # With a full disk, a client should still read, and learn why it cannot write.
     if node.cluster.is_disk_low and word_of(mode) == "NEW" and not node.circuits.has_horizons:
         raise CommandError(f"{UNSUPPORTED} the disk of the leader is nearly full")
-    if not (node.cluster.serving and (client.server.sentinel_events.is_leading or node.cluster.is_disk_low)):
+    if not node.cluster.serving:
         raise CommandError(f"{RETRY} this node does not lead")
     if cluster_id != node.cluster.cluster_id.encode():
         raise CommandError(f"{FOREIGN} this node belongs to another cluster")

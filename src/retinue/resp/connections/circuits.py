@@ -51,7 +51,7 @@ class CircuitConnection(RespConnection):
     def __init__(self, server: RespServer, client_id: int, circuit_id: bytes, number: int) -> None:
         super().__init__(server, client_id)
         self.requests = _CountedRequests(server, client_id)
-        self.requests.parsed, self.requests.is_rewound = 0, True  # A rewind would change the positions.
+        self.requests.parsed = 0
         self.set_role(self.role)
         self.proxied = LeaderEnd(self, self.node.circuits, circuit_id, number)
         self.lane, self.state = self.proxied.lane, QUEUED
@@ -109,6 +109,22 @@ class CircuitConnection(RespConnection):
             self.queue_input(chunk)
         elif self.proxied.resume is not None:
             self.schedule_flush()
+
+    def go_on(self) -> None:
+        """Start the requests behind a pause."""
+        self.schedule_flush()
+
+    def _pause_reading(self) -> None:
+        if not self.proxied.is_paused:
+            super()._pause_reading()
+
+    def resume_reading(self) -> None:
+        """A round that is paused is read to its end, because the acknowledgement is behind it."""
+        if not self.proxied.is_paused:
+            super().resume_reading()
+        elif not self.transport.is_closing():
+            self.read_paused_at_s = None
+            self.transport.resume_reading()
 
     def end_input(self) -> None:
         """The client has ended its input."""
@@ -172,11 +188,6 @@ class CircuitConnection(RespConnection):
     # --- messages ---
 
     @property
-    def may_subscribe(self) -> bool:
-        """Whether this node delivers messages."""
-        return self.server.sentinel_events.is_leading
-
-    @property
     def delivered_version(self) -> int:
         """The version up to which the node has delivered all logged messages."""
         return self.server.pubsub.cursor
@@ -230,6 +241,7 @@ class CircuitConnection(RespConnection):
         super()._send()
 
     def _close_or_idle(self) -> None:
+        self.requests.is_rewound = False
         if self.requests.parser.error:
             self.proxied.close(self.requests.parser.error, error(f"ERR {self.requests.parser.error}"))
         elif self.closing:
@@ -256,7 +268,7 @@ class CircuitConnection(RespConnection):
 
     def end(self) -> None:
         """Close the circuit after the pending replies, or only cut the link if the node stops leading."""
-        if self.last_command == "quit" or (self.server.sentinel_events.is_leading and not self.server.is_stopping):
+        if self.last_command == "quit" or (self.node.cluster.serving and not self.server.is_stopping):
             super().end()
         else:
             self.proxied.circuit.cut()

@@ -61,15 +61,20 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     avoids_rewind = (transaction.buffered_bytes or connection.requests.is_rewound) and not transaction.begun
     if connection.slots and (connection.has_barrier or (avoids_rewind and command.role is not WRITE)):
         return False
-    slots, earlier, begun_s = connection.slots, len(connection.slots), clock.node_s()
+    slots, earlier, begun_s, proxied = connection.slots, len(connection.slots), clock.node_s(), connection.proxied
     try:
         if command.role is WRITE or (transaction.writes and command.name == "exec"):
-            if not _admit_write(connection, command, arguments):
+            if (proxied is not None and proxied.pauses_write()) or not _admit_write(connection, command, arguments):
                 return False
             connection.last_command = command.name
             _submit(connection, command.run(connection, arguments))
+        elif proxied is not None and command.reads_keyspace and proxied.is_recorded:
+            connection.last_command = command.name
+            connection.send_reply(proxied.replay() or b"")
         elif command.name == "multi" or (not connection.slots and _may_read(connection)):
             connection.last_command = command.name
+            if proxied is not None and command.name != "multi":
+                proxied.note_unrecorded()
             if isinstance(work := command.run(connection, arguments), bytes):
                 connection.send_reply(work)
             elif work is not None:
@@ -142,6 +147,8 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
     if not (command.reads_keyspace and connection.lane.commands) or scheduler.allowance <= 0:
         return False
+    if (proxied := connection.proxied) is not None and not proxied.round.may_mix:
+        return False
     # A lane that begins with `PUBLISH` may need no entry, but a read of the open batch would tie it to one.
     if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
         return False
@@ -156,6 +163,8 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     budget.reserve(0, reply_bytes)
     budget.can_rewind = True
     scheduler.allowance -= len(read.keys) + reply_bytes // BYTES_PER_ITEM
+    if proxied is not None:
+        proxied.circuit.positions[read] = proxied.position
     connection.add_slot(read, is_barrier=False)
     connection.node.submit(connection.lane, read, is_limited=False)
     return True

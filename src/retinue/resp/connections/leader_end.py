@@ -4,6 +4,10 @@ Requests run one round at a time. Output waits until every request that has star
 each frame is a point from which the circuit can be resumed: it has the position, the cursor, and the changes of the
 client's state, which the proxy keeps for the next leader.
 
+A round is a pipeline like any other. The record has the replies of all that runs in the lane, reads included. A request
+that runs outside the lane would run again on the next link, and see later writes. So the next write *pauses* until the
+proxy has acknowledged that reply. This costs no commit, because such a request waits for the earlier replies anyway.
+
 A link that resumes takes four steps: it restores the state, runs the requests of the `Resume` frame, commits the fence,
 and sends the messages that it has missed. `node/writes/circuits.py` has the rules of its writes.
 """
@@ -80,10 +84,6 @@ class Connection(Link, Protocol):
         """Whether the client may do more than authenticate."""
 
     @property
-    def may_subscribe(self) -> bool:
-        """Whether this node delivers messages."""
-
-    @property
     def delivered_version(self) -> int:
         """The version up to which the node has delivered all logged messages."""
 
@@ -95,6 +95,9 @@ class Connection(Link, Protocol):
 
     def add_input(self, chunk: bytes) -> None:
         """Run these requests. Once all have their replies, a link that resumes must call `LeaderEnd.fence`."""
+
+    def go_on(self) -> None:
+        """Start the requests behind a pause."""
 
     def end_input(self) -> None:
         """Let no command block from now on."""
@@ -109,6 +112,9 @@ class Connection(Link, Protocol):
         self, after: int, channels: Container[bytes], patterns: Iterable[bytes]
     ) -> Generator[Pause, None, bytes | None]:
         """What these subscriptions would have got since a cursor; `None` if some of it was not kept."""
+
+    def write(self, reply: bytes) -> None:
+        """Add to the output buffer, and call `LeaderEnd.flush` soon."""
 
     def take_output(self) -> list[bytes]:
         """Empty the output buffer."""
@@ -136,6 +142,10 @@ class LeaderEnd:
         """Whether a frame has arrived in part."""
         self.retry_as: list[bytes] | None = None
         """What the proxy should send instead of the blocked request, if it has to send that again."""
+        self.is_paused = self._must_report_pause = False
+        self._paused_bytes = 0
+        """The input since the pause began."""
+        self._has_unrecorded_reply = False
         self._frames = frames.FrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
         self._offset = 0
         """The difference between a request's position and its number on this connection."""
@@ -147,7 +157,7 @@ class LeaderEnd:
         """The cursor at the end of each subscription that a delayed round has ended."""
 
     @property
-    def _position(self) -> int:
+    def position(self) -> int:
         """That of the next request to start."""
         return self._offset + self._connection.started_requests
 
@@ -164,6 +174,10 @@ class LeaderEnd:
             if not self.circuit.is_live:
                 return
             self.is_receiving = not is_last
+            if self.is_paused:
+                self._paused_bytes += len(chunk)
+                if self._paused_bytes > 2 * frames.ROUND_BYTES:
+                    raise ValueError("a round is too large")
             self._connection.add_input(chunk)
 
     def _begin(self, header: frames.ToLeader) -> None:
@@ -172,6 +186,10 @@ class LeaderEnd:
             self._connection.cut()
         elif isinstance(header, frames.EndOfInput):
             self._connection.end_input()
+        elif isinstance(header, Acknowledge) and self.is_paused and header.answered == self.position:
+            self.is_paused = self._has_unrecorded_reply = False
+            self.circuit.begin_round(header.answered)
+            self._connection.go_on()
         elif self._connection.is_busy or self.resume is not None:
             raise ValueError("the previous round has not ended")
         elif isinstance(header, Round):
@@ -185,18 +203,28 @@ class LeaderEnd:
                 self._connection.restore(self._reported_state)
 
     def _begin_round(self, header: Round) -> None:
-        self.round = header
+        self.round, self._has_unrecorded_reply = header, False
         self._go_on_from(header.first + header.is_empty)
         self._connection.has_failed_write &= header.continues
         if header.held_since is None:
             self._left_at.clear()
         self.circuit.begin_round(header.first)
-        if self._attach() and not self._circuits.has_horizons:
+        is_attached = self._attach()
+        if header.is_empty:
+            self._run_empty_round(header, partial(self._connection.defer(), b""), is_attached=is_attached)
+        elif is_attached and not self._circuits.has_horizons:
             # Any round tries to write them, so that a client's handshake spares its first write the empty round.
-            wait = self.circuit.await_horizons if header.is_empty else self._circuits.write_horizons
-            wait(partial(self._connection.defer(), b""))
-        elif header.is_empty:
-            self._connection.defer()(b"")
+            self._circuits.write_horizons(partial(self._connection.defer(), b""))
+
+    def _run_empty_round(self, header: Round, reply: Callable[[], None], *, is_attached: bool) -> None:
+        if not is_attached:
+            reply()
+        elif header.delivered is not None:
+            self._circuits.pop_receipts.settle(self.circuit.id, header.delivered, reply)
+        elif header.waited_ms and not self._circuits.has_horizons:
+            self._circuits.when_able(self.circuit, partial(self.circuit.await_horizons, reply))
+        else:
+            self.circuit.await_horizons(reply)
 
     def _attach(self) -> bool:
         """Whether the link is that of its circuit now. It must be authenticated before it may end another."""
@@ -206,9 +234,26 @@ class LeaderEnd:
             self.circuit.cut()
         return is_newest
 
+    def note_unrecorded(self) -> None:
+        """A request runs outside the lane."""
+        self._has_unrecorded_reply = True
+
+    def pauses_write(self) -> bool:
+        """Whether the next write has to wait for the proxy. A pause also keeps a large record from growing."""
+        is_due = self._has_unrecorded_reply or (self.circuit.is_record_full and not self._connection.slots)
+        if is_due and self.round.may_mix and not self.is_paused:
+            self.is_paused, self._must_report_pause, self._paused_bytes = True, True, 0
+            self._connection.write(b"")
+        return self.is_paused
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the next request has run on an earlier link, and has its reply in the record."""
+        return self.position in self.circuit.unreplayed
+
     def replay(self) -> bytes | None:
-        """Begin a write: its recorded reply, or `None` if it has to run. `UNKNOWN_REPLY` has closed the circuit."""
-        if (reply := self.circuit.replay(self._position)) == UNKNOWN_REPLY:
+        """Begin a command: its recorded reply, or `None` if it has to run. `UNKNOWN_REPLY` has closed the circuit."""
+        if (reply := self.circuit.replay(self.position)) == UNKNOWN_REPLY:
             self.close(f"its {self._connection.last_command.upper()} may have run, but its reply was too large to keep")
         return reply
 
@@ -248,9 +293,9 @@ class LeaderEnd:
         """The requests of `Resume` have run. Go on if they have restored the state, and `fill` in missed messages."""
         connection, reported, resume = self._connection, self._reported_state, self.resume
         assert resume is not None
-        if not self.circuit.is_live or (reported.subscriptions and not connection.may_subscribe):
-            self.circuit.cut()
-        elif msgspec.structs.replace(connection.portable_state(), watch=reported.watch) != reported:
+        if not self.circuit.is_live:
+            return
+        if msgspec.structs.replace(connection.portable_state(), watch=reported.watch) != reported:
             self.close("this leader has refused its subscriptions or its open transaction")
         elif self._attach():
             self.circuit.resume(self.lane, resume.answered, resume.since, partial(self._after_fence, resume, fill))
@@ -285,7 +330,7 @@ class LeaderEnd:
         if not circuit.is_live or self.resume is not None:
             connection.take_output()
         elif (is_blocked := connection.is_blocked) or not connection.slots:
-            answered = self._position - is_blocked
+            answered = self.position - is_blocked
             circuit.positions.clear()  # Its commands have finished, and may hold large values.
             if circuit.unreplayed and min(circuit.unreplayed) < answered:
                 self.close("this leader has refused a write that an earlier one has run")
@@ -297,7 +342,9 @@ class LeaderEnd:
     def _header(self, answered: int, is_blocked: bool) -> Replies:
         circuit, cursor = self.circuit, max(self._cursor, self._connection.delivered_version)
         header = Replies(answered, cursor, circuit.needs_acknowledgement, is_blocked and not circuit.has_written)
-        header.has_horizons = self._circuits.has_horizons
+        header.has_horizons, header.may_mix = self._circuits.has_horizons, self._circuits.may_record_reads
+        header.is_authenticated = self._connection.is_authenticated
+        header.is_paused, self._must_report_pause = self._must_report_pause, False
         if (state := self._connection.portable_state()) != self._reported_state:
             self._reported_state, header.state = state, msgspec.msgpack.encode(state)
         if self._subscription_changes:

@@ -106,7 +106,7 @@ def returns_value(command: CommandSpec, arguments: list[bytes]) -> bool:
 def charge_reply(connection: RespConnection, reply: bytes, message_bytes: int = 0) -> bytes:
     """Account for a reply and messages that wait for their commit. Returns the reply; nothing if the client is gone."""
     connection.reply_budget.held_bytes += message_bytes
-    if connection.transport.is_closing():
+    if connection.transport.is_closing() and connection.proxied is None:  # A circuit may come back for the reply.
         return b""
     connection.reply_budget.held_bytes += len(reply)
     connection.server.track_buffered(len(reply) + message_bytes)

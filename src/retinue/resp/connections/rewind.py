@@ -30,6 +30,8 @@ def rewind_if_over_budget(current: Slot) -> None:
         if hasattr(slot, "request"):
             connection.requests.backlog.appendleft(slot.request)
             slot.withdraw()
+            if connection.proxied is not None:
+                connection.proxied.circuit.correct(slot, None)
     slots.extend(slot for slot in later[first:] if not hasattr(slot, "request"))  # Messages to a subscriber stay.
     connection.discard()
     connection.has_barrier = connection.requests.is_rewound = True

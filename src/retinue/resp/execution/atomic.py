@@ -67,6 +67,7 @@ class AtomicCommand(Slot):
             reply = charge_reply(connection, reply, draft.message_bytes)
             rewind_if_over_budget(self)
         self.commit_reply, self._messages, self._has_writes = reply, draft.messages, len(writes) > 0
+        state.overwritten = draft.overwritten
         if draft.internal_writes and (writes or connection.proxied is not None):
             state.internal_writes = draft.internal_writes
         if draft.messages and connection.node.circuits.logs_messages:
@@ -154,11 +155,16 @@ class PipelinedRead(AtomicCommand):
             return
         if self.reply is not None:  # An earlier read of the refused lane has rewound the pipeline.
             return
+        if (circuit := self.connection.lane.circuit) is not None and not circuit.is_live:
+            self.fill(b"")
+            return
         # The node may show an entry of unknown outcome by now, and with it the writes that follow this read.
         node, is_unknown = self.connection.node, result.outcome is Outcome.UNKNOWN
         draft = _EarlierView(self.connection, self._committed_rows) if is_unknown else Draft(self.connection)
         reply, _ = draft.run(self._work)
         reply = charge_reply(self.connection, reply)
+        if self.connection.proxied is not None:
+            self.connection.proxied.circuit.correct(self, reply)
         if not self._committed_rows:  # This read has not run, so neither have the commands behind it.
             rewind_if_over_budget(self)
         if node.is_syncing():

@@ -59,7 +59,7 @@ class BlockedCommand(DeferredSlot):
         self._waiter: Waiter | None = None
         timeout_s = blocking.timeout_s
         self.ends_s = clock.node_s() + (timeout_s or math.inf)
-        self._timer = connection.server.loop.call_later(timeout_s, self.give_up) if timeout_s else None
+        self._timer = connection.server.loop.call_later(timeout_s, self._time_out) if timeout_s else None
 
     def begin(self, blocking: Blocking) -> None:
         """Make the first attempt, after the earlier writes of the connection."""
@@ -94,8 +94,12 @@ class BlockedCommand(DeferredSlot):
         reply, self._popped = self._attempt(draft) or (b"", None)
         return reply
 
+    def _time_out(self) -> None:
+        if self._waiter is not None:
+            self._waiter.time_out()
+
     def give_up(self) -> None:
-        """The timeout has passed, or the connection ends."""
+        """The connection ends."""
         if self._waiter is not None:
             self._waiter.give_up()
 

@@ -80,6 +80,8 @@ class Draft(View):
         """The memory of the keys and changes, at the last `check`."""
         self.taken: list[bytes] = []
         """The elements that were removed from lists and sorted sets, and may be jobs."""
+        self.overwritten: set[str] = set()
+        """The keys that got a value, and were changed again."""
         self.is_unfinished = False
         """See `Repeated`."""
         self._state = state
@@ -184,6 +186,7 @@ class Draft(View):
         """Change a key; `None` deletes it. A patch that is not fresh must build on what the key has."""
         if (before := self._changed.get(key)) is not None:
             self._changed_bytes -= len(before.value)
+            self.overwritten.add(key)
         if stored is not None and (patch := stored.patch) is not None:
             self._patched_keys += 0 if key in self._changed else 1
             self.changed_elements += len(patch.changes)

@@ -19,6 +19,9 @@ VERSION = 2
 RETRY, UNSUPPORTED, FOREIGN = "TRYAGAIN", "NOCIRCUITS", "WRONGCLUSTER"
 """The codes with which a node refuses `PROXY OPEN`."""
 
+ROUND_BYTES = 1 << 20
+"""A round of this size takes no further request, and a larger request begins a round."""
+
 _SIZES = struct.Struct(">IQ")
 
 # --- to the leader ---
@@ -36,6 +39,13 @@ class Round(msgspec.Struct, array_like=True, tag=0):
     """If a failover has delayed the round: the cursor at its arrival, from which a new subscription gets messages."""
     is_empty: bool = False
     """It has no request, but takes one position. It is answered once the cluster has its horizons."""
+    may_mix: bool = False
+    """Writes may follow reads. The leader records such a read, or pauses until its reply is acknowledged."""
+    delivered: int | None = None
+    """Makes an empty round a *settlement*: the client has left, with the replies before this position.
+
+    It is answered once the circuit has no pop receipt.
+    """
 
 
 class Resume(msgspec.Struct, array_like=True, tag=1):
@@ -49,7 +59,7 @@ class Resume(msgspec.Struct, array_like=True, tag=1):
 
 
 class Acknowledge(msgspec.Struct, array_like=True, tag=2):
-    """The proxy has passed on the replies of the round."""
+    """The proxy has passed on the replies of the round, or those before its pause."""
 
     answered: int
 
@@ -82,6 +92,11 @@ class Replies(msgspec.Struct, array_like=True, tag=4):
     retry_as: list[bytes] | None = None
     """What to send instead of the blocked request, if it has to be sent again."""
     has_horizons: bool = False
+    may_mix: bool | None = None
+    """Whether all members know `Round.may_mix`. `None` from a leader that knows neither that nor settlements."""
+    is_paused: bool = False
+    """The round goes on after `Acknowledge`. Only one frame says so."""
+    is_authenticated: bool = True
 
 
 class Notice(msgspec.Struct, array_like=True, tag=5):

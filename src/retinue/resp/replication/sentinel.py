@@ -228,11 +228,10 @@ class SentinelEvents:
     def _disconnect_clients(self) -> None:
         """Close all connections but those that only follow events: this node no longer leads, or cannot write.
 
-        The circuits of a leader with a full disk stay: their proxy finds a successor, and there may be none.
+        The link of a circuit stays while this node serves: its proxy finds a successor, and there may be none.
         """
-        keeps_circuits = self._node.cluster.leads and self._node.cluster.is_disk_low
         for connection in list(self._server.connections.values()):
-            if keeps_circuits and connection.proxied is not None:
+            if connection.proxied is not None:
                 continue
             if not connection.subscriptions or connection.subscriptions.needing_leader:
                 connection.end()

@@ -1,0 +1,56 @@
+"""The input of a client, on its way from bytes to the requests of its circuit."""
+
+from __future__ import annotations
+
+import sys
+from collections import deque
+
+from retinue.proxy.circuit import Circuit
+from retinue.proxy.rounds import Arrival
+from retinue.resp.protocol import frames
+from retinue.resp.protocol.parser import BULK_MAX, RequestParser, first_line
+
+_LINE_BYTES = 256
+
+
+class ClientInput:
+    """Keeps each chunk with its arrival, because it may be parsed much later."""
+
+    def __init__(self) -> None:
+        self.parser = RequestParser(BULK_MAX, sys.maxsize)
+        self.unparsed_bytes = 0
+        self._chunks: deque[tuple[bytes | memoryview, Arrival]] = deque()
+
+    def add(self, data: bytes, arrival: Arrival) -> None:
+        """Append a chunk."""
+        self._chunks.append((data, arrival))
+        self.unparsed_bytes += len(data)
+
+    def move(self, cursor: int) -> None:
+        """Give all chunks a cursor of the cluster that the proxy has just found."""
+        self._chunks = deque((data, arrival._replace(cursor=cursor)) for data, arrival in self._chunks)
+
+    def take(self) -> bytes:
+        """Remove all input without parsing it."""
+        chunks, self._chunks, self.unparsed_bytes = self._chunks, deque(), 0
+        return b"".join(data for data, _ in chunks)
+
+    def parse(self, circuit: Circuit) -> bool:
+        """Parse some input into the circuit. False if there is none, or it has to wait.
+
+        An unauthenticated client has the limits of a node. Each of its requests may lift them, so the next one waits.
+        """
+        parser = self.parser
+        parser.unauthenticated = not circuit.is_authenticated
+        if not self._chunks or circuit.waiting.is_full or (parser.unauthenticated and circuit.has_requests):
+            return False
+        data, arrival = self._chunks.popleft()
+        if parser.unauthenticated:
+            whole = memoryview(data)
+            data = first_line(whole, _LINE_BYTES, parser.missing_bytes)
+            if rest := whole[len(data) :]:
+                self._chunks.appendleft((rest, arrival))
+        self.unparsed_bytes -= len(data)
+        for arguments in parser.feed(bytes(data)):
+            circuit.waiting.add(arguments, frames.request(*arguments), arrival)
+        return True
