@@ -29,6 +29,7 @@ class Reader:
             "HOME": str(folder),
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "PORT": str(ports_in_a_row(3)),
+            "PYTHONPATH": str(Path(__file__).parents[2] / "src"),
             # Here retinue is not installed as a package, so pytest would not find its plugin.
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
             "PYTEST_PLUGINS": "retinue.pytest_plugin",
