@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 import redis
 import redis.asyncio
+import rq
 
 from retinue import LocalCluster
 from tests.serving import lone_leader
@@ -70,7 +71,7 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
         waiting.ping()
         # RQ raises the timeout like this, and its worker exits if that is undone.
         worker.connection_pool.connection_kwargs["socket_timeout"] = 5.5
-        worker.ping()
+        worker.sadd(rq.Worker.redis_workers_keys, "rq:worker:name")
         unused = idle.connection_pool.get_connection()
         followers = pool.submit(waiting.wait, 1, 1000)
         wait([followers], timeout=0.1)
@@ -88,6 +89,30 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
         assert not unused.can_read()
 
 
+@pytest.mark.slow(unless=["proxy_url"])
+@pytest.mark.parametrize("way", ["redis_url", "proxy_url"])
+def test_requests_that_arrive_with_a_long_step_or_during_it_run_once(way):
+    async def run(url, leader):
+        own, reader, early, late = clients = [redis.asyncio.from_url(url, socket_timeout=3) for _ in range(4)]
+        for client in clients:
+            await client.eval("return redis.call('SET', 'a', 1)", 0)
+        await own.script_load(ENDLESS)
+        leader.pause()  # So several requests arrive in one turn of the node's loop.
+        requests = [asyncio.create_task(each) for each in (own.eval(ENDLESS, 0), reader.strlen("a"), early.incr("b"))]
+        await asyncio.sleep(0.1)
+        leader.resume()
+        await asyncio.sleep(0.2)
+        replies = await asyncio.gather(*requests, late.incr("c"), return_exceptions=True)
+        for client in clients:
+            await client.aclose()
+        return replies
+
+    with LocalCluster(1, step_limit_ms=3500) as cluster:
+        error, *replies = asyncio.run(run(getattr(cluster, way), cluster.leader))
+    assert replies == [1, 1, 1]
+    assert "step_limit_ms" in str(error)
+
+
 def test_only_a_client_that_skips_pushes_gets_them(fast_forward):
     """Just after another long step, the first keepalive may take until the two seconds that the manual states."""
     served = lone_leader(fast_forward, step_limit_ms=2000)
@@ -98,7 +123,7 @@ def test_only_a_client_that_skips_pushes_gets_them(fast_forward):
                 f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
                 f'EVAL "{script}" 0\r\nQUIT\r\n'.encode()
             )
-            return b"invalidate" in replies.read()
+            return b"MIGRATED" in replies.read()
 
     assert not gets_push(3, "redis-py", "8.1.0", BRIEF)
     fast_forward.speed_up(20)
