@@ -15,6 +15,7 @@ from redis.retry import Retry
 
 from retinue import LocalCluster
 from retinue.client.blocking import call
+from retinue.cluster import processes
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
@@ -195,6 +196,46 @@ def test_a_step_outlasts_the_timeouts_of_peers_and_a_killed_leader_is_still_repl
             leader.kill()
             other.put("after", 1)
             assert other.get("big") is None
+
+
+def watchers(node):
+    return [each for each in psutil.Process(node.pid).children() if processes.alive(each)]
+
+
+@pytest.mark.slow(unless=["value-frozen"])
+@pytest.mark.parametrize("fault", ["frozen", "cut off"])
+@pytest.mark.parametrize("work", ["value", "script"])
+def test_a_leader_that_falls_silent_at_work_is_replaced_before_any_step_could_end(work, fault, tmp_path):
+    with ThreadPoolExecutor() as pool, three(tmp_path, step_limit_ms=200_000) as cluster:
+        leader, followers = cluster.leader, cluster.followers
+        with redis.from_url(cluster.proxy_url, socket_timeout=30) as client, connect(leader) as direct:
+            client.set("page", bytes(3 * MIB))
+            (watcher,) = watchers(leader)
+            if work == "script":
+                wait_for_work(leader, pool.submit(direct.eval, ENDLESS, 0))
+            if fault == "frozen":
+                leader.pause()
+            else:
+                for node in followers:
+                    request(cluster, node, "PATCH", "/config", {"cut": [leader.name]})
+            assert client.incr("visits") == 1
+            leader.kill()
+        wait_until(lambda: not processes.alive(watcher), "the watcher ends with its node")
+
+
+def test_a_single_node_has_no_watcher():
+    with LocalCluster(1) as cluster:
+        assert not watchers(cluster.leader)
+
+
+@pytest.mark.slow
+def test_a_watcher_that_dies_is_started_again(tmp_path):
+    with three(tmp_path) as cluster:
+        wait_until(lambda: watchers(cluster.leader))
+        (first,) = watchers(cluster.leader)
+        first.kill()
+        wait_until(lambda: set(watchers(cluster.leader)) - {first})
+        assert cluster.leader.log().count("The watcher process does not run") == 1
 
 
 @pytest.mark.slow

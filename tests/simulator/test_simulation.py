@@ -37,6 +37,7 @@ MUTANT_SEEDS = 400
 KILLED_BY = {
     "abandoned-pops-kept": 0,
     "acknowledges-before-durable": 7,
+    "announcements-last": 1,
     "any-disk-votes": 61,
     "batches-break": 8,
     "blocking-shares-round": 1,

@@ -166,7 +166,7 @@ class FaultInjector:
             self._later(1500, self._resume, node, node.incarnation)
 
     def long_step(self) -> None:
-        """A node announces a step and stalls. If that is the only kind of fault, it needs all links to be up."""
+        """A node is stalled by its work. If that is the only kind of fault, it needs all links to be up."""
         node = self._any()
         is_linked = len(self.cluster.network.links) == len(self.names) - 1 and any(
             all(each.promised for each in leader.leadership.progress.values())
@@ -175,13 +175,17 @@ class FaultInjector:
         )
         if node.up and not node.paused and (is_linked or not self.plan.has_only_long_steps):
             node.pause()
-            self._continue_step(node, node.incarnation)
+            self._continue_step(node, node.incarnation, self.time.now_ms)
 
-    def _continue_step(self, node: SimulatedNode, incarnation: int) -> None:
+    def _continue_step(self, node: SimulatedNode, incarnation: int, begun_ms: float) -> None:
         if node.incarnation == incarnation and node.paused:
             node.announce_long_step()
-            then = self._continue_step if self.time.chance(0.75) else self._resume
-            self.time.after(self.time.random.uniform(0, LONG_STEP_MS / 2), self._do, then, node, incarnation)
+            then = self._continue_step if self.time.chance(0.75) else self._finish_step
+            self.time.after(self.time.random.uniform(0, LONG_STEP_MS / 2), self._do, then, node, incarnation, begun_ms)
+
+    def _finish_step(self, node: SimulatedNode, incarnation: int, begun_ms: float) -> None:
+        if node.incarnation == incarnation and node.paused:
+            node.finish_long_step(begun_ms)
 
     def _resume(self, node: SimulatedNode, incarnation: int) -> None:
         if node.incarnation == incarnation and node.paused:

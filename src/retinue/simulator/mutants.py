@@ -27,7 +27,7 @@ from retinue.core.events import (
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
 from retinue.core.long_steps import LongSteps
-from retinue.core.messages import PreVoteResponse, Promise, Request
+from retinue.core.messages import LongStep, PreVoteResponse, Promise, Request
 from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
@@ -327,6 +327,12 @@ class _BusyLeaderIsMissed(LongSteps):
     @property
     def leader_is_busy(self) -> bool:
         return False
+
+
+@mutant("a node is busy only while its announcements keep arriving", draw_long_steps)
+class _AnnouncementsLast(LongSteps):
+    def received(self, sender: str, step: LongStep) -> None:
+        super().received(sender, LongStep(step.number, step.epoch, 45 * step.duration_ms))
 
 
 # --- durability ---

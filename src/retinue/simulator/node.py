@@ -229,10 +229,17 @@ class SimulatedNode:
         self.time.note(self.name, "pauses")
 
     def announce_long_step(self) -> None:
-        """Announce a long step on all links. A pause stands in for the step itself."""
+        """Announce a long step as the watcher does, unknown to the core. A pause stands in for the step itself."""
         assert self.replica is not None
-        self.time.note(self.name, "announces a long step")
-        self.cluster.network.announce(self.name, self.replica.long_steps.announce(self.time.now_ms))
+        self.time.note(self.name, "is seen to work")
+        self.cluster.network.announce(self.name, self.replica.long_steps.announcement(self.time.now_ms))
+
+    def finish_long_step(self, begun_ms: float) -> None:
+        """Continue after a long step, of which the core learns only now."""
+        assert self.replica is not None
+        now_ms = self.time.now_ms
+        self.cluster.network.announce(self.name, self.replica.long_steps.announce(now_ms, now_ms - begun_ms))
+        self.resume()
 
     def resume(self) -> None:
         """Continue after a pause."""

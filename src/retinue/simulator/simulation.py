@@ -151,6 +151,23 @@ class Simulation:
         self.time.run_until(self.time.now_ms + self.plan.duration_ms)
         if self.plan.has_only_long_steps and self.oracle.take_overs > 1:
             self.oracle.report("an announced step causes no election", f"{self.oracle.take_overs} take-overs")
+        if self.plan.has_only_long_steps:
+            self._freeze_in_a_step()
+
+    def _freeze_in_a_step(self) -> None:
+        """Freeze the leader just after an announcement. If the others are enough to replace it, they soon do."""
+        nodes, limits = self.cluster.nodes.values(), self.plan.limits
+        leader = next((node for node in nodes if node.leadership), None)
+        if leader is None or leader.replica is None or any(node.paused for node in nodes):
+            return
+        replicas = [node.replica for node in nodes if node.replica is not None and node is not leader]
+        can_elect = sum(each.may_vote for each in replicas) >= leader.replica.election.needed
+        leader.pause()
+        leader.announce_long_step()
+        self.time.run_until(self.time.now_ms + limits.announcement_ms + 4 * limits.failover_ms)
+        if can_elect and all(each.promised == leader.replica.promised for each in replicas):
+            self.oracle.report("a leader that freezes in a step is replaced", f"nobody took over from {leader.name}")
+        leader.resume()
 
     def _lose_disks(self) -> None:
         """Lose disks, and accept the loss until the cluster can write again. Then one of the disks comes back."""

@@ -85,3 +85,12 @@ ctypes.CDLL, resource.setrlimit, resource.getrusage, os.posix_spawn = Library, s
 setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 # The boot time moves whenever the clock is set; the start times of processes do not.
 psutil.boot_time = time.time
+
+
+def clock_gettime(clock, real=time.clock_gettime):
+    if clock < 0:  # the CPU clock of another process
+        raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
+    return real(clock)
+
+
+time.clock_gettime = clock_gettime

@@ -1,0 +1,25 @@
+"""A wait for the disk is a long step, but only for as long as a slow disk needs for the bytes."""
+
+from retinue.node.driver.commits import SLOWEST_BYTES_PER_S
+from tests.resp.serving import Raw, encoded
+from tests.serving import lone_leader
+from tests.waiting import wait_until
+
+
+def test_a_commit_is_excused_in_proportion_to_its_bytes(fast_forward, tmp_path):
+    served = lone_leader(fast_forward, memory=False, data_dir=tmp_path)
+    driver, client = served.node.driver, Raw(served.resp.port)
+
+    async def holds_deadlines():
+        return driver.now_ms > driver.due_ms
+
+    with driver.store._lock:  # As a disk that does not respond.
+        client.send(encoded("SET", "key", "v" * 8 * SLOWEST_BYTES_PER_S))
+        wait_until(lambda: driver._commits.busy)
+        for _ in range(5):
+            fast_forward.pass_time(1)
+        assert fast_forward.run(holds_deadlines())
+        for _ in range(8):
+            fast_forward.pass_time(1)
+        wait_until(lambda: not fast_forward.run(holds_deadlines()))
+    client.close()
