@@ -53,6 +53,20 @@ def test_an_operator_sees_tokens_and_slow_commands_with_tls():
             assert token[:12] not in repr([listed, slow])
 
 
+def test_a_client_has_the_limits_of_a_node_until_it_authenticates():
+    with LocalCluster(require_token=True) as cluster:
+        port, head = urlsplit(cluster.proxy_url).port, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\n"
+        for before in b"", encoded("AUTH", "wrong"):
+            with closing(Raw(port)) as conn:
+                conn.send(before + head)
+                assert conn.rest().endswith(b"-ERR Protocol error: unauthenticated bulk length\r\n")
+        with closing(Raw(port)) as conn:
+            conn.send(encoded("AUTH", cluster.token) + head + b"v" * 1_000_000 + b"\r\n")
+            assert (read(conn, 2), conn("RESET")) == ("+OK +OK", b"+RESET")
+            conn.send(b"*11\r\n")
+            assert conn.rest() == b"-ERR Protocol error: unauthenticated multibulk length\r\n"
+
+
 def test_records_messages_and_scripts_are_hidden(proxied, conn):
     assert ask(conn, "SET a 1; PUBLISH news 1; EVAL 'return 1' 0") == "+OK :0 :1"
     assert ask(conn, "DBSIZE; KEYS *; SCAN 0; RANDOMKEY") == ":1 *1 $1 a *2 $1 0 *1 $1 a $1 a"

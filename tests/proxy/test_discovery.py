@@ -1,14 +1,22 @@
 """What the proxy logs about members that it cannot reach."""
 
 import logging
+import os
 import re
+import socket
+import subprocess
+import time
 from contextlib import ExitStack
 from types import SimpleNamespace
 
+from retinue import LocalCluster
 from retinue.cluster.ports import free_ports
-from retinue.proxy.discovery import Discovery
+from retinue.cluster.processes import RETINUE
+from retinue.proxy.discovery import LOCATE_S, Discovery
 from retinue.settings import START_GRACE_S, Settings
+from tests.fast_forward import is_silent
 from tests.proxy.process import ProxyProcess
+from tests.proxy.serving import read, send
 from tests.waiting import wait_until
 
 
@@ -24,6 +32,41 @@ def test_it_warns_only_of_members_that_no_given_url_reaches(host, tmp_path):
         proxy.connect()  # With a client, it polls often.
         wait_until(lambda: f"{down} cannot be used" in proxy.log)
         assert re.findall(r"(\S+) cannot be used", proxy.log) == [down]
+
+
+def test_a_redis_port_that_refuses_links_is_named_once_and_tried_by_one_client_at_a_time(host, start_leader):
+    served = start_leader(resp_port=free_ports(1)[0])
+    with ProxyProcess([f"http://127.0.0.1:{served.http.port}"]) as proxy:
+        conns = [proxy.connect() for _ in range(200)]
+        assert {conn("PING") for conn in conns} == {b"+PONG"}
+        host.run(served.resp.stop())
+        wait_until(lambda: f"its Redis port at 127.0.0.1:{served.resp.port} has failed" in proxy.log)
+        with socket.create_server(("127.0.0.1", served.resp.port)) as listener, listener.accept()[0]:
+            time.sleep(LOCATE_S + 0.3)
+            assert is_silent(listener), "no other client dials while the first waits"
+        assert proxy.log.count("Connection refused") == 1
+
+
+def test_after_a_rotation_it_names_the_certificate_and_reads_the_ca_again(tmp_path, monkeypatch):
+    def run(*words):
+        access = {"RETINUE_TOKEN": cluster.token, "RETINUE_CA": str(cluster.ca_file)}
+        return subprocess.check_output([*RETINUE, *words, "--url", cluster.urls[0]], env=os.environ | access)
+
+    with LocalCluster(tls=True, require_token=True) as cluster:
+        with cluster.client() as admin:
+            token = admin.request("POST", "/tokens", {"name": "shop", "role": "write"})["token"]
+        (ca := tmp_path / "ca.pem").write_bytes(run("ca"))
+        monkeypatch.setenv("RETINUE_TOKEN", token)
+        monkeypatch.setenv("RETINUE_CA", str(ca))
+        with ProxyProcess(cluster.urls) as proxy:
+            assert proxy.connect()("AUTH", token) == b"+OK"
+            run("rotate")
+            both = run("ca")
+            run("rotate", "--finish")
+            send(conn := proxy.connect(), f"AUTH {token}; INCR n")
+            wait_until(lambda: "certificate" in proxy.log and "has the current CA" in proxy.log)
+            ca.write_bytes(both)
+            assert read(conn, 2) == "+OK :1"
 
 
 def test_without_clients_it_warns_only_of_a_node_that_stays_away(fast_forward, caplog):

@@ -22,6 +22,7 @@ LOST_REPLIES = [
     ("RPUSH tokens 1 2", "BLPOP tokens 0", "*2 $6 tokens $1 1"),
     ("RPUSH from 1 2", "BLMOVE from to LEFT LEFT 0", "$1 1"),
     ("RPUSH read 1", "LRANGE read 0 -1; DEL read", "*1 $1 1 :1"),
+    ("PING", "INCR mixed; GET mixed; MULTI; INCR mixed; EXEC", ":1 $1 1 +OK +QUEUED *1 :2"),
     ("PING", "LPOP empty; RPUSH empty 1", "$-1 :1"),
     ("ZADD due 1 a 2 b", "ZREMRANGEBYSCORE due 0 1", ":1"),
     ("WATCH watched", "MULTI; INCR watched; EXEC", "+OK +QUEUED *1 :1"),
@@ -76,6 +77,18 @@ def test_lost_replies_are_recovered_and_nothing_runs_twice():
         assert "closed the client" not in proxied.cluster.proxy_log()
 
 
+def test_a_client_that_connects_during_a_failover_gets_the_messages_since_its_request():
+    with Proxied(require_token=True) as proxied:
+        publisher = proxied.connect()
+        assert publisher("SET", "a", 1) == b"+OK"
+        proxied.cluster.leader.pause()
+        subscribers = [proxied.enter_context(closing(Raw(proxied.port))) for _ in range(2 * OPENING_LINKS)]
+        for conn in subscribers:
+            send(conn, f"AUTH {proxied.cluster.token}; SUBSCRIBE news")
+        ask(publisher, "PUBLISH news first")
+        assert {read(conn, 3).split()[-1] for conn in subscribers} == {"first"}
+
+
 def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
     with Proxied(write_timeout_ms=50, min_delay_ms=120, max_delay_ms=120) as proxied:
         assert proxied.direct()("SET", "direct", 1).startswith(b"-UNKNOWN")
@@ -86,7 +99,7 @@ def test_commits_that_exceed_the_write_timeout_only_slow_a_client():
 
 
 @pytest.mark.slow
-def test_clients_do_not_all_dial_a_leader_that_refuses_them():
+def test_writers_wait_for_a_quorum_without_dialing_again_and_again():
     with Proxied() as proxied:
         conns, direct, leader = [proxied.connect() for _ in range(200)], proxied.direct(), proxied.cluster.leader
 
@@ -98,11 +111,13 @@ def test_clients_do_not_all_dial_a_leader_that_refuses_them():
         for node in followers:
             node.pause()
         assert direct.rest() == b""
-        wait_until(lambda: count_accepted() > before + OPENING_LINKS)
-        assert count_accepted() < before + len(conns)
+        for conn in conns:
+            send(conn, "INCR n")
+        time.sleep(5)
+        assert count_accepted() < before + 2 * len(conns)
         for node in followers:
             node.resume()
-        assert [conn("INCR", "n") for conn in conns] == [b":%d" % number for number in range(1, 201)]
+        assert {conn.line() for conn in conns} == {b":%d" % number for number in range(1, 201)}
 
 
 @pytest.mark.slow

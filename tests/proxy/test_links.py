@@ -1,132 +1,18 @@
 """The leader's end of a link. The proxy's own circuit talks to a node in this process, and the test loses frames."""
 
-from contextlib import ExitStack, closing
 from unittest import mock
 
 import pytest
 
-from retinue.core.events import DiskLow
 from retinue.core.names import RECORDS_PREFIX
 from retinue.node.writes import circuits, messages, pop_receipts
-from retinue.proxy.circuit import Circuit
 from retinue.resp.protocol import frames
+from tests.proxy.links import Client
 from tests.proxy.serving import ask
-from tests.resp.serving import Raw, encoded
-from tests.serving import Nodes
+from tests.resp.serving import encoded
 from tests.waiting import wait_until
 
-ID = b"circuit-of-a-test"
 VALUE = "v" * 2000
-
-
-class Leader(ExitStack):
-    """A leader without followers, on a clock that the test advances."""
-
-    def __init__(self, host, folder):
-        super().__init__()
-        self.host, self.nodes = host, Nodes(host, folder, followers=(), write_quorum=0)
-        self.callback(self.nodes.stop)
-        self.start()
-
-    @property
-    def node(self):
-        return self.nodes.node(0)
-
-    def start(self, **settings):
-        self.nodes.start(0, **settings)
-        self.nodes.wait_for(0)
-
-    def restart(self, **settings):
-        self.nodes.stop()
-        self.start(**settings)
-
-    def connect(self):
-        return self.enter_context(closing(Raw(self.nodes[0].resp.port)))
-
-    def stored(self, prefix):
-        async def find():
-            return self.node.replica.log.rows.internal_rows(prefix)
-
-        return self.host.run(find())
-
-    def pass_time_until(self, condition, step_ms):
-        wait_until(lambda: self.host.pass_time(step_ms / 1000) or condition())
-
-
-class Client:
-    """The ports of a circuit."""
-
-    cursor = now_ms = 0
-
-    def __init__(self, leader, id_=ID):
-        self.leader, self.circuit = leader, Circuit(id_, self)
-        self.output, self.reason = b"", None
-        self.connect()
-
-    def opening(self):
-        return self.circuit.opening(self.leader.node.cluster.cluster_id, self.leader.node.cluster.epoch)
-
-    def connect(self):
-        """Open a link, and return what the client has got once all its requests have replies."""
-        self.open_link()
-        return self.receive()
-
-    def open_link(self):
-        self.link = self.leader.connect()
-        self.link.send(self.opening())
-        assert self.link.line() == b"+OK"
-        self.circuit.opened()
-
-    def ask(self, text):
-        self.send(text)
-        return self.receive()
-
-    def send(self, text):
-        for words in (each.encode().split() for each in text.split(";")):
-            self.circuit.waiting.add(words, encoded(*words), self.cursor)
-        self.circuit.advance()
-
-    def receive(self):
-        while self.reason is None and (self.circuit.has_requests or not self.circuit.is_ready):
-            data = self.link.read(1)
-            assert data, "the link was cut"
-            self.circuit.receive(data)
-        output, self.output = self.output, b""
-        return " ".join(output.decode().split())
-
-    def lose_replies(self, text):
-        """Run these commands, and lose the frame with their replies."""
-        self.send(text)
-        reader = frames.FrameReader(frames.TO_PROXY)
-        while not any(isinstance(header, frames.Replies) for header, _, _ in reader.feed(self.link.read(1))):
-            pass
-
-    def lose_link(self):
-        self.link.close()
-        self.circuit.lose_link()
-        wait_until(lambda: RECORDS_PREFIX + self.circuit.id.decode() not in self.leader.node.circuits.attached)
-
-    def send_to_leader(self, data):
-        self.link.send(data)
-
-    def send_to_client(self, *chunks):
-        self.output += b"".join(chunks)
-
-    def close(self, reason):
-        self.reason = reason
-
-
-@pytest.fixture
-def leader(fast_forward, tmp_path):
-    with Leader(fast_forward, tmp_path) as running:
-        yield running
-
-
-@pytest.fixture
-def client(leader):
-    client = Client(leader)
-    assert client.ask("SET n 0") == "+OK"
-    return client
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])
@@ -175,21 +61,27 @@ def test_a_subscriber_gets_the_messages_that_it_has_missed_or_is_closed(leader, 
     assert client.reason == ("it may have missed messages that are not kept" if is_late else None)
 
 
-def test_a_subscriber_waits_for_a_leader_that_can_deliver_messages(leader, client):
-    async def set_disk_low(is_low):
-        leader.node.driver.post(DiskLow(is_low))
-
+def test_a_subscriber_resumes_on_a_leader_that_cannot_write(leader, client):
     assert client.ask("SUBSCRIBE news").endswith(":1")
     client.lose_link()
-    leader.host.run(set_disk_low(True))
-    wait_until(lambda: not leader.nodes[0].resp.sentinel_events.is_leading)
-    client.open_link()
-    assert client.link.rest() == b"", "the link is cut, and the circuit is not closed"
+    assert ask(leader.connect(), "PUBLISH news early") == ":0"
+    leader.set_disk_low(True)
+    assert client.connect().endswith("early")
+    assert client.ask("SUBSCRIBE more").endswith(":2")
+    leader.set_disk_low(False)
+    assert ask(leader.connect(), "PUBLISH more late") == ":1"
+    assert "late" in client.ask("PING")
+
+
+def test_a_write_resumes_on_one_link_once_the_leader_can_write(leader, client):
+    client.lose_replies("INCR n")
     client.lose_link()
-    leader.host.run(set_disk_low(False))
-    wait_until(lambda: leader.nodes[0].resp.sentinel_events.is_leading)
-    assert ask(leader.connect(), "PUBLISH news hello") == ":0"
-    assert client.connect().endswith("hello")
+    leader.set_disk_low(True)
+    client.open_link()
+    wait_until(lambda: leader.node.circuits.attached)
+    assert Client(leader, b"circuit-of-a-reader").ask("GET n") == "$1 1"
+    leader.set_disk_low(False)
+    assert client.receive() == ":1"
 
 
 def kill_unnoticed(leader, client):

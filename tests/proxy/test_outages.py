@@ -13,7 +13,7 @@ from retinue.cluster.ports import free_ports
 from retinue.proxy.relay import OUTAGE_S
 from tests.fast_forward import is_silent
 from tests.proxy.process import ProxyProcess
-from tests.proxy.serving import ask, read, send
+from tests.proxy.serving import Proxied, ask, read, send
 from tests.waiting import wait_until
 
 
@@ -38,6 +38,7 @@ def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
             send(waiting[name, "worker"], "BLPOP jobs 0")
             wait_until(lambda conn=conn: "blocked_clients:1" in ask(conn, "INFO clients"))
 
+        served_worker = waiting.pop(("no quorum", "worker"))
         begun_s = time.monotonic()
         frozen_pid = clusters["frozen"].leader.pid
         os.kill(frozen_pid, signal.SIGSTOP)
@@ -58,12 +59,34 @@ def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
         finally:
             os.kill(frozen_pid, signal.SIGCONT)
         closes = {name: proxy.log.count("no leader has served it for 120 s") for name, proxy in proxies.items()}
-        assert closes == {"dead": 3, "frozen": 3, "no quorum": 3, "absent": 1, "healthy": 0}
+        assert closes == {"dead": 3, "frozen": 3, "no quorum": 2, "absent": 1, "healthy": 0}
 
         for node in killed:
             node.start()
         assert [ask(conn, "INCR n") for conn in idle.values()] == [":2"] * 3
+        assert ask(idle["no quorum"], "SELECT 0; RPUSH jobs 1") == "+OK :1"
+        assert read(served_worker, 1) == "*2 $4 jobs $1 1"
         assert (ask(producer, "RPUSH jobs 1"), read(worker, 1)) == (":1", "*2 $4 jobs $1 1")
+
+
+def test_without_a_quorum_reads_go_on_and_writes_wait():
+    with Proxied() as proxied:
+        reader, writer, leaving, direct = *(proxied.connect() for _ in range(3)), proxied.direct()
+        assert (writer("INCR", "n"), direct("PING")) == (b":1", b"+PONG")
+        followers = proxied.cluster.followers
+        for node in followers:
+            node.kill()
+        assert direct.rest() == b"", "the leader knows that it has no quorum"
+        for conn in writer, leaving:
+            send(conn, "INCR n")
+        leaving.socket.shutdown(socket.SHUT_WR)
+        assert leaving.rest() == b""
+        assert ask(reader, "GET n") == ask(proxied.connect(), "GET n") == "$1 1"
+        assert ask(reader, "SUBSCRIBE news").endswith(":1")
+        followers[0].start()
+        assert (read(writer, 1), ask(writer, "GET n")) == (":2", "$1 2")
+        ask(writer, "PUBLISH news back")
+        assert read(reader, 1).endswith("back")
 
 
 @pytest.mark.slow

@@ -60,6 +60,10 @@ class Raw:
         """Read raw bytes; fewer than `count` only if the node has closed the connection."""
         return self._stream.read(count)
 
+    def some(self) -> bytes:
+        """Read what has arrived, but at least a byte; nothing if the node has closed the connection."""
+        return self._stream.read1(1 << 20)
+
     def rest(self) -> bytes:
         """Read until the node closes the connection."""
         with contextlib.suppress(ConnectionResetError):

@@ -176,6 +176,20 @@ def test_the_reply_to_a_transaction_is_bounded(start_leader: StartLeader, connec
     assert conn("GET", "other") == b"$1\r\nv"
 
 
+def test_a_watch_notices_a_key_that_came_and_went_in_one_step(start_leader: StartLeader, connect: Connect) -> None:
+    served = start_leader()
+    watcher, writer = connect(served), connect(served)
+    for commands, is_noticed in (
+        ([("SET", "z", 1), ("DEL", "z")], True),
+        ([("EVAL", "redis.call('RPUSH', 'z', 1) redis.call('LPOP', 'z')", 0)], True),
+        ([("SET", "z", 1), ("RENAME", "z", "y")], True),
+        ([("DEL", "z"), ("LPOP", "z"), ("SINTERSTORE", "z", "none"), ("SINTERSTORE", "z", "none")], False),
+    ):
+        watcher("WATCH", "z")
+        transaction(writer, *commands)
+        assert (transaction(watcher, ("SET", "other", 1)) == b"*-1\r\n") == is_noticed, commands
+
+
 def test_watched_keys_have_a_limit(start_leader: StartLeader, connect: Connect) -> None:
     conn = connect(start_leader(value_limit_bytes=1000, batch_limit_bytes=2000))
     keys = [f"{number}".ljust(600, "k") for number in range(4)]

@@ -258,6 +258,9 @@ class SimulatedLink:
             flush = _Flush(slot.finish, now_ms, now_ms + self._executor.queue.timeout_ms)
             flush.names = [each.decode() for each in words[1:]]
             self._executor.submit(end.lane, flush)
+        elif name == b"BLPOP" and (popped := end.circuit.unreplayed_pop) is not None:
+            self.defer()(popped.elements[0] + END)
+            end.circuit.unreplayed_pop = None
         elif name == b"BLPOP":
             self.slots.append(pop := _BlockingPop(self))
             pop.waiter = self._executor.waiters.begin(end.lane, pop, self, [key], LIST)

@@ -136,10 +136,10 @@ class _ReceiptsHaveNoOwner(PopReceipts):
         return super().issue(state, popped)
 
 
-@mutant("the fence undoes a pop whose reply was lost", draw_circuits)
+@mutant("the fence claims a pop whose reply was lost", draw_circuits)
 class _LostPopsStay(PopReceipts):
-    def undo(self, state: State, owner: bytes, answered: int, keys: list[str]) -> Writes:
-        return ()
+    def claim_unanswered(self, state: State, owner: bytes, answered: int) -> tuple[bytes, Popped] | None:
+        return None
 
 
 # --- messages ---

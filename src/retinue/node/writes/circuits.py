@@ -10,7 +10,7 @@ and sends again what has no reply. The rules here, each with a mutant in `simula
 - *Slow commits.* While the leader has its quorum, the write timeout does not cut a link: the fence would time out too.
 - *Fence.* A link that resumes a round reads the record in the executor, behind the entries in flight, and commits it
   again. A replaced leader cannot do that. While the leader cannot write, the fence waits, and other circuits go on.
-- *Owned pop receipts.* A blocking pop has a pop receipt instead of a record. The fence undoes it if its reply was lost.
+- *Owned pop receipts.* A blocking pop has a pop receipt instead of a record. A lost reply is made from that again.
 - *Horizons.* One row has the versions up to which records and messages may have been deleted. A circuit that needs an
   older one is closed. A circuit neither writes nor subscribes before that row exists. While it does, all messages are
   logged (`messages.py`), and a flush spares the internal strings. If an older member prevents that, the row goes too.
@@ -32,7 +32,7 @@ from retinue.links.handshake import CIRCUITS_PROTOCOL, RECORDED_READS_PROTOCOL
 from retinue.node.writes.batch import State, internal_content
 from retinue.node.writes.commands import Command, FailedCommand, Lane, Writes
 from retinue.node.writes.messages import LOGGED_BYTES, Kept, MessageLog
-from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.queue import InternalCommand, WriteQueue
 
 KEEP_MS = 600_000.0
@@ -95,11 +95,15 @@ class Circuit:
         """The record, by position."""
         self.unreplayed: dict[int, bytes] = {}
         """What the fence has found in the record, and this link has yet to answer."""
+        self.unreplayed_pop: Popped | None = None
+        """Likewise for the pop at `position`, which the fence has found in `pop_receipt`."""
         self.pop_receipt = b""
         """That of a reply which the proxy has not acknowledged."""
         self.has_written = False
         """A write of this round may be in the log."""
         self.deadline = 0.0
+        self.may_resume = False
+        """The link has ended, and the circuit may come back on another."""
         self.has_record = self._has_ended = False
         self._record_bytes = 0
         self._circuits, self._link, self._replica = circuits, link, circuits.replica
@@ -129,9 +133,10 @@ class Circuit:
 
     def begin_round(self, first: int) -> None:
         """The proxy has passed on all replies before this position."""
-        if self.pop_receipt:
+        if self.pop_receipt and self.position < first:
             self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
-        self.pop_receipt, self.positions, self.deadline = b"", {}, self._host.now_ms + ROUND_MS
+            self.pop_receipt = b""
+        self.positions, self.deadline = {}, self._host.now_ms + ROUND_MS
         self.replies = {position: reply for position, reply in self.unreplayed.items() if position >= first}
         self.has_written = bool(self.replies)
 
@@ -152,6 +157,12 @@ class Circuit:
         """Begin a write: its recorded reply, or `None` if it has to run. No write runs before a recorded one."""
         self.position = position
         return self.unreplayed.pop(position, UNKNOWN_REPLY) if self.unreplayed else None
+
+    def has_unreplayed_before(self, position: int) -> bool:
+        """Whether a command before this position has run on an earlier link, and has not got that reply."""
+        if self.unreplayed_pop is not None:
+            return self.position < position
+        return bool(self.unreplayed) and min(self.unreplayed) < position
 
     def record(self, ran: Sequence[Command], state: State) -> Writes:
         """Note the replies of commands that have run. Returns the record, if they have written."""
@@ -228,7 +239,7 @@ class Circuit:
         if not self._has_ended:
             if self._circuits.attached.get(self.name) is self:
                 self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
-            self._has_ended = True
+            self._has_ended = self.may_resume = True
             self._circuits.detach(self, is_closed=False)
             self._link.cut()
 
@@ -236,7 +247,7 @@ class Circuit:
         """End the circuit against its client's will. The proxy may miss that and resume it, so nothing is forgotten."""
         if self.pop_receipt:  # An acknowledged one stays held: the client has that job.
             self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
-        self._has_ended = True
+        self._has_ended = self.may_resume = True
         self._circuits.detach(self, is_closed=False)
 
     def close(self, answered: int) -> None:
@@ -268,7 +279,7 @@ class _Rewrite:
 
 
 class Fence:
-    """Reads the record of a circuit and commits it again, and gives back the pop whose reply was lost."""
+    """Reads the record of a circuit and commits it again, and claims the pop whose reply was lost."""
 
     reads = needs_confirmation = True
     commit_reply = None
@@ -292,10 +303,11 @@ class Fence:
             return ()
         circuit.unreplayed = {each: reply for each, reply in record.replies.items() if each >= self._answered}
         circuit.replies = dict(circuit.unreplayed)
-        self.keys = [*self.keys]
-        writes = self._circuits.pop_receipts.undo(state, circuit.id, self._answered, self.keys)
+        if (claimed := self._circuits.pop_receipts.claim_unanswered(state, circuit.id, self._answered)) is not None:
+            circuit.position = self._answered
+            circuit.pop_receipt, circuit.unreplayed_pop = claimed
         state.internal_writes = circuit.write()
-        return writes
+        return ()
 
     def finish(self, result: Result) -> None:
         """Report the outcome."""

@@ -272,6 +272,7 @@ class LaneOwner(Protocol):
     id: bytes
     position: int
     pop_receipt: bytes
+    may_resume: bool
     deadline: float
 
     @property

@@ -11,7 +11,7 @@ Before a planned transfer or stop the pop receipts are *drained*: no pop takes a
 
 The pop receipt of a circuit (`circuits.py`) names it as its *owner*. If the circuit loses its link or its leader, the
 pop receipt is an *orphan*: the circuit has `orphan_ms` to come back and say whether its client has got the reply.
-That time runs only on a leader that can write: one that is cut off from its followers may be cut off from the proxy.
+That time runs only while the circuit could do so: not while the leader is frozen or busy, or cannot write.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from retinue.core.collection import HASH, LIST, Collection, Patch
 from retinue.core.datatypes import DATATYPES, Hash, List, SortedSet
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
+from retinue.core.idle import MAX_IDLE_MS
 from retinue.core.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME
 from retinue.node.limits import WORKER_BYTES, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
@@ -83,7 +84,8 @@ class PopReceipts(InternalCommand):
         """Pop receipts to remove, and whether to give their elements back."""
         self._removed: list[bytes] = []
         self._orphans: dict[bytes, float] = {}
-        """Each orphan with the time since which it is one."""
+        """Each orphan with the `_able_ms` since which it is one."""
+        self._able_ms = self._ticked_ms = 0.0
         self._settling: dict[bytes, tuple[list[bytes], Callable[[], None]]] = {}
         """By owner, the pop receipts that a settlement waits for, and its reply."""
 
@@ -111,6 +113,7 @@ class PopReceipts(InternalCommand):
     def hold(self, client: object, pop_receipt: bytes) -> None:
         """Keep a pop receipt for a while, since the reply is on its way to the client."""
         if self._replica.serving:  # The result of a pop may arrive after the leadership has ended.
+            self._orphans.pop(pop_receipt, None)
             self._held[client] = _Held(pop_receipt, self._host.now_ms)
 
     def drop(self, client: object, next_keys: Sequence[str] = ()) -> None:
@@ -170,10 +173,10 @@ class PopReceipts(InternalCommand):
             before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - hold_ms
             for client in list(itertools.takewhile(lambda each: self._held[each].replied_ms <= before_ms, self._held)):
                 self.drop(client)
-        if self._orphans and not self.is_able:
-            self._orphans = dict.fromkeys(self._orphans, self._host.now_ms)
-        elif self._orphans:
-            before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - self.orphan_ms
+        passed_ms, self._ticked_ms = self._host.now_ms - self._ticked_ms, self._host.now_ms
+        if self._orphans and self.is_able:
+            self._able_ms += min(passed_ms, MAX_IDLE_MS)
+            before_ms = self._able_ms - self.orphan_ms
             for pop_receipt in [each for each, since_ms in self._orphans.items() if since_ms <= before_ms]:
                 del self._orphans[pop_receipt]
                 self.due[pop_receipt] = True
@@ -187,7 +190,7 @@ class PopReceipts(InternalCommand):
             if len(pop_receipt) == _ID.size:
                 self.due[pop_receipt] = True
             else:
-                self._orphans[pop_receipt] = self._host.now_ms
+                self.await_owner(pop_receipt)
 
     # --- owners ---
 
@@ -195,13 +198,17 @@ class PopReceipts(InternalCommand):
         """A circuit has lost its link. It may have a pop receipt whose reply the proxy has not acknowledged."""
         held = self._held.pop(owner, None)
         for pop_receipt in filter(None, (unacknowledged, held and held.pop_receipt)):
-            self._orphans[pop_receipt] = self._host.now_ms
+            self.await_owner(pop_receipt)
+
+    def await_owner(self, pop_receipt: bytes) -> None:
+        """Make an orphan. If the pop has not happened, there is no such pop receipt."""
+        if self._replica.serving:
+            self._orphans[pop_receipt] = self._able_ms
 
     def reclaim(self, owner: bytes, answered: int) -> None:
         """A circuit is back. Hold the pop receipts of the requests before `answered` anew: its client has those."""
         for pop_receipt, position in _owned(self._stored(), owner):
             if position < answered and self.due.get(pop_receipt, True):
-                self._orphans.pop(pop_receipt, None)
                 self.due.pop(pop_receipt, None)
                 self.drop(owner)
                 self.hold(owner, pop_receipt)
@@ -218,11 +225,16 @@ class PopReceipts(InternalCommand):
         self._settling[owner] = [*owned], then
         self.submit()
 
-    def undo(self, state: State, owner: bytes, answered: int, keys: list[str]) -> Writes:
-        """The writes that give back what a circuit has popped from `answered` on. Their keys are added to `keys`."""
-        stored = _pop_receipts_in(state)
-        unanswered = [each for each, position in _owned(Hash(stored.collection), owner) if position >= answered]
-        return _remove(dict.fromkeys(unanswered, True), state, keys)[1]
+    def claim_unanswered(self, state: State, owner: bytes, answered: int) -> tuple[bytes, Popped] | None:
+        """The pop receipt whose reply a circuit has lost, with its elements. They no longer go back by themselves."""
+        stored = Hash(_pop_receipts_in(state).collection)
+        for pop_receipt, position in _owned(stored, owner):
+            if position == answered:
+                self._orphans.pop(pop_receipt, None)
+                if self.due.get(pop_receipt):
+                    del self.due[pop_receipt]
+                return pop_receipt, _decode(stored.get_or(pop_receipt, b""))
+        return None
 
     def forget_removed(self) -> None:
         """Wait no longer for the orphans that are gone."""

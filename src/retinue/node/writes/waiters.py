@@ -118,7 +118,7 @@ class _Attempt:
 
     @property
     def commit_reply(self) -> bytes | None:
-        """What a circuit records. A pop with a pop receipt has no record: it is undone, and runs again."""
+        """What a circuit records. A pop with a pop receipt needs no record."""
         return None if self._pop_receipt or self._waiter.attempt is not self else self._waiter.command.commit_reply
 
     def run(self, state: State) -> Writes:
@@ -145,6 +145,8 @@ class _Attempt:
                     pop_receipts.hold(waiter.client, self._pop_receipt)
                 else:
                     waiter.circuit.pop_receipt = self._pop_receipt
+            elif self._pop_receipt and waiter.circuit is not None and waiter.circuit.may_resume:
+                pop_receipts.await_owner(self._pop_receipt)
             elif self._pop_receipt:
                 pop_receipts.give_back(self._pop_receipt)
                 if is_committed:  # A client that has only ended its input would still read a reply.

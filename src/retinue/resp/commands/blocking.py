@@ -51,72 +51,71 @@ def _blocking(
         return (NULLS if is_move else NO_LIST)[draft.client.protocol] if taken is None else taken[0]
 
     keys = list(dict.fromkeys(map(client.view.name_of, raw_keys)))
-    return Blocking(keys, work, attempt, type_, timeout_s, is_pop=not is_move and type_ != STREAM)
+    return Blocking(keys, work, attempt, type_, timeout_s)
 
 
-def _keep(edits: Edits, raw_key: bytes, popped: Popped, reply: bytes) -> Taken:
-    """Finish a pop. Raises `CommandError` if its pop receipt exceeds `batch_limit_bytes`."""
-    for pattern in edits.draft.client.server.no_pop_receipt_keys:
+def _blocking_pop(client: ClientState, wanted: MultiPop, type_: int, timeout: bytes, *, is_single: bool) -> Blocking:
+    attempt = partial(_pop, wanted, type_, is_single)
+    blocking = _blocking(client, wanted.keys, type_, _timeout_s(client, timeout), attempt)
+    return msgspec.structs.replace(blocking, pop_reply=partial(_pop_reply, is_single))
+
+
+def _pop(wanted: MultiPop, type_: int, is_single: bool, draft: Draft) -> Taken | None:
+    """Raises `CommandError` if the pop receipt exceeds `batch_limit_bytes`."""
+    edits = Edits(draft)
+    found = lists.pop_first_list(edits, wanted) if type_ == LIST else sorted_sets.pop_first_sorted_set(edits, wanted)
+    if found is None:
+        return None
+    raw_key, elements = found
+    popped = Popped(draft.name_of(raw_key), type_, elements, wanted.is_left)
+    reply = _pop_reply(is_single, draft, popped)
+    for pattern in draft.client.server.no_pop_receipt_keys:
         if pattern.matches(raw_key):
             edits.keep()
             return reply, None
     if len(popped.elements) > 1:
-        check_batch(edits.draft.client, 1, len(reply))
-    row = edits.draft.find(popped.key)
+        check_batch(draft.client, 1, len(reply))
+    row = draft.find(popped.key)
     edits.keep()
     return reply, msgspec.structs.replace(popped, expires_ms=0 if row is None else row.expires_ms)
 
 
-def _pop_list(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
-    edits = Edits(draft)
-    if (found := lists.pop_first_list(edits, wanted)) is None:
-        return None
-    raw_key, elements = found
-    reply = array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(draft, elements, raw_key)
-    return _keep(edits, raw_key, Popped(draft.name_of(raw_key), LIST, elements, wanted.is_left), reply)
-
-
-def _pop_sorted_set(wanted: MultiPop, is_single: bool, draft: Draft) -> Taken | None:
-    edits = Edits(draft)
-    if (found := sorted_sets.pop_first_sorted_set(edits, wanted)) is None:
-        return None
-    raw_key, pairs = found
-    if is_single:
-        score, member = pairs[0]
-        reply = array([bulk(raw_key), bulk(member), score_reply(edits.protocol, score)])
-    else:
-        reply = sorted_sets.popped_reply(draft, raw_key, pairs)
-    return _keep(edits, raw_key, Popped(draft.name_of(raw_key), ZSET, pairs), reply)
+def _pop_reply(is_single: bool, draft: Draft, popped: Popped) -> bytes:
+    raw_key, elements = draft.key_of(popped.key), popped.elements
+    if popped.type == LIST:
+        return array([bulk(raw_key), bulk(elements[0])]) if is_single else lists.popped_reply(draft, elements, raw_key)
+    if not is_single:
+        return sorted_sets.popped_reply(draft, raw_key, elements)
+    score, member = elements[0]
+    return array([bulk(raw_key), bulk(member), score_reply(draft.client.protocol, score)])
 
 
 @command("blpop brpop", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
 def blpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BLPOP key [key ...] timeout: LPOP from the first of these lists that has elements, or gets some. BRPOP: RPOP."""
     wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BLPOP", 1)
-    return _blocking(client, wanted.keys, LIST, _timeout_s(client, arguments[-1]), partial(_pop_list, wanted, True))
+    return _blocking_pop(client, wanted, LIST, arguments[-1], is_single=True)
 
 
 @command("blmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
 def blmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BLMPOP timeout numkeys key [key ...] LEFT | RIGHT [COUNT count]: LMPOP that waits for elements."""
     wanted = multi_pop_of(arguments[2:], lists.ENDS)
-    return _blocking(client, wanted.keys, LIST, _timeout_s(client, arguments[1]), partial(_pop_list, wanted, False))
+    return _blocking_pop(client, wanted, LIST, arguments[1], is_single=False)
 
 
 @command("bzpopmin bzpopmax", -3, WRITE, _KEYS_BEFORE_TIMEOUT)
 def bzpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BZPOPMIN key [key ...] timeout: ZPOPMIN from the first of these keys that has members. BZPOPMAX: ZPOPMAX."""
     wanted = MultiPop(arguments[1:-1], word_of(arguments[0]) == "BZPOPMIN", 1)
-    attempt = partial(_pop_sorted_set, wanted, True)
-    return _blocking(client, wanted.keys, ZSET, _timeout_s(client, arguments[-1]), attempt)
+    return _blocking_pop(client, wanted, ZSET, arguments[-1], is_single=True)
 
 
 @command("bzmpop", -5, WRITE, NO_KEY, movable_keys=counted_keys(2), in_scripts=True, reads_keyspace=True)
 def bzmpop(client: ClientState, arguments: list[bytes]) -> Blocking:
     """BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]: ZMPOP that waits for members."""
     wanted = multi_pop_of(arguments[2:], sorted_sets.ENDS)
-    attempt = partial(_pop_sorted_set, wanted, False)
-    return _blocking(client, wanted.keys, ZSET, _timeout_s(client, arguments[1]), attempt)
+    return _blocking_pop(client, wanted, ZSET, arguments[1], is_single=False)
 
 
 @command("brpoplpush", 4, WRITE, TWO_KEYS)

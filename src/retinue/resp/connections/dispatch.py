@@ -270,6 +270,10 @@ def _unless_recorded(connection: RespConnection, proxied: LeaderEnd, work: Work)
         return None
     if not isinstance(work, Blocking):
         return work
+    if work.pop_reply is not None and (popped := proxied.circuit.unreplayed_pop) is not None:
+        connection.send_reply(work.pop_reply(Draft(connection), popped))
+        proxied.circuit.unreplayed_pop = None
+        return None
     if work.resolved is not None:
         proxied.retry_as = work.resolved()
         connection.write(b"")

@@ -332,7 +332,7 @@ class LeaderEnd:
         elif (is_blocked := connection.is_blocked) or not connection.slots:
             answered = self.position - is_blocked
             circuit.positions.clear()  # Its commands have finished, and may hold large values.
-            if circuit.unreplayed and min(circuit.unreplayed) < answered:
+            if circuit.has_unreplayed_before(answered):
                 self.close("this leader has refused a write that an earlier one has run")
             elif connection.closing:
                 self.close("" if connection.last_command == "quit" else ENDED, *connection.take_output())

@@ -40,8 +40,9 @@ class Blocking(Atomic, frozen=True):
     read: Callable[[], ReplyTask] | None = None
     """Makes an attempt of `XREAD` outside the executor. Its reply is empty if there is nothing yet."""
     after_id: int = 0
-    is_pop: bool = False
-    """See `Waiter` for `after_id` and `is_pop`."""
+    """See `Waiter.after_id`."""
+    pop_reply: Callable[[Draft, Popped], bytes] | None = None
+    """Set for a pop: makes the reply from what it has taken."""
     resolved: Callable[[], list[bytes]] | None = None
     """Makes the request of an `XREAD` with the ids that `$` and `+` stand for now."""
 
@@ -67,7 +68,7 @@ class BlockedCommand(DeferredSlot):
         client.blocked = self
         client.add_slot(self, is_barrier=True)
         waiter = client.node.begin_waiting(client.lane, self, client.id, blocking.keys, blocking.type)
-        waiter.after_id, waiter.is_pop = blocking.after_id, blocking.is_pop
+        waiter.after_id, waiter.is_pop = blocking.after_id, blocking.pop_reply is not None
         self._waiter = waiter if client.blocked is self else None  # The command may have been refused at once.
         if self.is_abandoned:
             self.give_up()

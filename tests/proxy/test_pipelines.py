@@ -1,0 +1,69 @@
+"""Pipelines that mix reads and writes: they share commits, and their replies stay right if a frame is lost."""
+
+from itertools import count
+
+import pytest
+
+from retinue.resp.protocol import frames
+from tests.proxy.links import Client
+from tests.proxy.serving import ask
+
+LARGE = "v" * 300_000
+PIPELINES = {
+    "reads in the lane": "INCR n; GET n; INCR n; MGET n m; DEL n; EXISTS n; INCR n",
+    "reads outside the lane": "GET n; INCR n; KEYS m; SET m 1; DBSIZE; DEL m; SELECT 1; INCR n; SELECT 0; INCR n",
+    "transactions": "MULTI; INCR n; EXEC; MULTI; GET n; EXEC; WATCH n; MULTI; INCR n; GET n; EXEC; GET n; INCR n",
+    "a broken watch": "WATCH n; INCR n; MULTI; INCR n; EXEC; GET n; INCR n",
+    "much input behind a pause": f"GET n; SET n {LARGE}; DBSIZE; SET m {LARGE}; STRLEN n; DEL n",
+    "large reads": f"SET large {LARGE}; " + "APPEND large x; GET large; " * 6 + "DEL large",
+    "a rewind": f"RPUSH list {f'{LARGE} ' * 5}; LPOP list 4; INCR n; GET n; MULTI; INCR n; EXEC; GET n; INCR n",
+}
+
+
+def receive_all_but(client, lost):
+    """Receive frames until all requests have replies, and lose the link with one of them. False if there are fewer."""
+    reader, chunks = frames.FrameReader(frames.TO_PROXY), []
+    while client.circuit.has_requests:
+        for header, chunk, is_last in reader.feed(client.read()):
+            chunks.append(chunk)
+            if is_last:
+                if not lost:
+                    client.lose_link()
+                    return True
+                client.circuit.receive(frames.frame(header, *chunks))
+                chunks, lost = [], lost - 1
+    return False
+
+
+@pytest.mark.parametrize("pipeline", PIPELINES.values(), ids=PIPELINES)
+def test_the_replies_are_those_of_a_direct_connection_whichever_frame_is_lost(leader, pipeline):
+    direct, client = leader.connect(), Client(leader)
+    wanted = ask(direct, pipeline)
+    for lost in count():
+        assert client.ask("FLUSHALL") == "+OK"
+        client.send(pipeline)
+        if not receive_all_but(client, lost):
+            break
+        assert (client.connect(), client.reason) == (wanted, None), f"frame {lost}"
+    assert client.receive() == wanted
+
+
+@pytest.mark.parametrize("commands", ["SET k{0} v; GET k{0}", "GET k{0}; SET k{0} v", "MULTI; INCR k{0}; EXEC"])
+def test_a_pipeline_shares_its_commits(leader, client, commands):
+    before = leader.node.cluster.trusted
+    client.ask(";".join(map(commands.format, range(1000))))
+    assert leader.node.cluster.trusted - before < 100
+
+
+def test_the_record_does_not_grow_with_the_replies_of_a_pipeline(leader, client):
+    assert client.ask(f"SET large {LARGE}") == "+OK"
+    before_bytes = leader.node.replica.log.written_bytes
+    assert client.ask(";".join(["MULTI; INCR n; GET large; EXEC"] * 30)).count(LARGE) == 30
+    assert leader.node.replica.log.written_bytes - before_bytes < 3 * 30 * len(LARGE)
+
+
+def test_the_record_has_the_reply_of_a_read_between_refused_writes(leader, client):
+    leader.set_disk_low(True)
+    assert "$1 0 -MISCONF" in client.ask("INCR n; GET n; INCR n")
+    (circuit,) = leader.node.circuits.attached.values()
+    assert circuit.replies.get(client.circuit.answered - 2) in (b"$1\r\n0\r\n", None)
