@@ -119,16 +119,21 @@ def _queue_goals() -> list[Goal]:
 
 
 def _proxy_goals() -> list[Goal]:
-    """Whole jobs through `retinue proxy`, against a direct connection to the leader (19)."""
+    """Whole jobs and reads through `retinue proxy`, against a direct connection to the leader (19)."""
+    rows = (
+        ("Celery jobs with results through the proxy / direct, one worker", "celery", 1, 0.7),
+        ("RQ jobs through the proxy / direct, one worker", "rq", 1, 0.7),
+        ("GET through the proxy / direct, 64 connections", "read", 64, 0.1),
+    )
     return [
         Goal(
             number=19,
-            what=f"three nodes, {title} through the proxy / direct, one worker",
-            ours=Side(OURS_PROXIED, 1, what),
-            peer=Side(OURS_THREE, 1, what),
-            bound=0.7,
+            what=f"three nodes, {title}",
+            ours=Side(OURS_PROXIED, connections, what),
+            peer=Side(OURS_THREE, connections, what),
+            bound=bound,
         )
-        for what, title in {"celery": "Celery jobs with results", "rq": "RQ jobs"}.items()
+        for title, what, connections, bound in rows
     ]
 
 

@@ -1,6 +1,7 @@
 """The proxy's own circuit on a link to a node in this process, so that a test can lose frames."""
 
 from contextlib import ExitStack, closing
+from unittest import mock
 
 from retinue.core.events import DiskLow
 from retinue.core.names import RECORDS_PREFIX
@@ -44,6 +45,8 @@ class Leader(ExitStack):
         return self.host.run(find())
 
     def set_disk_low(self, is_low):
+        self.enter_context(mock.patch("shutil.disk_usage", return_value=mock.Mock(free=0 if is_low else 1 << 50)))
+
         async def post():
             self.node.driver.post(DiskLow(is_low))
 
