@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
@@ -12,6 +13,7 @@ import redis.asyncio
 import rq
 
 from retinue import LocalCluster
+from retinue.node.driver.announcer import WORK_S
 from tests.serving import lone_leader
 
 ENDLESS = "redis.call('PING') while true do end"
@@ -131,3 +133,21 @@ def test_only_a_client_that_skips_pushes_gets_them(fast_forward):
     assert not gets_push(3, "redis-py", "5.2.1")
     assert not gets_push(2, "redis-py", "8.1.0")
     assert not gets_push(3, "go-redis", "9.7.0")
+
+
+def test_a_client_gets_a_keepalive_at_the_first_break_in_long_work(fast_forward):
+    served = lone_leader(fast_forward)
+
+    async def work():
+        raw.sendall(b"QUIT\r\n")
+        until_s = time.thread_time() + WORK_S
+        while time.thread_time() < until_s:
+            pass
+        asyncio.get_running_loop().jump(3)
+        served.node.note_progress()
+
+    with socket.create_connection(("127.0.0.1", served.resp.port)) as raw, raw.makefile("rb") as replies:
+        raw.sendall(b"HELLO 3\r\nCLIENT SETINFO LIB-NAME redis-py\r\nCLIENT SETINFO LIB-VER 8.1.0\r\nPING\r\n")
+        assert b"+PONG\r\n" in replies
+        fast_forward.run(work())
+        assert b"MIGRATED" in replies.read()

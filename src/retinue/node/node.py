@@ -226,8 +226,11 @@ class Node:
         """Stop calling `listener`, if it was added."""
         self.driver.after_step.discard(listener)
 
-    def set_long_step_listener(self, listener: Callable[[], None]) -> None:
-        """Call `listener` now and then during a long step of this node or a peer, also from within the step."""
+    def set_long_step_listener(self, listener: Callable[[float], None]) -> None:
+        """Call `listener` now and then during a long step of this node or a peer, also from within the step.
+
+        It gets the seconds for which the event loop has just worked without such a call.
+        """
         self.driver.announcer.on_long_step = listener
 
     def set_access_listener(self, listener: Callable[[], None]) -> None:

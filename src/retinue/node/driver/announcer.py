@@ -33,7 +33,7 @@ class Announcer:
     def __init__(self, replica: Replica, peers: Peers, ticker: Ticker, commits: GroupCommit) -> None:
         self.late_ms = math.inf
         """From this time on the loop is late, and must call `notice_delay` before it looks at a deadline."""
-        self.on_long_step: Callable[[], None] = lambda: None
+        self.on_long_step: Callable[[float], None] = lambda late_s: None
         self._replica, self._peers, self._ticker, self._commits = replica, peers, ticker, commits
         self._watcher: Watcher | None = None
         self._due_s, self._cpu_s = math.inf, 0.0
@@ -61,8 +61,9 @@ class Announcer:
         if self._ticker.is_idle:
             self._ticker.wake()
         now_s = clock.node_s()
-        self._peers.announce(self._replica.long_steps.announce(now_s * 1000, max(0, now_s - self._due_s) * 1000))
-        self.on_long_step()
+        late_s = max(0, now_s - self._due_s)
+        self._peers.announce(self._replica.long_steps.announce(now_s * 1000, late_s * 1000))
+        self.on_long_step(late_s)
 
     def notice_delay(self) -> None:
         """Announce a step if the loop is late because it has worked."""
@@ -73,7 +74,7 @@ class Announcer:
     def note_progress(self) -> None:
         """Note that work in the loop has got further. Only the loop can write to the clients that wait for it."""
         self.notice_delay()
-        self.on_long_step()
+        self.on_long_step(0)
 
     def tick(self) -> None:
         """Announce the work since the last tick, if it was long. Call this first in each tick."""
@@ -83,7 +84,7 @@ class Announcer:
             self.announce()
         if (long_steps := self._replica.long_steps).is_active:
             if not self.is_disk_stuck:
-                self.on_long_step()
+                self.on_long_step(0)
             elif long_steps.has_own_step:
                 self._peers.announce(long_steps.end())
 

@@ -44,13 +44,16 @@ class Keepalives:
         self._waiting_since_s: dict[int, float] = {}
         """By id, the clients that expected a reply in the last round."""
 
-    def send(self) -> None:
-        """Send a round of keepalives, if one is due. This may be called in the middle of a step."""
+    def send(self, late_s: float) -> None:
+        """Send a round of keepalives, if one is due. This may be called in the middle of a step.
+
+        A request that is found now may have waited unseen for `late_s`.
+        """
         if (now_s := clock.node_s()) < self._due_s:
             return
         self._due_s = now_s + INTERVAL_S
         waiting = [each for each in self._connections.values() if _skips_pushes(each) and _expects_reply(each, now_s)]
-        self._waiting_since_s = {each.id: self._waiting_since_s.get(each.id, now_s) for each in waiting}
+        self._waiting_since_s = {each.id: self._waiting_since_s.get(each.id, now_s - late_s) for each in waiting}
         for connection in waiting:
             if now_s >= self._waiting_since_s[connection.id] + FIRST_AFTER_S:
                 connection.send_push(_NO_INVALIDATION if _may_be_rq_worker(connection) else _END_OF_MAINTENANCE)
