@@ -64,7 +64,7 @@ class Clients(ExitStack):
         """The clients work during the block. Afterwards their histories are complete, and end with all data."""
         listener = self._connect("listener", 2 + self._seed % 2)
         listener.run([Step.parse("PSUBSCRIBE n*")])
-        with ThreadPoolExecutor(WORKERS + CONSUMERS + 3) as pool:
+        with self._watching(), ThreadPoolExecutor(WORKERS + CONSUMERS + 3) as pool:
             others = [pool.submit(self._work, number) for number in range(WORKERS)]
             others += map(pool.submit, [self._produce, self._subscribe, self._send_and_close])
             consumers = [pool.submit(self._consume, number) for number in range(CONSUMERS)]
@@ -92,7 +92,7 @@ class Clients(ExitStack):
             self._calm_s = now_s
 
     @contextmanager
-    def watching(self):
+    def _watching(self):
         """Some clients watch a key during the block. The last two keys do not change."""
         keys = "counter@", "transient@", "constant@", "absent@"
         self._main.run([self._workload.step("SET constant@ 1")])

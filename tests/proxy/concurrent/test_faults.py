@@ -33,7 +33,7 @@ def _forked_nodes():
 
 def run_with_fault(cluster, clients, seed):
     fault, leader = FAULTS[seed % len(FAULTS)], cluster.wait_for_leader()
-    with clients.running(), clients.watching():
+    with clients.running():
         clients.wait_for_pipelines(random.Random(seed).randint(1, 8))
         print(f"seed {seed}: {fault.__name__} of {leader.name} at {time.monotonic():.4f}")
         with fault(leader, [node for node in cluster.nodes if node is not leader]):
