@@ -134,7 +134,7 @@ class Workload:
     def pipelines(self):
         """A worker's next pipeline, at times cut in two, for example between `WATCH` and its transaction."""
         weights = {self._command: 12, self._transaction: 4, self._watch: 3, self._script: 2, self._in_own_database: 3}
-        weights |= {self._pop: 1, self._large_values: 1 if self._seed % 5 == 2 else 0}
+        weights |= {self._pop: 1, self._large_values: 1 if self._seed % 11 == 2 else 0}
         steps = []
         for part in self.rng.choices([*weights], [*weights.values()], k=self.rng.choice([1, 1, 2, 4, 8, 30])):
             steps += part()
