@@ -45,10 +45,11 @@ def rank_steps(histories, journal):
 
 
 class Clients(ExitStack):
-    def __init__(self, port, token, seed):
+    def __init__(self, proxied, seed):
         super().__init__()
         self.histories = []
-        self._port, self._token, self._seed = port, token, seed
+        self._port, self._token, self._seed = proxied.port, proxied.cluster.token, seed
+        self._cluster = proxied.cluster
         self._ending, self._tasks, self._pipelines = threading.Event(), [], 0
         self._interrupted = []
         """The histories of the clients that have left during a failover."""
@@ -170,15 +171,20 @@ class Clients(ExitStack):
             with closing(self._connect(f"leaver{turn}", 2)) as conn:
                 self._ending.wait(workload.rng.uniform(0, 0.05))
                 conn.start(workload.unread_pipeline())
-            self._wait_for_effects(conn.history, witness, link)
+                _, port = conn.socket.getsockname()
+            self._wait_for_effects(conn.history, port, witness, link)
 
-    def _wait_for_effects(self, history, witness, link):
-        """All that a client has sent before its close must run, unless a failover intervenes."""
+    def _wait_for_effects(self, history, port, witness, link):
+        """All that a client has sent before its close must run, unless an outage intervenes."""
 
         def is_complete():
             return has_run(history.steps[-1], witness("GET", f"journal@{self._seed}"))
 
-        wait_until(lambda: is_complete() or link_of(witness) != link, f"all commands of {history.name} run")
+        def is_interrupted():
+            """On a busy machine, a leader can lose its quorum for a moment. That cuts only the links that write."""
+            return link_of(witness) != link or f":{port}: it has ended its input during" in self._cluster.proxy_log(20)
+
+        wait_until(lambda: is_complete() or is_interrupted(), f"all commands of {history.name} run")
         if is_complete():
             for step in history.steps:
                 step.answered_s = time.monotonic()

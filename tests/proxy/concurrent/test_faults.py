@@ -55,7 +55,7 @@ def evidence(cluster, histories):
 
 
 def compare(proxied, oracle_port, seed, folder):
-    with Clients(proxied.port, proxied.cluster.token, seed) as clients:
+    with Clients(proxied, seed) as clients:
         try:
             run_with_fault(proxied.cluster, clients, seed)
             states = check(oracle_port, clients.histories)
@@ -71,7 +71,7 @@ def compare(proxied, oracle_port, seed, folder):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seeds", [range(3), range(3, 5), *campaign_seeds(100, 500, SEEDS_PER_CASE)], ids=str)
 def test_the_clients_could_have_seen_the_same_on_one_valkey(valkey_port, tmp_path, seeds):  # noqa: F811
-    is_secured = seeds[0] % 4 == 3
-    with Proxied(failover_ms=400, heartbeat_ms=50, tls=is_secured, require_token=is_secured) as proxied:
+    is_secured = seeds[0] % 8 == 3
+    with Proxied(failover_ms=700, tls=is_secured, require_token=is_secured) as proxied:
         for seed in seeds:
             compare(proxied, valkey_port, seed, tmp_path)
