@@ -90,10 +90,12 @@ def test_a_step_ends_when_a_quorum_has_applied_it_and_a_frozen_follower_is_notic
     cluster.propose(write(1))
     run_for(cluster, 2000, F2)
     assert cluster[F1].long_steps.leader_is_busy
+    assert cluster[L].long_steps.has_own_step
     assert cluster.leading().reach.missing == (F2,)
     cluster.release()
     run_for(cluster, 200, F2)
     assert not cluster[F1].long_steps.leader_is_busy
+    assert not cluster[L].long_steps.has_own_step
 
 
 def test_a_leader_is_busy_too_while_a_write_needs_a_busy_follower():
