@@ -106,3 +106,20 @@ def test_a_pop_that_was_answered_with_null_does_not_come_back_under_a_later_lead
     wait(cluster, 20_000)
     assert producer.replies == [b"1", b"1"]
     assert (value_of(cluster.nodes[L].replica.read_committed("jobs")) is None) == is_lost
+
+
+def test_a_pop_that_its_client_gives_up_is_answered_only_when_its_job_is_back():
+    cluster = start_cluster()
+    worker, replica = Client(b"worker", cluster), cluster.nodes[L].replica
+    worker.connect(L)
+    worker.send(b"RPUSH jobs job")
+    words = [b"BLPOP", b"jobs", b"60"]
+    worker.circuit.waiting.add(words, request(*words), worker.circuit.arrival)
+    worker.circuit.advance()
+    while not replica.log.has_pop_receipts:
+        wait(cluster, 0.01)
+    worker.circuit.end_input()
+    while worker.circuit.has_requests:
+        wait(cluster, 0.01)
+    assert worker.replies == [b"1", b"_"]
+    assert replica.read_committed("jobs") is not None

@@ -89,9 +89,14 @@ class Relay(asyncio.Protocol):
         return input_bytes + self._circuit.buffered_bytes + unsent_bytes
 
     @property
+    def is_blocking(self) -> bool:
+        """Whether its client waits in a command that may block."""
+        return self._circuit.is_blocking
+
+    @property
     def is_worker(self) -> bool:
         """Whether its client has taken a job with a blocking pop, or may be about to."""
-        return self._circuit.has_popped or self._circuit.is_blocking
+        return self._circuit.has_popped or self.is_blocking
 
     @property
     def _is_waiting(self) -> bool:
@@ -207,11 +212,10 @@ class Relay(asyncio.Protocol):
         self._advance()
         return True
 
-    def stop(self, *, only_if_blocking: bool = False) -> None:
+    def stop(self) -> None:
         """End the client's input, because the proxy stops."""
-        if self._circuit.is_blocking or not only_if_blocking:
-            self._circuit.is_stopping = True
-            self._advance()
+        self._circuit.is_stopping = True
+        self._advance()
 
     def pause_writing(self) -> None:
         """The client does not read."""
@@ -347,6 +351,7 @@ class Relay(asyncio.Protocol):
         try:
             circuit.receive(data)
         except ValueError as malformed:
+            circuit.lose_link()
             self.close(f"the leader has sent a wrong frame ({malformed})")
         # A link that resumes, and then fails with the same write, has not cured anything.
         is_served = circuit.answered > answered or not circuit.round or (was_ready and circuit.is_blocking)

@@ -28,7 +28,7 @@ log = logging.getLogger("retinue.proxy")
 DEFAULT_PORT = 6390
 TICK_S = 0.25
 
-STOP_GRACE_S = 3.5
+STOP_GRACE_S, STOP_POLL_S = 4.0, 0.01
 """How long a proxy that stops waits for the replies to the requests that have arrived. That covers a failover."""
 
 MAX_CLIENTS, RESERVED_FILES = 10_000, 128
@@ -51,8 +51,6 @@ class ProxyServer:
         """The limit of one request. For a moment, it takes four times its size."""
         self.relays: dict[Relay, None] = {}
         self.is_stopping = False
-        self._is_empty = asyncio.Event()
-        self._is_empty.set()
         self._cluster_id = ""
         open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
         self._max_clients = min(MAX_CLIENTS, max((open_files - RESERVED_FILES) // 2, 1))
@@ -78,22 +76,24 @@ class ProxyServer:
         return int(self._listener.sockets[0].getsockname()[1])
 
     async def drain(self) -> None:
-        """End the input of all clients, and wait a few seconds at most until their circuits have ended.
+        """End the input of all clients, and wait until their circuits have ended.
 
         Blocking commands end first. A worker that has just got a job then has a moment to record it, as Celery does
         on another connection.
         """
         self.is_stopping = True
         if workers := [relay for relay in self.relays if relay.is_worker]:
-            for relay in workers:
-                relay.stop(only_if_blocking=True)
+            while blocking := [relay for relay in workers if relay.is_blocking]:
+                for relay in blocking:
+                    relay.stop()
+                await asyncio.sleep(STOP_POLL_S)
             await asyncio.sleep(DRAIN_HOLD_MS / 1000)
         if self._listener is not None:
             self._listener.close()
-        for relay in list(self.relays):
-            relay.stop()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._is_empty.wait(), STOP_GRACE_S)
+        while self.relays:
+            for relay in list(self.relays):
+                relay.stop()
+            await asyncio.sleep(STOP_POLL_S)
 
     def stop(self) -> None:
         """Close all clients, and stop listening."""
@@ -110,7 +110,6 @@ class ProxyServer:
         if len(self.relays) >= self._max_clients:
             return False
         self.relays[relay] = None
-        self._is_empty.clear()
         if self._ticker is None:
             self.discovery.has_clients = True
             self._tick()
@@ -119,8 +118,6 @@ class ProxyServer:
     def forget(self, relay: Relay) -> None:
         """Unregister a client that is gone, and whose circuit has ended."""
         self.relays.pop(relay, None)
-        if not self.relays:
-            self._is_empty.set()
 
     @property
     def has_room(self) -> bool:
@@ -193,7 +190,8 @@ def run(
             on_url(f"redis://{join_address(shown_host, await server.listen(host, port))}/0")
             with suppress(asyncio.CancelledError):
                 await ended
-            await server.drain()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(server.drain(), STOP_GRACE_S)
         finally:
             server.stop()
 

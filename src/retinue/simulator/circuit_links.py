@@ -135,7 +135,7 @@ class _BlockingPop(_Slot):
 
     @property
     def is_abandoned(self) -> bool:
-        return self.link.is_closed
+        return self.link.is_closed or self.link.has_ended_input
 
     def attempt(self, state: State) -> Found | None:
         (key,) = self.waiter.keys
@@ -160,7 +160,7 @@ class SimulatedLink:
     is_authenticated = True
 
     def __init__(self, node: SimulatedNode, id_: bytes, number: int, to_proxy: Callable[[bytes], None]) -> None:
-        self.is_closed = self.closing = self.has_failed_write = self._has_ended_input = False
+        self.is_closed = self.closing = self.has_failed_write = self.has_ended_input = False
         self.subscriptions, self.last_command, self.started_requests = Subscriptions(), "", 0
         self.slots: deque[_Slot] = deque()
         self._node, self._executor, self._to_proxy = node, node.executor, to_proxy
@@ -205,7 +205,7 @@ class SimulatedLink:
 
     def end_input(self) -> None:
         """Let no command block from now on."""
-        self._has_ended_input = True
+        self.has_ended_input = True
         self._give_up()
 
     def defer(self) -> Fill:
@@ -265,7 +265,7 @@ class SimulatedLink:
             self.slots.append(pop := _BlockingPop(self))
             pop.waiter = self._executor.waiters.begin(end.lane, pop, self, [key], LIST)
             pop.waiter.is_pop = True
-            timeout_s = 0 if self._has_ended_input else end.rest_of_timeout_s(float(words[2]))
+            timeout_s = 0 if self.has_ended_input else end.rest_of_timeout_s(float(words[2]))
             self.soon(pop.waiter.time_out if timeout_s else pop.waiter.give_up, 1000 * timeout_s)
         else:
             self.slots.append(write := _Read(self, words) if name == b"GET" else _Write(self, words))

@@ -33,7 +33,7 @@ APPLICATION_ID = 0x52544E55
 ENTRIES_TABLE = """CREATE TABLE entries (
   version INTEGER PRIMARY KEY,
   epoch INTEGER NOT NULL,   -- the leadership under which this copy was last written
-  kind INTEGER NOT NULL,    -- 0 noop, 1 put, 2 delete, 3 several keys at once, 4 configuration, 5 flush
+  kind INTEGER NOT NULL,    -- 0 noop, 1 put, 2 delete, 3 several keys at once, 4 configuration, 5 or 6 flush
   key TEXT NOT NULL,
   value NOT NULL,           -- TEXT; a BLOB where the bytes are not text; of kind 3 a JSON object: {key: value, ...}
   encoding INTEGER NOT NULL, -- 0 string or bytes, 1 JSON, 2 to 6 a collection's patch

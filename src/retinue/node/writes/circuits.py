@@ -314,7 +314,6 @@ class Fence:
         if result.outcome is not Outcome.COMMITTED or not self._circuit.is_live:
             self._circuit.cut()
             return
-        self._circuits.pop_receipts.forget_removed()
         self._then(self._is_safe)
 
 

@@ -236,11 +236,6 @@ class PopReceipts(InternalCommand):
                 return pop_receipt, _decode(stored.get_or(pop_receipt, b""))
         return None
 
-    def forget_removed(self) -> None:
-        """Wait no longer for the orphans that are gone."""
-        stored = self._stored()
-        self._orphans = {each: since_ms for each, since_ms in self._orphans.items() if each in stored}
-
     # --- the command ---
 
     def run(self, state: State) -> Writes:

@@ -12,6 +12,7 @@ A pop that draining (`pop_receipts.py`) keeps from an element does not time out,
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import NamedTuple, Protocol
 
@@ -147,6 +148,11 @@ class _Attempt:
                     waiter.circuit.pop_receipt = self._pop_receipt
             elif self._pop_receipt and waiter.circuit is not None and waiter.circuit.may_resume:
                 pop_receipts.await_owner(self._pop_receipt)
+            elif self._pop_receipt and is_committed and (circuit := waiter.circuit) is not None and circuit.is_live:
+                # The null must wait: a later leader would take the pop receipt of an answered pop for delivered.
+                waiter.waiters.leave(waiter)
+                pop_receipts.settle(circuit.id, circuit.position, partial(waiter.end, None))
+                return
             elif self._pop_receipt:
                 pop_receipts.give_back(self._pop_receipt)
                 if is_committed:  # A client that has only ended its input would still read a reply.
