@@ -66,11 +66,12 @@ def test_a_step_causes_no_election_timeout_or_retransmission(busy):
     assert not any(node.long_steps.is_active for node in cluster.nodes.values())
 
 
-def test_a_leader_that_vanishes_in_a_step_is_replaced_once_it_stops_announcing():
+def test_a_leader_that_vanishes_in_a_step_is_replaced_as_soon_as_any_silent_leader():
     cluster = three()
     work_for(cluster, 27_000, L)
+    run_for(cluster, 1400, L)
     assert not has_pre_vote(cluster)
-    run_for(cluster, 3000, L)
+    run_for(cluster, 300, L)
     assert cluster[F1].serving
 
 

@@ -69,6 +69,8 @@ class Election:
         """Run time of this node, excluding pauses."""
         self.heard_ms = 0.0
         """Last contact with an able leader, on the clock of `ran_ms`."""
+        self._contact_ms = 0.0
+        """Like `heard_ms`, but it does not advance while a silent leader is excused."""
         self.heard_once = False
         """There has been such a contact since the start."""
         self.link_lost = False
@@ -112,10 +114,20 @@ class Election:
 
     def reset_timer(self) -> None:
         """Reset the election timer: there is an able leader (maybe this node), or a candidate with enough support."""
-        self.heard_ms = self.ran_ms
+        self.heard_ms = self._contact_ms = self.ran_ms
         self.heard_once = True
         self.link_lost = self.led_last = self.failed = False
         self._cancel_pre_vote()
+
+    def excuse_silence(self) -> None:
+        """Hold the election timer, because the leader has announced a long step."""
+        contact_ms = self._contact_ms
+        self.reset_timer()
+        self._contact_ms = contact_ms
+
+    def count_excused_silence(self) -> None:
+        """The announcement has run out, so the leader was silent since the last contact. The turns stay in order."""
+        self.heard_ms = max(self._contact_ms, self.ran_ms - self.replica.limits.failover_ms)
 
     def inbound_link_down(self, name: str) -> None:
         """Handle the close of a link that another node had opened."""

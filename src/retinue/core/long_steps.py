@@ -120,6 +120,8 @@ class LongSteps:
         now = self.replica.now
         self._peers[sender] = _PeerStep(step.epoch, now + step.duration_ms)
         self._hold_deadlines(now, now + step.duration_ms)
+        if step.epoch == self.replica.promised and self.leader_is_busy:
+            self.replica.election.reset_timer()
 
     def link_down(self, peer: str, *, is_inbound: bool) -> None:
         """End a peer's step with the link that matters: the one that the leader or candidate has opened."""
@@ -164,9 +166,12 @@ class LongSteps:
             replica.out.append(Announce(self.announce(now)))
         elif self._until_ms:
             self._repeat_or_end()
-        if self.leader_is_busy:
-            replica.election.reset_timer()
+        was_leader_busy = self.leader_is_busy
         self._peers = {name: step for name, step in self._peers.items() if step.until_ms > now}
+        if self.leader_is_busy:
+            replica.election.excuse_silence()
+        elif was_leader_busy:
+            replica.election.count_excused_silence()
         if not (self._until_ms or self._peers):
             self._resume_ms = min(self._resume_ms, now + replica.retransmit_ms)
             self.is_active = now < self._resume_ms
