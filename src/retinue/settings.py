@@ -345,6 +345,11 @@ class Settings:
         default=False,
     )
     heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")
+    asyncio_keepalives: bool = _setting(
+        switch,
+        "keep redis-py's asyncio client from timing out behind a long step; this can make a worker of RQ exit",
+        default=False,
+    )
     pop_receipt_ms: float = _setting(
         milliseconds(0, MS_MAX),
         "if the leader fails within this time after a blocking pop such as `BLPOP`, the popped element is put back, "

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 import redis
 import redis.asyncio
-import rq
 
 from retinue import LocalCluster
 from retinue.node.driver.announcer import WORK_S
@@ -73,7 +72,7 @@ def test_the_sender_and_other_clients_wait_for_a_long_step(url, step):
         waiting.ping()
         # RQ raises the timeout like this, and its worker exits if that is undone.
         worker.connection_pool.connection_kwargs["socket_timeout"] = 5.5
-        worker.sadd(rq.Worker.redis_workers_keys, "rq:worker:name")
+        worker.ping()
         unused = idle.connection_pool.get_connection()
         followers = pool.submit(waiting.wait, 1, 1000)
         wait([followers], timeout=0.1)
@@ -109,7 +108,7 @@ def test_requests_that_arrive_with_a_long_step_or_during_it_run_once(way):
             await client.aclose()
         return replies
 
-    with LocalCluster(1, step_limit_ms=3500) as cluster:
+    with LocalCluster(1, step_limit_ms=3500, asyncio_keepalives=True) as cluster:
         error, *replies = asyncio.run(run(getattr(cluster, way), cluster.leader))
     assert replies == [1, 1, 1]
     assert "step_limit_ms" in str(error)
@@ -125,7 +124,7 @@ def test_only_a_client_that_skips_pushes_gets_them(fast_forward):
                 f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
                 f'EVAL "{script}" 0\r\nQUIT\r\n'.encode()
             )
-            return b"MIGRATED" in replies.read()
+            return b"invalidate" in replies.read()
 
     assert not gets_push(3, "redis-py", "8.1.0", BRIEF)
     fast_forward.speed_up(20)
@@ -150,4 +149,4 @@ def test_a_client_gets_a_keepalive_at_the_first_break_in_long_work(fast_forward)
         raw.sendall(b"HELLO 3\r\nCLIENT SETINFO LIB-NAME redis-py\r\nCLIENT SETINFO LIB-VER 8.1.0\r\nPING\r\n")
         assert b"+PONG\r\n" in replies
         fast_forward.run(work())
-        assert b"MIGRATED" in replies.read()
+        assert b"invalidate" in replies.read()

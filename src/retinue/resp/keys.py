@@ -111,10 +111,6 @@ class View:
         row = self._row(key)
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
-    def has_committed(self, raw_key: bytes) -> bool:
-        """Whether the committed state has a key. This touches no value, so it may interrupt a command."""
-        return self.name_of(raw_key) in self._rows
-
     def string(self, raw_key: bytes) -> Row | None:
         """Like `row`. Raises `CommandError` for a collection."""
         row = self.find(self.name_of(raw_key))

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 from retinue import clock
 from retinue.resp.execution.transactions import ExecCommand
-from retinue.resp.protocol.replies import CommandError
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
@@ -26,11 +25,14 @@ INTERVAL_S = 0.5
 FIRST_AFTER_S = 1.1
 """A shorter wait needs no keepalive, and a client that has chosen a shorter timeout wants none."""
 
-_END_OF_MAINTENANCE = b">2\r\n$8\r\nMIGRATED\r\n:0\r\n"
-"""The usual keepalive, because the asyncio client restarts its timeout only for a maintenance notification."""
+_KEEPALIVE = b">2\r\n$10\r\ninvalidate\r\n*0\r\n"
+"""The invalidation of no key. A client whose first `SUBSCRIBE` waits would take any other push for a message."""
 
-_NO_INVALIDATION = b">2\r\n$10\r\ninvalidate\r\n*0\r\n"
-"""The invalidation of no key. A client whose first `SUBSCRIBE` waits would take an unknown push for a message."""
+_END_OF_MAINTENANCE = b">2\r\n$8\r\nMIGRATED\r\n:0\r\n"
+"""The asyncio client restarts its timeout only for a maintenance notification. That also undoes a timeout that was set
+after the pool was made, as RQ's workers do. Both clients introduce themselves alike. So without the setting
+`asyncio_keepalives`, only transactions of scripts get it, which BullMQ sends and RQ does not.
+"""
 
 _LIBRARY = re.compile(r"redis-py\S* ([89]|\d\d+)\.")
 
@@ -56,22 +58,10 @@ class Keepalives:
         self._waiting_since_s = {each.id: self._waiting_since_s.get(each.id, now_s - late_s) for each in waiting}
         for connection in waiting:
             if now_s >= self._waiting_since_s[connection.id] + FIRST_AFTER_S:
-                connection.send_push(_NO_INVALIDATION if _may_be_rq_worker(connection) else _END_OF_MAINTENANCE)
-
-
-def _may_be_rq_worker(connection: RespConnection) -> bool:
-    """A worker raises its timeout after its pool was made. A maintenance notification undoes that, and it exits.
-
-    The blocking client and the asyncio client introduce themselves alike, and a waiting request may be unread. So this
-    goes by the database. RQ sends no transaction of scripts, though, which is how BullMQ adds many jobs.
-    """
-    slot = connection.slots[0] if connection.slots else None
-    if isinstance(slot, ExecCommand) and slot.transaction.has_only_scripts:
-        return False
-    try:
-        return connection.view.has_committed(b"rq:workers")
-    except CommandError:  # The node cannot read its data now.
-        return True
+                slot = connection.slots[0] if connection.slots else None
+                has_only_scripts = isinstance(slot, ExecCommand) and slot.transaction.has_only_scripts
+                is_for_asyncio = has_only_scripts or connection.server.settings.asyncio_keepalives
+                connection.send_push(_END_OF_MAINTENANCE if is_for_asyncio else _KEEPALIVE)
 
 
 def _skips_pushes(connection: RespConnection) -> bool:
