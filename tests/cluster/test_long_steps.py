@@ -211,6 +211,7 @@ def test_a_leader_that_falls_silent_at_work_is_replaced_before_any_step_could_en
         with redis.from_url(cluster.proxy_url, socket_timeout=30) as client, connect(leader) as direct:
             client.set("page", bytes(3 * MIB))
             (watcher,) = watchers(leader)
+            watcher.terminate()  # As systemd does when it stops the node.
             if work == "script":
                 wait_for_work(leader, pool.submit(direct.eval, ENDLESS, 0))
             if fault == "frozen":
@@ -219,6 +220,7 @@ def test_a_leader_that_falls_silent_at_work_is_replaced_before_any_step_could_en
                 for node in followers:
                     request(cluster, node, "PATCH", "/config", {"cut": [leader.name]})
             assert client.incr("visits") == 1
+            assert processes.alive(watcher)
             leader.kill()
         wait_until(lambda: not processes.alive(watcher), "the watcher ends with its node")
 

@@ -33,12 +33,14 @@ class Watcher:
         self._peers, self._limit_s = peers, limit_s
         self._process: subprocess.Popen[bytes] | None = None
         self._targets: list[Target] = []
-        self._start_s = 0.0
+        self._start_s = self._due_s = 0.0
         self._problem = ""
 
     def expect(self, due_s: float, step: LongStep | None) -> None:
         """Have `step` announced if the node is still at work after `due_s`, and has not called this again."""
         targets = [] if step is None else self._peers.watcher_targets(step)
+        if (due_s, targets) == (self._due_s, self._targets):
+            return
         try:
             if self._process is None and targets and clock.node_s() >= self._start_s:
                 self._start()
@@ -52,7 +54,7 @@ class Watcher:
                     "cause an election.",
                     error.strerror or error,
                 )
-        self._targets = targets
+        self._due_s, self._targets = due_s, targets
 
     def stop(self) -> None:
         """End the process, if it runs."""
@@ -65,7 +67,7 @@ class Watcher:
         self._start_s, self._targets = clock.node_s() + RESTART_S, []
         arguments = os.getpid(), self._limit_s, Path(psutil.__file__).parents[1]
         self._process = subprocess.Popen(
-            [sys.executable, "-I", "-S", watcher_program.__file__, *map(str, arguments)],
+            [sys.executable, "-P", "-S", watcher_program.__file__, *map(str, arguments)],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,

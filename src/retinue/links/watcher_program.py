@@ -12,6 +12,7 @@ import _thread
 import marshal
 import os
 import select
+import signal
 import sys
 import time
 
@@ -31,7 +32,8 @@ LOOK_S = 0.1
 WORK_S = 0.0002
 """More CPU time between two readings is work. Reading from a slow disk takes little."""
 
-TIMEOUT_S = 5.0
+CONNECT_TIMEOUT_S, TIMEOUT_S = 0.5, 5.0
+"""A new connection is faster than waiting for TCP to repeat a lost request for one."""
 
 FIRST_NUMBER = 1 << 32
 """The number in the texts of a target. The time in microseconds is added to it, as in `core/long_steps.py`."""
@@ -103,7 +105,8 @@ class Watch:
         address, tls, secret, signed, frame = target
         with suppress(OSError), ExitStack() as stack:
             stack.callback(self._sending.discard, target)
-            connection = stack.enter_context(socket.create_connection(address, TIMEOUT_S))
+            connection = stack.enter_context(socket.create_connection(address, CONNECT_TIMEOUT_S))
+            connection.settimeout(TIMEOUT_S)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 connection = stack.enter_context(self._context(tls).wrap_socket(connection, server_hostname=tls[3]))
@@ -161,6 +164,8 @@ def _cpu_s(pid: int) -> float:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # systemd signals all processes, and the node may still have work.
     sys.path.append(sys.argv[3])  # where psutil is
+    _cpu_s(os.getpid())  # Import psutil now if it is needed: a deployment may delete it.
     Watch(int(sys.argv[1]), float(sys.argv[2])).run()
     os._exit(0)  # A thread may still be inside OpenSSL.

@@ -31,6 +31,9 @@ TICK_S = 0.25
 STOP_GRACE_S, STOP_POLL_S = 4.0, 0.01
 """How long a proxy that stops waits for the replies to the requests that have arrived. That covers a failover."""
 
+UNBLOCK_S = 2.5
+"""How much of that time it may spend on blocking commands, before it ends the input of the other clients."""
+
 MAX_CLIENTS, RESERVED_FILES = 10_000, 128
 MEMORY_SHARE = 4
 """The buffers of all clients take at most the usable memory divided by this. Half of that may be read ahead."""
@@ -83,7 +86,8 @@ class ProxyServer:
         """
         self.is_stopping = True
         if workers := [relay for relay in self.relays if relay.is_worker]:
-            while blocking := [relay for relay in workers if relay.is_blocking]:
+            ends_s = clock.node_s() + UNBLOCK_S
+            while clock.node_s() < ends_s and (blocking := [relay for relay in workers if relay.is_blocking]):
                 for relay in blocking:
                     relay.stop()
                 await asyncio.sleep(STOP_POLL_S)

@@ -33,6 +33,8 @@ class Announcer:
     def __init__(self, replica: Replica, peers: Peers, ticker: Ticker, commits: GroupCommit) -> None:
         self.late_ms = math.inf
         """From this time on the loop is late, and must call `notice_delay` before it looks at a deadline."""
+        self.leading_epoch = 0
+        """The epoch in the watcher's announcements; 0 if this node could not write when it was last informed."""
         self.on_long_step: Callable[[float], None] = lambda late_s: None
         self._replica, self._peers, self._ticker, self._commits = replica, peers, ticker, commits
         self._watcher: Watcher | None = None
@@ -90,8 +92,10 @@ class Announcer:
 
     def inform_watcher(self) -> None:
         """Tell the watcher the node's role and links. Each tick does that too."""
+        step = self._replica.long_steps.announcement(0)
+        self.leading_epoch = step.epoch
         if self._watcher is not None and self._due_s < math.inf:
-            self._watcher.expect(self._due_s, None if self.is_disk_stuck else self._replica.long_steps.announcement(0))
+            self._watcher.expect(self._due_s, None if self.is_disk_stuck else step)
 
     def _expect(self, due_s: float) -> None:
         self._due_s, self._cpu_s, self.late_ms = due_s, time.thread_time(), (due_s + LATE_S) * 1000

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from retinue import clock
-from retinue.core.events import Install, Save, SaveEntries, SaveSlice
+from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
 from retinue.links.watcher_program import WorkMeter
 from retinue.storage.memory import AnyStore
@@ -165,6 +165,8 @@ class GroupCommit:
                     size_bytes += len(entry.value)
             elif type(save) is SaveSlice:
                 size_bytes += save.slice.size_bytes
+            elif type(save) is DropLog and save.shrink:
+                size_bytes += STEP_BYTES
             elif type(save) is Install:
                 size_bytes = math.inf
         if size_bytes >= SLOWEST_BYTES_PER_S or self.is_slow:

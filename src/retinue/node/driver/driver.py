@@ -336,6 +336,8 @@ class Driver:
                 events, self._inbox = self._inbox, []
                 self._step_through(events, saves, others)
             if self.executor.queue.pending and self.executor.has_work and not self.is_loading:
+                if not self.announcer.leading_epoch:  # The quorum may have returned since the last tick.
+                    self.announcer.inform_watcher()
                 writes, replies = self.executor.take()
                 others += replies
                 if writes:
