@@ -1,6 +1,6 @@
 """Celery, RQ and dramatiq with default settings through leader faults: retinue's proxy beside Valkey with Sentinel.
 
-    python bench/jobs.py --json jobs.json --plot jobs.png    # about 20 minutes
+    python bench/jobs.py --json jobs.json --plot jobs.png    # about 30 minutes, and more than two cores
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
 
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
