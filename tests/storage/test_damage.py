@@ -192,6 +192,14 @@ def test_a_flipped_bit_anywhere_in_the_file_changes_nothing_or_is_an_error(
     assert noticed > 20
 
 
+def test_slices_that_have_lost_their_numbers_are_reported(copy: Path) -> None:
+    content = (copy / "retinue.db").read_bytes()
+    assert b"number INTEGER PRIMARY KEY" in content
+    (copy / "retinue.db").write_bytes(content.replace(b"number INTEGER PRIMARY KEY", b"number INTEGER PRIMARX KEY"))
+    with pytest.raises(DataDirError, match="is damaged"):
+        load(copy)
+
+
 def test_a_schema_that_is_not_utf8_is_reported(copy: Path) -> None:
     content = (copy / "retinue.db").read_bytes()
     assert b"CREATE VIEW kvstore" in content

@@ -234,6 +234,8 @@ def last_checkpoint(heads: Iterable[Any]) -> tuple[int, int, int]:
     """
     covered = first = end = gapless_from = 0
     for number, version, place, is_last in heads:
+        if type(number) is not int:
+            continue
         if number != end:
             gapless_from = number
         end = number + 1
