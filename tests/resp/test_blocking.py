@@ -339,8 +339,11 @@ def test_a_planned_stop_gives_nothing_back_and_pops_nothing_more(host, lone, con
     conn("BLPOP", "q", 0)
     host.run(resign(served.node))
     assert not has_receipts(served)
-    assert conn("BLPOP", "q", 0.01) == b"*-1"
+    block(conn, served, "BLPOP", "q", 0.01)
+    assert connect(served)("BLPOP", "empty", 0.1) == b"*-1"
     assert elements(served) == [b"b"]
+    host.run(served.resp.stop())
+    assert conn.rest() == b"", "the pop does not call its list empty"
 
 
 def test_a_pop_that_is_paused_does_not_run_for_each_push_of_a_pipeline(three, connect):
