@@ -123,3 +123,11 @@ def test_a_pop_that_its_client_gives_up_is_answered_only_when_its_job_is_back():
         wait(cluster, 0.01)
     assert worker.replies == [b"1", b"_"]
     assert replica.read_committed("jobs") is not None
+
+
+def test_a_subscription_after_a_reply_arrives_after_the_messages_of_that_entry():
+    """Nothing delivers the message here, as if the leader died between the reply and the delivery."""
+    client = Client(b"client", start_cluster())
+    client.connect(L)
+    client.send(b"PUBLISH news hello")
+    assert client.circuit.arrival.cursor == client.node.replica.log.trusted > client.link.delivered_version

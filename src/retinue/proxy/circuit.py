@@ -247,7 +247,7 @@ class Circuit:
 
     def _note(self, replies: Replies) -> None:
         self._cursor, self._may_mix, self.is_authenticated = replies.cursor, replies.may_mix, replies.is_authenticated
-        self._ports.cursor = max(self._ports.cursor, replies.cursor)
+        self._ports.cursor = max(self._ports.cursor, replies.cursor, replies.trusted)
         # The empty round of a client without a token is answered without horizons.
         is_awaited = replies.answered > self.answered and self._is_round_empty and not self._is_settling
         self._awaits_horizons = not (replies.has_horizons or is_awaited)

@@ -97,6 +97,8 @@ class Replies(msgspec.Struct, array_like=True, tag=4):
     is_paused: bool = False
     """The round goes on after `Acknowledge`. Only one frame says so."""
     is_authenticated: bool = True
+    trusted: int = 0
+    """The replies may show the writes up to this version, whose messages can still be on their way."""
 
 
 class Notice(msgspec.Struct, array_like=True, tag=5):
