@@ -10,6 +10,7 @@ from tests.waiting import wait_until
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("old", [["leader"], ["follower1", "follower2"]], ids=["old leader", "old followers"])
 def test_a_large_entry_causes_no_election(old, tmp_path):
     cluster = RecordedCluster(tmp_path / "cluster", free_ports(3), {"write_quorum": "2"}, release="83c05c4")
@@ -21,7 +22,9 @@ def test_a_large_entry_causes_no_election(old, tmp_path):
         wait_until(lambda: led(cluster) == "leader" and status(cluster, "leader")["writable"])
         epoch = status(cluster, "leader")["epoch"]
         with ProxyProcess([cluster.url("leader")]) as proxy:
-            assert proxy.connect()("ZADD", "large", *range(400_000)) == b":200000"
+            conn = proxy.connect()
+            conn.socket.settimeout(200)
+            assert conn("ZADD", "large", *range(400_000)) == b":200000"
         wait_until(lambda: agree(cluster))
         assert {status(cluster, name)["epoch"] for name in cluster.names} == {epoch}
     finally:

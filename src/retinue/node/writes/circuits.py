@@ -350,6 +350,11 @@ class Circuits(InternalCommand):
         return self._host.members_speak(RECORDED_READS_PROTOCOL) is not False
 
     @property
+    def trusted(self) -> int:
+        """The version up to which all entries are committed."""
+        return self.replica.log.trusted
+
+    @property
     def logs_messages(self) -> bool:
         """Whether a subscriber may resume, here or on a later leader."""
         return bool(self.attached) or HORIZONS_NAME in self.replica.log.rows.internal_strings

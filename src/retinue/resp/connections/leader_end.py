@@ -343,7 +343,7 @@ class LeaderEnd:
         circuit, cursor = self.circuit, max(self._cursor, self._connection.delivered_version)
         header = Replies(answered, cursor, circuit.needs_acknowledgement, is_blocked and not circuit.has_written)
         header.has_horizons, header.may_mix = self._circuits.has_horizons, self._circuits.may_record_reads
-        header.is_authenticated, header.trusted = self._connection.is_authenticated, self._circuits.replica.log.trusted
+        header.is_authenticated, header.trusted = self._connection.is_authenticated, self._circuits.trusted
         header.is_paused, self._must_report_pause = self._must_report_pause, False
         if (state := self._connection.portable_state()) != self._reported_state:
             self._reported_state, header.state = state, msgspec.msgpack.encode(state)
