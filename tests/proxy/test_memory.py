@@ -104,6 +104,8 @@ def test_an_open_transaction_counts(proxy):
 def test_a_pipeline_beyond_the_read_ahead_waits_for_its_client_to_read_but_not_forever(proxy):
     stuck, value = proxy.connect(), b"x" * 10_000
     request, reply = encoded("ECHO", value), b"$10000\r\n%b\r\n" % value
+    stuck.send(request * 100)
+    time.sleep(3)  # TCP's own timeout begins with these unread replies.
     stuck.socket.settimeout(OUTAGE_S + 30)
     begun_s = time.monotonic()
     with pytest.raises(ConnectionError):

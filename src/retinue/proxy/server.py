@@ -19,7 +19,7 @@ from retinue.node.memory import usable_bytes
 from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
 from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
-from retinue.proxy.relay import Relay
+from retinue.proxy.relay import OUTAGE_S, Relay
 from retinue.resp.server import BACKLOG, NOT_ADMITTED, detect_dead_clients
 from retinue.settings import is_loopback, join_address
 
@@ -33,6 +33,9 @@ STOP_GRACE_S, STOP_POLL_S = 4.0, 0.01
 
 UNBLOCK_S = 2.5
 """How much of that time it may spend on blocking commands, before it ends the input of the other clients."""
+
+USER_TIMEOUT_MS = int(OUTAGE_S + 30) * 1000
+"""The relay must be the first to give up on a client that does not read: TCP would tell neither it nor the log."""
 
 MAX_CLIENTS, RESERVED_FILES = 10_000, 128
 MEMORY_SHARE = 4
@@ -74,7 +77,7 @@ class ProxyServer:
             if port is None:
                 return await self.listen(host, 0)
             raise SettingsError(f"Port {port} on {host} cannot be used: {failed.strerror}. Choose another.") from None
-        detect_dead_clients(self._listener)
+        detect_dead_clients(self._listener, USER_TIMEOUT_MS)
         keep_users_of_closed_clients(self._listener.sockets)
         return int(self._listener.sockets[0].getsockname()[1])
 

@@ -54,7 +54,6 @@ _TCP_OPTIONS = {
     "TCP_KEEPALIVE": KEEPALIVE_S,
     "TCP_KEEPINTVL": KEEPALIVE_S // 4,
     "TCP_KEEPCNT": 4,
-    "TCP_USER_TIMEOUT": USER_TIMEOUT_MS,
 }
 
 NOT_ADMITTED = error(f"NOAUTH {REFUSAL}")  # Clients ignore other errors in the replies to their first commands.
@@ -67,11 +66,11 @@ NO_TOKENS = (
 )
 
 
-def detect_dead_clients(listener: asyncio.Server) -> None:
+def detect_dead_clients(listener: asyncio.Server, user_timeout_ms: int = USER_TIMEOUT_MS) -> None:
     """Turn on TCP keepalives. Connections inherit them."""
     for listening in listener.sockets:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _TCP_OPTIONS.items():
+        for name, value in (_TCP_OPTIONS | {"TCP_USER_TIMEOUT": user_timeout_ms}).items():
             if hasattr(socket, name):
                 listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
