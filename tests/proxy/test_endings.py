@@ -74,6 +74,17 @@ def test_a_proxy_that_stops_answers_what_has_arrived():
         assert (proxy.process.wait(), "closed the client" in proxy.log) == (0, False)
 
 
+def test_a_proxy_that_stops_in_an_outage_gives_up_on_a_pop_while_its_job_could_still_be_recorded(host, served, proxy):
+    worker, recording = proxy.connect(), proxy.connect()
+    send(worker, "BLPOP jobs 0")
+    wait_until(lambda: "blocked_clients:1" in ask(recording, "INFO clients"))
+    host.run(served.resp.stop())
+    proxy.process.terminate()
+    assert recording.rest() == b""
+    assert "cannot wait for its replies" in proxy.log
+    assert (worker.rest(), proxy.process.wait()) == (b"", 0)
+
+
 @pytest.mark.slow
 def test_a_proxy_that_stops_does_not_wait_for_ever():
     with Proxied() as proxied, ProxyProcess(proxied.cluster.urls) as proxy, closing(proxy.connect()) as conn:

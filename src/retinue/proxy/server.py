@@ -34,8 +34,10 @@ STOP_GRACE_S, STOP_POLL_S = 4.0, 0.01
 UNBLOCK_S = 2.5
 """How much of that time it may spend on blocking commands, before it ends the input of the other clients."""
 
+_CANNOT_WAIT = "the proxy stops, and cannot wait for its replies"
+
 USER_TIMEOUT_MS = int(OUTAGE_S + 30) * 1000
-"""The relay must be the first to give up on a client that does not read: TCP would tell neither it nor the log."""
+"""The relay must be the first to give up on a client that is stuck in sending: TCP would do so silently."""
 
 MAX_CLIENTS, RESERVED_FILES = 10_000, 128
 MEMORY_SHARE = 4
@@ -90,9 +92,12 @@ class ProxyServer:
         self.is_stopping = True
         if workers := [relay for relay in self.relays if relay.is_worker]:
             ends_s = clock.node_s() + UNBLOCK_S
-            while clock.node_s() < ends_s and (blocking := [relay for relay in workers if relay.is_blocking]):
+            while blocking := [relay for relay in workers if relay.is_blocking]:
                 for relay in blocking:
-                    relay.stop()
+                    if clock.node_s() < ends_s:
+                        relay.stop()
+                    else:  # A job would come too late to be recorded.
+                        relay.close(_CANNOT_WAIT)
                 await asyncio.sleep(STOP_POLL_S)
             await asyncio.sleep(DRAIN_HOLD_MS / 1000)
         if self._listener is not None:
@@ -107,7 +112,7 @@ class ProxyServer:
         if self._listener is not None:
             self._listener.close()
         for relay in list(self.relays):
-            relay.close("the proxy stops, and cannot wait for its replies", flushes=False)
+            relay.close(_CANNOT_WAIT, flushes=False)
         self.discovery.stop()
 
     # --- services for relays ---
