@@ -22,31 +22,54 @@ from tests.serving import WAIT_S
 MACOS = {"PYTHONPATH": str(Path(__file__).parents[1] / "platforms" / "macos")}
 
 
-@pytest.mark.slow(unless=["linux"])
-@pytest.mark.parametrize("variables", [{}, MACOS], ids=["linux", "macos"])
-def test_only_a_late_process_at_work_is_announced_and_not_for_ever(variables):
-    def start(*arguments):
+SLOW_CONNECT = """
+import runpy, sys, time
+sys.addaudithook(lambda event, _: event == "socket.connect" and time.sleep(0.6))
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+
+
+class Processes(ExitStack):
+    def __init__(self, variables):
+        super().__init__()
+        self._environment = os.environ | variables
+
+    def start(self, *arguments):
         command = [sys.executable, "-P", *map(str, arguments)]
-        process = stack.enter_context(subprocess.Popen(command, 0, stdin=subprocess.PIPE, env=os.environ | variables))
-        stack.callback(process.kill)
+        process = self.enter_context(subprocess.Popen(command, 0, stdin=subprocess.PIPE, env=self._environment))
+        self.callback(process.kill)
         return process
 
-    def watch(process, late_s):
-        peer = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    def watch(self, process, late_s, *options):
+        """Start a watcher, and return the port of its peer."""
+        peer = self.enter_context(socket.create_server(("127.0.0.1", 0)))
+        peer.settimeout(WAIT_S)
         message = marshal.dumps((time.monotonic() - late_s, [(peer.getsockname(), None, b"", b"", b"")]))
-        watcher = start(watcher_program.__file__, process.pid, 1000, Path(psutil.__file__).parents[1])
+        watcher = self.start(*options, watcher_program.__file__, process.pid, 1000, Path(psutil.__file__).parents[1])
         watcher.stdin.write(len(message).to_bytes(4) + message)
         return peer
 
-    with ExitStack() as stack:
-        working, frozen = start("-c", "while True: pass"), start("-c", "while True: pass")
+
+@pytest.mark.slow(unless=["linux"])
+@pytest.mark.parametrize("variables", [{}, MACOS], ids=["linux", "macos"])
+def test_only_a_late_process_at_work_is_announced_and_not_for_ever(variables):
+    with Processes(variables) as processes:
+        working, frozen = (processes.start("-c", "while True: pass") for _ in range(2))
         frozen.send_signal(signal.SIGSTOP)
         os.waitpid(frozen.pid, os.WUNTRACED)
-        silent, told = [watch(frozen, 0), watch(working, -1000), watch(working, 1001)], watch(working, 0)
-        told.settimeout(WAIT_S)
+        silent = [processes.watch(frozen, 0), processes.watch(working, -1000), processes.watch(working, 1001)]
+        told = processes.watch(working, 0)
         for _ in range(4):
             told.accept()[0].close()
         assert not select.select(silent, [], [], 0)[0]
+
+
+def test_announcements_to_a_distant_peer_overlap():
+    with Processes({}) as processes:
+        peer = processes.watch(processes.start("-c", "while True: pass"), 0, "-c", SLOW_CONNECT)
+        connections = [processes.enter_context(peer.accept()[0]) for _ in range(3)]
+        assert not select.select(connections, [], [], 0)[0], "none has timed out"
 
 
 def test_a_thread_that_wakes_now_and_then_is_no_work():

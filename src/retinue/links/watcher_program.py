@@ -32,8 +32,11 @@ LOOK_S = 0.1
 WORK_S = 0.0002
 """More CPU time between two readings is work. Reading from a slow disk takes little."""
 
-CONNECT_TIMEOUT_S, TIMEOUT_S = 0.5, 5.0
-"""A new connection is faster than waiting for TCP to repeat a lost request for one."""
+ROUND_TRIPS = 4
+"""An announcement takes up to this many, from its connection to the close."""
+
+OVERLAP_S, TIMEOUT_S = 0.3, 5.0
+"""The next announcement waits only `OVERLAP_S` for one that the network delays, but longer for a peer that is busy."""
 
 FIRST_NUMBER = 1 << 32
 """The number in the texts of a target. The time in microseconds is added to it, as in `core/long_steps.py`."""
@@ -65,7 +68,7 @@ class Watch:
         self._targets: list[Target] = []
         self._meter = WorkMeter()
         self._is_working = False
-        self._sending: set[Target] = set()
+        self._next_s: dict[Target, float] = {}
         self._contexts: dict[Tls, SSLContext] = {}
 
     def run(self) -> None:
@@ -77,9 +80,10 @@ class Watch:
             late_s = time.monotonic() - self._due_s - LOOK_S / 2
             self._is_working = 0 <= late_s < self._limit_s and self._meter.shows_work(_cpu_s(self._pid))
             if self._is_working:
-                for target in set(self._targets) - self._sending:
-                    self._sending.add(target)
-                    _thread.start_new_thread(self._announce, (target,))
+                for target in self._targets:
+                    if time.monotonic() >= self._next_s.get(target, 0):
+                        self._next_s[target] = time.monotonic() + OVERLAP_S
+                        _thread.start_new_thread(self._announce, (target,))
             hang_up.poll(1000 * (LOOK_S if late_s >= 0 else -late_s))
 
     def _read(self) -> bool:
@@ -104,9 +108,11 @@ class Watch:
 
         address, tls, secret, signed, frame = target
         with suppress(OSError), ExitStack() as stack:
-            stack.callback(self._sending.discard, target)
-            connection = stack.enter_context(socket.create_connection(address, CONNECT_TIMEOUT_S))
-            connection.settimeout(TIMEOUT_S)
+            stack.callback(self._next_s.pop, target, None)
+            begun_s = time.monotonic()
+            connection = stack.enter_context(socket.create_connection(address, TIMEOUT_S))
+            if ROUND_TRIPS * (time.monotonic() - begun_s) < OVERLAP_S:
+                self._next_s[target] = begun_s + TIMEOUT_S
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls is not None:
                 connection = stack.enter_context(self._context(tls).wrap_socket(connection, server_hostname=tls[3]))
