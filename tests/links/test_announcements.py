@@ -13,6 +13,7 @@ from retinue.core.events import FrameArriving, LinkDown, LinkFull
 from retinue.core.long_steps import FIRST_NUMBER
 from retinue.core.messages import Heartbeat, LongStep
 from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
+from retinue.links.announcements import SLOW_FRAME_S
 from retinue.links.frames import encode_frame, split_append
 from retinue.links.handshake import LONG_STEPS_PROTOCOL, WATCHER_PROTOCOL, Bypass, Protocols
 from retinue.links.network import LinkConditions
@@ -123,6 +124,26 @@ async def test_an_announcement_passes_a_full_link(tls):
         assert [each for each in follower.messages if not isinstance(each, LongStep)] == [first, second, BEAT]
         assert follower.events_of(FrameArriving)
         assert not leader.events_of(LinkFull)
+
+
+@pytest.mark.parametrize("size", [1000, LARGE_BYTES])
+@in_loop
+async def test_a_frame_is_a_long_step_once_it_is_slow_to_arrive(size):
+    async with linked("leader", "follower1") as (_, follower):
+        (inbound,) = follower.peers._links
+        inbound._transport.pause_reading()
+        announced = []
+        follower.peers.on_slow_frame = lambda: announced.append(None)
+        for version in 1, 2:
+            frame = bytes(encode_frame(append(version, size=size)))
+            inbound.data_received(frame[:100])
+            inbound.data_received(frame[100:200])
+            assert bool(announced) == (size == LARGE_BYTES)
+            await asyncio.sleep(1.1 * SLOW_FRAME_S)
+            inbound.data_received(frame[200:])
+            assert announced
+            assert len(follower.events_of(FrameArriving)) >= version
+            announced.clear()
 
 
 @pytest.mark.parametrize("name", ["leader", "nobody"])

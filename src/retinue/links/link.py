@@ -377,8 +377,9 @@ class Link(asyncio.Protocol):
         cut = not network.quiet and network.cut(self.peer)
         if not cut:
             self.last_received_s = clock.node_s()
-            if self._reader.awaited_bytes >= LARGE_BYTES:
-                self.announcements.large_frame_arriving()
+            if self._reader.awaited_bytes and self.is_open:
+                offset = self.received_bytes - len(data) - self._reader.arrived_bytes
+                self.announcements.frame_arriving(offset, self._reader.awaited_bytes)
         is_held_back = network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.
         received: list[Received] = []
         problem = ""
