@@ -9,11 +9,15 @@ import time
 from contextlib import ExitStack
 from types import SimpleNamespace
 
+import pytest
+
 from retinue import LocalCluster
+from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import RETINUE
 from retinue.proxy.discovery import LOCATE_S, Discovery
 from retinue.settings import START_GRACE_S, Settings
+from retinue.tls.identity import ca_hash
 from tests.fast_forward import is_silent
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import read, send
@@ -67,6 +71,24 @@ def test_after_a_rotation_it_names_the_certificate_and_reads_the_ca_again(tmp_pa
             wait_until(lambda: "certificate" in proxy.log and "has the current CA" in proxy.log)
             ca.write_bytes(both)
             assert read(conn, 2) == "+OK :1"
+
+
+@pytest.mark.slow
+def test_a_failover_waits_for_no_download_of_a_pinned_ca(monkeypatch):
+    def downloads(node):
+        metrics = call(node.url, "GET", "/metrics", ca=cluster.ca_file).body.decode()
+        return re.findall(r'_total\{.*route="/ca.pem".*', metrics)
+
+    with LocalCluster(3, tls=True) as cluster:
+        monkeypatch.setenv("RETINUE_CA", ca_hash(cluster.ca_file.read_text()))
+        with ProxyProcess(cluster.urls) as proxy:
+            conn, followers = proxy.connect(), cluster.followers
+            assert conn("INCR", "n") == b":1"
+            wait_until(lambda: all(map(downloads, followers)), "the proxy polls all nodes")
+            before = list(map(downloads, followers))
+            cluster.leader.kill()
+            assert conn("INCR", "n") == b":2"
+            assert list(map(downloads, followers)) == before
 
 
 def test_without_clients_it_warns_only_of_a_node_that_stays_away(fast_forward, caplog):

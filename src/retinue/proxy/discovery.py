@@ -103,6 +103,8 @@ class Discovery:
         self._link_problem = ""
         """Why the last link to `leader` could not be opened, until that leader is located again."""
         self._logged_link_problems: set[str] = set()
+        self._pinned: dict[str | None, Trust] = {}
+        """A CA that is given by its hash cannot change, so a failover need not wait for another download."""
         self._watch(self._given)
 
     @property
@@ -244,6 +246,7 @@ class Discovery:
                 *(leader.url, join_address(leader.host, leader.port), problem.rstrip(".")),
             )
         self._refresh_access()
+        self._pinned.clear()
         found = await self._locate(leader.url, status, client)
         if self.leader is leader:
             self.leader = found
@@ -274,7 +277,8 @@ class Discovery:
                 f"Other machines reach this proxy, and {url} requires no token: set require_token on the nodes, listen "
                 "on 127.0.0.1, or pass --insecure."
             )
-        trust = Trust(self._access.ca)
+        if (trust := Trust(self._access.ca)).must_fetch:
+            trust = self._pinned.setdefault(self._access.ca, trust)
         tls = await asyncio.to_thread(trust.context, address, TIMEOUT_S) if address.tls else None
         name = trust.server_name(address) if address.tls else ""
         host, port = dialed_host(address), config["resp_port"]
