@@ -265,7 +265,7 @@ def processes_of(cluster: Cluster) -> list[int]:
 
 @pytest.mark.slow
 def test_a_stop_under_load_is_clean_and_leaves_nothing_behind(cluster: RecordedCluster) -> None:
-    assert len(processes_of(cluster)) == 6
+    wait_until(lambda: len(processes_of(cluster)) == 2 * 6, "each node has its watcher")
     with cluster.workload() as load, closing(socket.create_connection(("127.0.0.1", cluster.ports[0]))) as idle:
         idle.sendall(b"GET /health HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
         assert idle.recv(4096).startswith(b"HTTP/1.1 200")

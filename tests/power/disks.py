@@ -4,10 +4,11 @@ import fcntl
 import os
 import struct
 import subprocess
+from contextlib import contextmanager
 from pathlib import Path
 
 IMAGE_BYTES = 2 << 30
-FS_IOC_SHUTDOWN = 0x8004587D
+FS_IOC_SHUTDOWN, FIFREEZE, FITHAW = 0x8004587D, 0xC0045877, 0xC0045878
 WITHOUT_LOG_FLUSH = 2
 MOUNT_OPTIONS = {
     "ext4": "loop,noauto_da_alloc,commit=600",  # It does not make up for a missing sync.
@@ -34,12 +35,24 @@ class Disk:
 
     def cut(self) -> None:
         """Nothing more reaches the image, neither cached data nor the journal, and every access fails."""
+        self._control(FS_IOC_SHUTDOWN, WITHOUT_LOG_FLUSH)
+
+    @contextmanager
+    def hung(self):
+        """Every write waits for the end of the block."""
+        self._control(FIFREEZE)
+        try:
+            yield
+        finally:
+            self._control(FITHAW)
+
+    def _control(self, request: int, argument: int = 0) -> None:
         descriptor = os.open(self.path, os.O_RDONLY)
         try:
             device = os.fstat(descriptor).st_dev
             backing = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/loop/backing_file")
             assert self.image.samefile(backing.read_text().strip()), "this would stop another file system"
-            fcntl.ioctl(descriptor, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_LOG_FLUSH))
+            fcntl.ioctl(descriptor, request, struct.pack("I", argument))
         finally:
             os.close(descriptor)
 

@@ -7,10 +7,12 @@ import time
 from contextlib import closing
 
 import pytest
+import redis
 
 from retinue.links.handshake import SPARING_FLUSH_PROTOCOL
 from retinue.node.writes.commands import LISTED_KEYS
 from tests.proxy.serving import Proxied, ask, read, send, status_of
+from tests.resp.psync import VALKEY, everything, external_server
 from tests.resp.serving import Raw
 from tests.waiting import wait_until
 
@@ -52,6 +54,30 @@ def test_a_large_flush_around_a_failover_closes_no_client_and_repeats_nothing():
         assert ask(watcher, "MULTI; INCR n; EXEC") == "+OK +QUEUED *-1"
         assert "closed the client" not in proxied.cluster.proxy_log()
         wait_until(lambda: status_of(leader)["oldest_peer_protocol"] == SPARING_FLUSH_PROTOCOL)
+
+
+@pytest.mark.slow
+def test_a_large_flush_reaches_a_valkey_replica_and_a_follower_that_needs_a_snapshot(tmp_path):
+    with Proxied(log_retention=10) as proxied, external_server(VALKEY, tmp_path) as replica:
+        cluster, conn = proxied.cluster, proxied.connect()
+        absent = cluster.followers[0]
+        assert conn("MSET", "n", 5, *range(2 * LISTED_KEYS)) == b"+OK"
+        replica.replicaof(*cluster.leader.redis_address)
+        wait_until(lambda: replica.info("replication")["master_link_status"] == "up")
+        cluster.wait_for_replication()
+        absent.kill()
+        assert ask(conn, "FLUSHALL; INCR n") == "+OK :1"
+        flushed = status_of(cluster.leader)["trusted"]
+        wait_until(lambda: conn("SET", "filler", bytes(1 << 20)) and status_of(cluster.leader)["floor"] > flushed)
+        assert ask(conn, "DEL filler; INCR n") == ":1 :2"
+        absent.start()
+        cluster.wait_for_replication()
+        wait_until(lambda: replica.get("n") == b"2")
+        with redis.from_url(absent.redis_url) as follower:
+            assert everything(replica) == everything(follower) == {b"n": (b"2", -1)}
+        with proxied.losing_replies():
+            send(conn, "INCR n")
+        assert read(conn, 1) == ":3"
 
 
 @pytest.mark.slow

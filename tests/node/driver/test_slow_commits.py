@@ -1,5 +1,8 @@
 """A wait for the disk is a long step, but only for as long as a slow disk needs for the bytes."""
 
+import asyncio
+
+from retinue.core.events import DropLog
 from retinue.node.driver.commits import SLOWEST_BYTES_PER_S
 from tests.resp.serving import Raw, encoded
 from tests.serving import lone_leader
@@ -23,3 +26,17 @@ def test_a_commit_is_excused_in_proportion_to_its_bytes(fast_forward, tmp_path):
             fast_forward.pass_time(1)
         wait_until(lambda: not fast_forward.run(holds_deadlines()))
     client.close()
+
+
+def test_a_commit_that_shrinks_the_store_is_excused_although_it_adds_no_bytes(fast_forward, tmp_path):
+    driver = lone_leader(fast_forward, memory=False, data_dir=tmp_path).node.driver
+    commits = driver._commits
+
+    async def shrink():
+        async with commits.paused():
+            with driver.store._lock:
+                commits.commit([DropLog(0, shrink=True)], lambda: None)
+                asyncio.get_running_loop().jump(2)
+                return commits.is_at_work(1)
+
+    assert fast_forward.run(shrink())
