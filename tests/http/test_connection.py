@@ -14,6 +14,7 @@ import time
 import tracemalloc
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPResponse
 
 import pytest
 from hypothesis import given, settings
@@ -48,6 +49,14 @@ def accepted(served: Served) -> Iterator[tuple[socket.socket, HttpConnection]]:
 
 def status_of(response: bytes) -> int:
     return int(response[9:12])
+
+
+def next_status(raw: socket.socket) -> int:
+    """Read one whole response. Its head and its body may arrive separately."""
+    with HTTPResponse(raw) as response:
+        response.begin()
+        response.read()
+        return response.status
 
 
 def values_stored(served: Served, host: Host, chunks: list[bytes]) -> list[bytes]:
@@ -160,7 +169,7 @@ def test_slow_requests_time_out(fast_forward: FastForwardHost, sent: bytes) -> N
         fast_forward.pass_time(250)
         assert is_silent(raw)
         fast_forward.pass_time(251)
-        assert status_of(raw.recv(65_536)) == 408
+        assert next_status(raw) == 408
         fast_forward.pass_time(501)
         read_all(raw)
 
@@ -174,7 +183,7 @@ def test_a_drip_of_headers_does_not_extend_the_deadline(fast_forward: FastForwar
             assert is_silent(raw)
             raw.sendall(b"X-A: b\r\n")
             fast_forward.pass_time(101)
-        assert status_of(raw.recv(65_536)) == 408
+        assert next_status(raw) == 408
 
 
 def test_idle_connections_are_closed(fast_forward: FastForwardHost) -> None:
@@ -206,7 +215,7 @@ def test_a_connection_may_idle_for_two_minutes_between_requests(fast_forward: Fa
 def test_bodies_are_refused_before_they_are_read(alone: Served) -> None:
     with connected(alone) as raw:
         raw.sendall(HEAD + b"Content-Length: 999999999\r\n\r\n")
-        assert status_of(raw.recv(65_536)) == 413
+        assert next_status(raw) == 413
 
 
 def test_bodies_without_a_length_are_refused_while_they_are_read(start_leader: StartLeader) -> None:
@@ -218,9 +227,9 @@ def test_bodies_without_a_length_are_refused_while_they_are_read(start_leader: S
         for _ in range(32):
             raw.sendall(chunk)
         raw.sendall(b"0\r\n\r\n")
-        assert status_of(raw.recv(65_536)) == 413
+        assert next_status(raw) == 413
         raw.sendall(GET + b"\r\n")
-        assert status_of(raw.recv(65_536)) == 200
+        assert next_status(raw) == 200
     assert served.last_version == before
 
 
@@ -232,12 +241,12 @@ def test_a_client_that_sends_too_much_can_read_why(start_leader: StartLeader, en
         raw.sendall(HEAD + ending + b"Content-Length: %d\r\n\r\n" % size)
         for _ in range(20):
             raw.sendall(b"a" * (size // 20))
-        assert status_of(raw.recv(65_536)) == 413
+        assert next_status(raw) == 413
         if ending:
             assert raw.recv(65_536) == b""
         else:
             raw.sendall(GET + b"\r\n")
-            assert status_of(raw.recv(65_536)) == 200
+            assert next_status(raw) == 200
 
 
 def test_requests_after_connection_close_are_ignored(start_leader: StartLeader) -> None:
@@ -263,14 +272,14 @@ def test_expect_100_continue(start_leader: StartLeader) -> None:
         raw.sendall(HEAD + b"Content-Length: 3\r\nExpect: 100-continue\r\n\r\n")
         assert raw.recv(65_536) == b"HTTP/1.1 100 Continue\r\n\r\n"
         raw.sendall(b"abc")
-        assert status_of(raw.recv(65_536)) == 200
+        assert next_status(raw) == 200
     with connected(served) as raw:
         raw.sendall(HEAD + b"Transfer-Encoding: chunked\r\nExpect: 100-continue\r\n\r\n")
         assert status_of(raw.recv(65_536)) == 100
         for _ in range(50):
             raw.sendall(b"10000\r\n" + b"a" * 65_536 + b"\r\n")
         raw.sendall(b"0\r\n\r\n")
-        assert status_of(raw.recv(65_536)) == 413
+        assert next_status(raw) == 413
     refused = served.client.send_raw(HEAD + b"Content-Length: 999999999\r\nExpect: 100-continue\r\n\r\n")
     assert status_of(refused) == 413
     assert b"connection: close" in refused
@@ -378,7 +387,7 @@ def test_too_many_bytes_in_bodies(start_leader: StartLeader) -> None:
         assert served("GET", "/health").status == 200
         assert served("PUT", "/kv/a", b"a").status == 200
         raw.sendall(b"a" * 40_000)
-        assert status_of(raw.recv(65_536)) == 200
+        assert next_status(raw) == 200
     wait_until(lambda: served.http.app.held_bytes == 0)
 
 
@@ -544,7 +553,7 @@ def test_other_transfer_codings_are_refused(alone: Served) -> None:
     before = alone.last_version
     with connected(alone) as raw:
         raw.sendall(HEAD + b"Transfer-Encoding: gzip, chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
-        assert status_of(raw.recv(65_536)) == 415
+        assert next_status(raw) == 415
     assert alone.last_version == before
 
 
