@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.events import FrameArriving, InboundLinkDown, Reason, SendRange, SessionRead, StrongRead, Tick
+from retinue.core.events import (
+    DiskLow,
+    FrameArriving,
+    InboundLinkDown,
+    Reason,
+    SendRange,
+    SessionRead,
+    StrongRead,
+    Tick,
+)
 from retinue.core.messages import Heartbeat, LongStep, PreVote, Promise
 from retinue.core.replica import Limits
 from retinue.core.sizes import LARGE_BYTES
@@ -152,6 +161,25 @@ def test_a_frame_that_is_arriving_counts_as_a_heartbeat():
         cluster.step(F1, FrameArriving(L))
         run_for(cluster, 1000)
     assert not has_pre_vote(cluster)
+    assert cluster.leading().reach.able == (F1, F2)
+    assert not any(node.long_steps.is_active for node in cluster.nodes.values())
+
+
+def test_arriving_frames_do_not_excuse_a_leader_that_cannot_write():
+    cluster = three()
+    cluster.step(L, DiskLow(True))
+    for _ in range(25):
+        for name in F1, F2:
+            cluster.step(name, FrameArriving(L))
+        run_for(cluster, 100)
+    assert cluster[F1].serving
+
+
+@pytest.mark.parametrize("busy", [L, F2])
+def test_pop_receipts_age_during_the_step_of_a_follower_that_no_write_needs(busy):
+    cluster = three()
+    work_for(cluster, 3000, busy)
+    assert cluster.now - cluster[L].long_steps.own_due_ms(cluster.now) == (3000 if busy == L else 0)
 
 
 def test_a_candidate_waits_for_a_voter_that_is_busy_with_its_promise():

@@ -13,7 +13,6 @@ from retinue.core.events import FrameArriving, LinkDown, LinkFull
 from retinue.core.long_steps import FIRST_NUMBER
 from retinue.core.messages import Heartbeat, LongStep
 from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
-from retinue.links.announcements import SLOW_FRAME_S
 from retinue.links.frames import encode_frame, split_append
 from retinue.links.handshake import LONG_STEPS_PROTOCOL, WATCHER_PROTOCOL, Bypass, Protocols
 from retinue.links.network import LinkConditions
@@ -126,24 +125,18 @@ async def test_an_announcement_passes_a_full_link(tls):
         assert not leader.events_of(LinkFull)
 
 
-@pytest.mark.parametrize("size", [1000, LARGE_BYTES])
 @in_loop
-async def test_a_frame_is_a_long_step_once_it_is_slow_to_arrive(size):
+async def test_any_frame_that_arrives_in_parts_is_reported_and_a_large_one_is_a_step():
     async with linked("leader", "follower1") as (_, follower):
         (inbound,) = follower.peers._links
-        inbound._transport.pause_reading()
-        announced = []
-        follower.peers.on_slow_frame = lambda: announced.append(None)
-        for version in 1, 2:
-            frame = bytes(encode_frame(append(version, size=size)))
+        steps = []
+        follower.peers.on_large_frame = lambda: steps.append(size)
+        for size in 1000, LARGE_BYTES:
+            frame = bytes(encode_frame(append(1, size=size)))
             inbound.data_received(frame[:100])
-            inbound.data_received(frame[100:200])
-            assert bool(announced) == (size == LARGE_BYTES)
-            await asyncio.sleep(1.1 * SLOW_FRAME_S)
-            inbound.data_received(frame[200:])
-            assert announced
-            assert len(follower.events_of(FrameArriving)) >= version
-            announced.clear()
+            inbound.data_received(frame[100:])
+            assert follower.events_of(FrameArriving)
+        assert steps == [LARGE_BYTES]
 
 
 @pytest.mark.parametrize("name", ["leader", "nobody"])

@@ -236,7 +236,7 @@ class SnapshotArriving(msgspec.Struct, frozen=True):
 
 
 class FrameArriving(msgspec.Struct, frozen=True):
-    """More of a large message has arrived from `peer`, whose heartbeats wait behind it."""
+    """More of a message has arrived from `peer`, whose heartbeats wait behind it."""
 
     peer: str
 

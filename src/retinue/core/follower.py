@@ -69,6 +69,7 @@ class Follower:
         """The leader's commit point, as far as it is known in this epoch."""
         self.checkpoint = (0, 0)
         """A version, and the leader's checksum chain at it."""
+        self._is_leader_able = True  # by its last heartbeat
 
     # --- the epoch rules ---
 
@@ -231,7 +232,14 @@ class Follower:
         """Whether this entry of a committed version came from the current leader."""
         return entry.epoch == self.replica.promised
 
+    def frame_arriving(self, leader: str) -> None:
+        """Treat part of a message like the last heartbeat again, because the next ones wait behind that message."""
+        if self._is_leader_able:
+            self.replica.election.reset_timer()
+        self._acknowledge(leader, [])
+
     def _on_heartbeat(self, sender: str, message: Heartbeat) -> None:
+        self._is_leader_able = message.able
         if message.able:
             self.replica.election.reset_timer()
         if not self._follows(sender, message.start):

@@ -143,8 +143,10 @@ class LongSteps:
         """How much longer than usual a response may take, from this peer or from any."""
         replica = self.replica
         is_peer_busy = bool(self._peers) if peer is None else peer in self._peers
-        was_busy = replica.now < self._busy_ms + replica.retransmit_ms
-        return replica.limits.long_step_ms if is_peer_busy or was_busy else 0.0
+        return replica.limits.long_step_ms if is_peer_busy or self._was_busy(replica.now) else 0.0
+
+    def _was_busy(self, now_ms: float) -> bool:
+        return now_ms < self._busy_ms + self.replica.retransmit_ms
 
     @property
     def longest_hold_ms(self) -> float:
@@ -154,6 +156,10 @@ class LongSteps:
     def due_ms(self, now_ms: float) -> float:
         """The time up to which deadlines have passed. It stands still until the requests behind a step could finish."""
         return now_ms if now_ms >= self._resume_ms else max(self._held_ms, now_ms - self.longest_hold_ms)
+
+    def own_due_ms(self, now_ms: float) -> float:
+        """Like `due_ms`, but it ignores the steps of followers for which no write waits."""
+        return self.due_ms(now_ms) if self.has_own_step or self._was_busy(now_ms) else now_ms
 
     def _hold_deadlines(self, now_ms: float, until_ms: float) -> None:
         self.is_active, self._held_ms = True, self.due_ms(now_ms)

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 REPEAT_FRACTION = 0.1
 """An announcement is repeated only after this part of its duration."""
 
-SLOW_FRAME_S, ARRIVING_S = 0.3, 0.1
-"""A frame that takes longer than the first to arrive is a long step. The second is the interval of `FrameArriving`."""
+ARRIVING_S = 0.1
+"""The interval of `FrameArriving`."""
 
 PROOF_BYTES = 32
 
@@ -44,8 +44,8 @@ class Announcements:
         """The peer may be silent until then."""
         self._link, self._peers = link, peers
         self._last = LongStep(0, 0, 0)
-        self._repeat_s = self._arriving_s = 0.0
-        self._received_number = self._frame_offset = 0
+        self._repeat_s = self._arriving_s = self._large_frame_s = 0.0
+        self._received_number = 0
         self._target: tuple[object, Target] | None = None  # with all that it was made from
 
     @property
@@ -103,15 +103,12 @@ class Announcements:
             self._link.last_received_s = clock.node_s()
             self._peers.on_received([Received(self._link.peer, bypass.step)])
 
-    def frame_arriving(self, offset: int, size_bytes: int) -> None:
-        """Note more bytes of the frame at this offset of the link. The peer's heartbeats wait behind it.
-
-        A large frame counts at once: more may follow it, and an older leader must hear of it before it is decoded.
-        """
+    def frame_arriving(self, size_bytes: int) -> None:
+        """Note more bytes of a frame, behind which the peer's heartbeats wait. A large frame is a long step too."""
         now_s = self._link.last_received_s
-        if offset != self._frame_offset:
-            self._frame_offset, self._arriving_s = offset, now_s if size_bytes >= LARGE_BYTES else now_s + SLOW_FRAME_S
+        if size_bytes >= LARGE_BYTES and now_s >= self._large_frame_s:
+            self._large_frame_s = now_s + ARRIVING_S
+            self._peers.on_large_frame()
         if now_s >= self._arriving_s:
             self._arriving_s = now_s + ARRIVING_S
-            self._peers.on_slow_frame()
             self._peers.on_event(FrameArriving(self._link.peer))

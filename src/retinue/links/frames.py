@@ -220,11 +220,6 @@ class FrameReader:
         self.awaited_bytes = 0  # the size of the frame that has partly arrived; 0 if that is not known
         self._partial = bytearray()
 
-    @property
-    def arrived_bytes(self) -> int:
-        """How much of the next frame has arrived."""
-        return len(self._partial)
-
     def feed(self, data: bytes) -> Iterable[bytes | memoryview]:
         """The payloads that `data` completes. Iterating raises `FrameError` for an oversized frame, unbuffered."""
         length = len(data) - LENGTH_BYTES

@@ -378,8 +378,7 @@ class Link(asyncio.Protocol):
         if not cut:
             self.last_received_s = clock.node_s()
             if self._reader.awaited_bytes and self.is_open:
-                offset = self.received_bytes - len(data) - self._reader.arrived_bytes
-                self.announcements.frame_arriving(offset, self._reader.awaited_bytes)
+                self.announcements.frame_arriving(self._reader.awaited_bytes)
         is_held_back = network.is_held_back and not self.dialed  # A candidate still fetches what it lacks.
         received: list[Received] = []
         problem = ""

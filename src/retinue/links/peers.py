@@ -144,7 +144,7 @@ class Peers:
     * `is_leader(name)` tells whether that member leads now. Another disk of its name must not displace its link.
     * `on_rotation(link, request)` must respond with `link.reply`.
     * `on_hello(hello)` sees every authenticated dialer first, also one of another cluster. It returns a refusal, or "".
-    * `on_slow_frame` is called now and then while a frame is slow to arrive.
+    * `on_large_frame` is called now and then while a large frame arrives.
     * `on_older_entries` gets entries that may be large, if their sender ignores this node's watcher.
     """
 
@@ -153,7 +153,7 @@ class Peers:
     on_rotation: Callable[[Link, RotationRequest], None] | None = None
     on_roster: Callable[[str, str, tuple[Member, ...]], str] | None = None
     is_leader: Callable[[str], bool] | None = None
-    on_slow_frame: Callable[[], None] = staticmethod(lambda: None)
+    on_large_frame: Callable[[], None] = staticmethod(lambda: None)
     on_older_entries: Callable[[Iterable[Entry]], None] = staticmethod(lambda entries: None)
     long_step_ms = 0  # the least duration of an announcement for a peer that ignores the watcher
     _addresses: Mapping[str, str] = MappingProxyType({})  # of the nodes to dial

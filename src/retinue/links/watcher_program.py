@@ -36,7 +36,7 @@ ROUND_TRIPS = 4
 """An announcement takes up to this many, from its connection to the close."""
 
 OVERLAP_S, TIMEOUT_S = 0.3, 5.0
-"""The next announcement waits only `OVERLAP_S` for one that the network delays, but longer for a peer that is busy."""
+"""The next announcement waits only `OVERLAP_S` for one that the network delays. A near, busy peer gets longer."""
 
 FIRST_NUMBER = 1 << 32
 """The number in the texts of a target. The time in microseconds is added to it, as in `core/long_steps.py`."""

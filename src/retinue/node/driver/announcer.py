@@ -4,7 +4,7 @@
 |---|---|
 | The event loop is late. | the watcher (`links/watcher_program.py`), and afterwards the loop itself |
 | The core waits for the store. | the loop, at each tick (`GroupCommit.is_at_work`) |
-| A frame is slow to arrive. | its link |
+| A large frame is arriving. | its link |
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Announcer:
         self._replica, self._peers, self._ticker, self._commits = replica, peers, ticker, commits
         self._watcher: Watcher | None = None
         self._due_s, self._cpu_s = math.inf, 0.0
-        peers.on_slow_frame, peers.long_step_ms = self.announce, math.ceil(replica.limits.long_step_ms)
+        peers.on_large_frame, peers.long_step_ms = self.announce, math.ceil(replica.limits.long_step_ms)
 
     def use_watcher(self) -> None:
         """Let a watcher observe this process, which must run no other node."""

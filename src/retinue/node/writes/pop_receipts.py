@@ -170,7 +170,7 @@ class PopReceipts(InternalCommand):
         """Drop the pop receipts whose time is over, and retry."""
         if self._held:
             hold_ms = min(self.hold_ms, DRAIN_HOLD_MS) if self.is_draining else self.hold_ms
-            before_ms = self._replica.long_steps.due_ms(self._host.now_ms) - hold_ms
+            before_ms = self._replica.long_steps.own_due_ms(self._host.now_ms) - hold_ms
             for client in list(itertools.takewhile(lambda each: self._held[each].replied_ms <= before_ms, self._held)):
                 self.drop(client)
         passed_ms, self._ticked_ms = self._host.now_ms - self._ticked_ms, self._host.now_ms
