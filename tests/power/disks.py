@@ -7,6 +7,8 @@ import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.waiting import wait_until
+
 IMAGE_BYTES = 2 << 30
 FS_IOC_SHUTDOWN, FIFREEZE, FITHAW = 0x8004587D, 0xC0045877, 0xC0045878
 WITHOUT_LOG_FLUSH = 2
@@ -57,8 +59,8 @@ class Disk:
             os.close(descriptor)
 
     def bring_back(self) -> None:
-        """Mount what the image has. The processes that used it must have ended."""
-        subprocess.run(["umount", self.path], check=True)
+        """Mount what the image has. The nodes must have ended. Their watchers may hold a log for a moment longer."""
+        wait_until(lambda: subprocess.call(["umount", self.path]) == 0, "the disk is unused")
         if subprocess.check_output(["losetup", "--associated", self.image]):
             # Another mount namespace has inherited the stopped file system, which the same image would bring back.
             copy = self.image.with_suffix(".copy")
