@@ -6,6 +6,7 @@ beside this file.
 
 from __future__ import annotations
 
+import faulthandler
 import importlib
 import random
 import sys
@@ -80,11 +81,13 @@ def _produce(library: str) -> None:
     enqueue = importlib.import_module(f"{library}_app").enqueue
     for request in sys.stdin:
         verb, name, delay_s = request.split()
+        faulthandler.dump_traceback_later(2 * RESULT_TIMEOUT_S)  # The log then shows where a library hangs.
         try:
             job = enqueue(name, int(delay_s))
             print("ok", _result(library, job) if verb == "call" else "", flush=True)
         except Exception as error:
             print("error", ascii(error), flush=True)
+        faulthandler.cancel_dump_traceback_later()
 
 
 if __name__ == "__main__":
