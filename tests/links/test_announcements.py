@@ -9,11 +9,12 @@ from contextlib import contextmanager
 
 import pytest
 
+from retinue.core.entries import Configuration, Slice
 from retinue.core.events import FrameArriving, LinkDown, LinkFull
 from retinue.core.long_steps import FIRST_NUMBER
-from retinue.core.messages import Heartbeat, LongStep
+from retinue.core.messages import Heartbeat, LongStep, Snapshot
 from retinue.core.sizes import LARGE_BYTES, SMALL_BYTES
-from retinue.links.frames import encode_frame, split_append
+from retinue.links.frames import encode_frame, snapshot_frames, split_append
 from retinue.links.handshake import LONG_STEPS_PROTOCOL, WATCHER_PROTOCOL, Bypass, Protocols
 from retinue.links.network import LinkConditions
 from retinue.links.watcher import Watcher
@@ -137,6 +138,19 @@ async def test_any_frame_that_arrives_in_parts_is_reported_and_a_large_one_is_a_
             inbound.data_received(frame[100:])
             assert follower.events_of(FrameArriving)
         assert steps == [LARGE_BYTES]
+
+
+@in_loop
+async def test_the_parts_of_a_snapshot_get_no_response():
+    async with linked("leader", "follower1") as (_, follower):
+        (inbound,) = follower.peers._links
+        head, *others = map(bytes, snapshot_frames(1, Snapshot(1, 1, 1, 0, Configuration(1), 1), Slice()))
+        inbound.data_received(head)
+        for frame in others:
+            inbound.data_received(frame[:-1])
+            inbound.data_received(frame[-1:])
+        assert isinstance(follower.messages[0], Snapshot)
+        assert not follower.events_of(FrameArriving)
 
 
 @pytest.mark.parametrize("name", ["leader", "nobody"])

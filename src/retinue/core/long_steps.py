@@ -158,7 +158,7 @@ class LongSteps:
         return now_ms if now_ms >= self._resume_ms else max(self._held_ms, now_ms - self.longest_hold_ms)
 
     def own_due_ms(self, now_ms: float) -> float:
-        """Like `due_ms`, but it ignores the steps of followers for which no write waits."""
+        """Like `due_ms`, but it ignores the steps of followers that the write quorum can do without."""
         return self.due_ms(now_ms) if self.has_own_step or self._was_busy(now_ms) else now_ms
 
     def _hold_deadlines(self, now_ms: float, until_ms: float) -> None:
