@@ -20,7 +20,6 @@ from retinue.cluster.processes import RETINUE
 from retinue.files import delete_file, make_directory, move, replace_file, sync_tree, write_output
 from retinue.home import process
 from tests.backup.test_interrupted import BACKUP, KEYS
-from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -154,7 +153,6 @@ def test_homes_from_their_creation_to_their_end(disk, machines):
     cut_and_start("a", "b")
     machines.create("c", "join", machines.invite("a"))
     machines.run("b", "move", "--address", "127.0.0.2")
-    wait_until(lambda: machines.home("b").identity().url in machines.home("a").member_urls(), "a has noted the move")
     cut_and_start("b")
     machines.run("b", "recover", "--yes")
     cut_and_start("b")

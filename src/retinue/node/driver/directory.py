@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -68,6 +68,8 @@ class Directory:
         self.requests: list[int] = []
         """The peer protocol that each change in flight needs. They change whom to dial in any step."""
         self.moves = Moves(driver)
+        self.on_move: Callable[[], None] = lambda: None
+        """Called before a move is confirmed, so that a home has the new address after a power cut."""
         is_in_home = not driver.settings.memory and (driver.settings.data_dir.parent / HOME_IDENTITY_FILE).exists()
         self.naming = Naming(lambda name: self.label_of(name) or name, is_in_home)
         self._driver = driver
@@ -91,6 +93,7 @@ class Directory:
         """Use these URLs of members from now on, and return the members whose move is pending."""
         self.moves.record(urls, self._driver.replica.trusted_configuration.roster or self._given_locations())
         self.sync()
+        self.on_move()
         return list(self.moves.pending)
 
     @contextmanager
