@@ -152,7 +152,7 @@ class Relay(asyncio.Protocol):
         else:
             self._connect()
         if flushes:
-            self.transport.close()
+            self._server.lingering.close(self.transport)
         else:
             self.transport.abort()
 
@@ -180,6 +180,7 @@ class Relay(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Run what the client has sent."""
         self._is_gone = True
+        self._server.lingering.connection_lost(self.transport)
         if self._has_ended:
             self._server.forget(self)
         else:
@@ -197,7 +198,7 @@ class Relay(asyncio.Protocol):
         self.regulate()
 
     def data_received(self, data: bytes) -> None:
-        """Add input. A proxy that stops discards it: to close a socket with unread input would drop the replies."""
+        """Add input. A proxy that stops discards it."""
         if self._circuit.is_stopping:
             return
         self._input.add(data, self._circuit.arrival)

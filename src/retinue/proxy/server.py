@@ -20,6 +20,7 @@ from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
 from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
 from retinue.proxy.relay import OUTAGE_S, Relay
+from retinue.resp.connections.lingering import LingeringSockets
 from retinue.resp.server import BACKLOG, NOT_ADMITTED, detect_dead_clients
 from retinue.settings import is_loopback, join_address
 
@@ -58,6 +59,7 @@ class ProxyServer:
         self.request_bytes = self.memory_bytes // 2
         """The limit of one request. For a moment, it takes four times its size."""
         self.relays: dict[Relay, None] = {}
+        self.lingering = LingeringSockets()
         self.is_stopping = False
         self._cluster_id = ""
         open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
@@ -106,6 +108,7 @@ class ProxyServer:
             for relay in list(self.relays):
                 relay.stop()
             await asyncio.sleep(STOP_POLL_S)
+        await self.lingering.wait_closed()
 
     def stop(self) -> None:
         """Close all clients, and stop listening."""
@@ -113,6 +116,7 @@ class ProxyServer:
             self._listener.close()
         for relay in list(self.relays):
             relay.close(_CANNOT_WAIT, flushes=False)
+        self.lingering.abort()
         self.discovery.stop()
 
     # --- services for relays ---

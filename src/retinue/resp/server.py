@@ -18,6 +18,7 @@ from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connections.circuits import CircuitConnection
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.connections.keepalives import Keepalives
+from retinue.resp.connections.lingering import LingeringSockets
 from retinue.resp.connections.requests import Spools
 from retinue.resp.connections.scheduler import Scheduler
 from retinue.resp.execution.scripts import Scripts
@@ -92,6 +93,7 @@ class RespServer:
         self.pubsub = PubSub(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
+        self.lingering = LingeringSockets()
         self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
         """The last circuits that were closed while their proxy did not read. It learns that if it resumes them here."""
         self._keepalives = Keepalives(self.connections)
@@ -149,6 +151,7 @@ class RespServer:
 
     def abort_connections(self) -> None:
         """Close all connections at once, without a reply."""
+        self.lingering.abort()
         for connection in list(self.connections.values()):
             connection.transport.abort()
 
@@ -161,9 +164,11 @@ class RespServer:
         self._all_closed = asyncio.Event()
         for connection in list(self.connections.values()):
             connection.end()
-        if self.connections:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._all_closed.wait(), STOP_GRACE_S)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STOP_GRACE_S):
+                if self.connections:
+                    await self._all_closed.wait()
+                await self.lingering.wait_closed()
         if self._sweeper is not None:
             self._sweeper.cancel()
         self.abort_connections()

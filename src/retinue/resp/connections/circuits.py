@@ -286,7 +286,7 @@ class CircuitConnection(RespConnection):
         elif not self.transport.is_closing():
             with suppress(OSError, RuntimeError):  # See `RespConnection._send`.
                 self.transport.write(data)
-            self.transport.close()
+            self.server.lingering.close(self.transport)
 
     def open_circuit(self, circuit_id: bytes, number: int) -> None:
         """Refuse."""

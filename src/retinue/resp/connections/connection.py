@@ -149,7 +149,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         transport.set_write_buffer_limits(OUTPUT_LIMIT_BYTES)
         if not self.server.admit(self):
             transport.write(error("ERR max number of clients reached"))
-            transport.close()
+            self.server.lingering.close(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Release the connection's state. Writes that it has submitted continue."""
@@ -166,6 +166,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.out.clear()
         self.requests.clear()
         self.scheduler.release(self)
+        self.server.lingering.connection_lost(self.transport)
         self.server.forget(self)
 
     def queue_input(self, data: bytes) -> None:
@@ -395,7 +396,7 @@ class RespConnection(ClientState, asyncio.Protocol):
             self.closing = True
             self._send()
         if self.closing or self.input_closed:
-            self.transport.close()
+            self.server.lingering.close(self.transport)
         elif not (self.requests.in_flight_bytes or self.write_paused or self.flush_is_due or self.transaction.begun):
             self.state = IDLE
 

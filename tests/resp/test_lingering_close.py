@@ -1,0 +1,83 @@
+"""A client gets all its replies, even if it goes on sending after a node or a proxy has ended its connection."""
+
+import socket
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from retinue.resp.connections import lingering
+from tests.proxy.process import ProxyProcess
+from tests.resp.serving import Raw, encoded
+from tests.waiting import wait_until
+
+VALUE = bytes(200_000)
+"""Too much for the receive buffer of the client, but not for the send buffer of the server."""
+REPLY = b"$%d\r\n%b\r\n" % (len(VALUE), VALUE)
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="sockets linger only on Linux")
+
+
+@pytest.fixture
+def served(start_leader):
+    served = start_leader()
+    with closing(Raw(served.resp.port)) as conn:
+        assert conn("SET", "large", VALUE) == b"+OK"
+    return served
+
+
+@pytest.fixture(params=["node", "proxy"])
+def server(request, host, served):
+    """A port, and a function that stops its server."""
+    if request.param == "node":
+        yield served.resp.port, lambda: host.run(served.resp.stop())
+        return
+    with ProxyProcess([f"http://127.0.0.1:{served.http.port}"]) as proxy:
+        yield proxy.port, proxy.process.terminate
+        assert "Traceback" not in proxy.log
+
+
+def request_without_reading(conn, last=b""):
+    conn.send(encoded("GET", "large") + last)
+    assert conn.socket.recv(1, socket.MSG_PEEK) == b"$"
+
+
+def wait_for_close(served):
+    wait_until(lambda: all(each.subscriptions for each in list(served.resp.connections.values())))
+
+
+@pytest.mark.parametrize(
+    ("last", "expected"),
+    [(encoded("QUIT"), b"+OK\r\n"), (b"GET 'a\r\n", b"-ERR Protocol error: unbalanced quotes in request\r\n")],
+    ids=["quit", "malformed"],
+)
+def test_input_after_the_last_request_drops_no_reply(served, server, last, expected):
+    port, _ = server
+    with closing(Raw(port)) as conn:
+        request_without_reading(conn, last)
+        wait_for_close(served)
+        conn.send(encoded("SET", "late", VALUE) * 50)
+        assert conn.rest() == REPLY + expected
+    assert "late" not in served.node.replica.log.rows
+
+
+def test_input_during_a_stop_drops_no_reply(served, server):
+    port, stop = server
+    with closing(Raw(port)) as conn, ThreadPoolExecutor() as pool:
+        request_without_reading(conn)
+        stopped = pool.submit(stop)
+        wait_for_close(served)
+        conn.send(encoded("PING"))
+        assert conn.rest() == REPLY
+        stopped.result()
+
+
+def test_a_client_that_never_reads_does_not_keep_its_socket(host, served, monkeypatch):
+    monkeypatch.setattr(lingering, "LINGER_S", 0.1)
+    with closing(Raw(served.resp.port)) as conn:
+        request_without_reading(conn, encoded("QUIT"))
+        wait_for_close(served)
+        host.run(served.resp.lingering.wait_closed())
+        with pytest.raises(ConnectionError):
+            conn.send(VALUE * 100)
