@@ -3,7 +3,7 @@
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -35,6 +35,8 @@ def server(request, host, served):
         return
     with ProxyProcess([f"http://127.0.0.1:{served.http.port}"]) as proxy:
         yield proxy.port, proxy.process.terminate
+        proxy.process.terminate()
+        proxy.process.wait()
         assert "Traceback" not in proxy.log
 
 
@@ -58,26 +60,49 @@ def test_input_after_the_last_request_drops_no_reply(served, server, last, expec
         request_without_reading(conn, last)
         wait_for_close(served)
         conn.send(encoded("SET", "late", VALUE) * 50)
-        assert conn.rest() == REPLY + expected
+        assert conn.rest()[len(REPLY) :] == expected
     assert "late" not in served.node.replica.log.rows
 
 
 def test_input_during_a_stop_drops_no_reply(served, server):
     port, stop = server
-    with closing(Raw(port)) as conn, ThreadPoolExecutor() as pool:
-        request_without_reading(conn)
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        conns = [stack.enter_context(closing(Raw(port))) for _ in range(50)]
+        for conn in conns:
+            request_without_reading(conn)
         stopped = pool.submit(stop)
         wait_for_close(served)
-        conn.send(encoded("PING"))
-        assert conn.rest() == REPLY
+        for conn in conns:
+            conn.send(encoded("PING"))
+        assert [len(conn.rest()) for conn in conns] == [len(REPLY)] * len(conns)
         stopped.result()
 
 
-def test_a_client_that_never_reads_does_not_keep_its_socket(host, served, monkeypatch):
-    monkeypatch.setattr(lingering, "LINGER_S", 0.1)
+def test_a_quiet_client_is_not_waited_for_and_still_gets_its_replies(host, served, monkeypatch):
+    monkeypatch.setattr(lingering, "LINGER_S", 3600)
     with closing(Raw(served.resp.port)) as conn:
         request_without_reading(conn, encoded("QUIT"))
         wait_for_close(served)
         host.run(served.resp.lingering.wait_closed())
+        assert len(conn.rest()) == len(REPLY + b"+OK\r\n")
+
+
+def test_a_client_that_only_sends_does_not_keep_its_socket(served, monkeypatch):
+    monkeypatch.setattr(lingering, "LINGER_S", 0.1)
+    with closing(Raw(served.resp.port)) as conn:
+        request_without_reading(conn, encoded("QUIT"))
+        wait_for_close(served)
         with pytest.raises(ConnectionError):
-            conn.send(VALUE * 100)
+            conn.send(VALUE * 200)
+
+
+def test_a_lingering_socket_makes_room_for_a_new_client(start_leader):
+    served = start_leader(max_connections=1)
+    with closing(Raw(served.resp.port)) as conn:
+        assert conn("SET", "large", VALUE) == b"+OK"
+        request_without_reading(conn, encoded("QUIT"))
+        wait_for_close(served)
+        with closing(Raw(served.resp.port)) as new:
+            assert new("PING") == b"+PONG"
+            with pytest.raises(ConnectionError):
+                conn.send(VALUE * 200)

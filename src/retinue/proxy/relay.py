@@ -180,12 +180,12 @@ class Relay(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Run what the client has sent."""
         self._is_gone = True
-        self._server.lingering.connection_lost(self.transport)
         if self._has_ended:
             self._server.forget(self)
         else:
             self._lose_client()
             self._advance()
+        self._server.lingering.connection_lost(self.transport)
 
     def _lose_client(self) -> None:
         """A leader of an earlier release gives a job back only at the end of its circuit."""

@@ -59,7 +59,7 @@ class ProxyServer:
         self.request_bytes = self.memory_bytes // 2
         """The limit of one request. For a moment, it takes four times its size."""
         self.relays: dict[Relay, None] = {}
-        self.lingering = LingeringSockets()
+        self.lingering = LingeringSockets(lambda: self._max_clients - len(self.relays))
         self.is_stopping = False
         self._cluster_id = ""
         open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
@@ -126,6 +126,7 @@ class ProxyServer:
         if len(self.relays) >= self._max_clients:
             return False
         self.relays[relay] = None
+        self.lingering.make_room()
         if self._ticker is None:
             self.discovery.has_clients = True
             self._tick()

@@ -93,7 +93,7 @@ class RespServer:
         self.pubsub = PubSub(self)
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
-        self.lingering = LingeringSockets()
+        self.lingering = LingeringSockets(lambda: self.settings.max_connections - len(self.connections))
         self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
         """The last circuits that were closed while their proxy did not read. It learns that if it resumes them here."""
         self._keepalives = Keepalives(self.connections)
@@ -186,6 +186,7 @@ class RespServer:
             self.refused += 1
             return False
         self.connections[connection.id] = connection
+        self.lingering.make_room()
         self.accepted += 1
         return True
 

@@ -166,8 +166,8 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.out.clear()
         self.requests.clear()
         self.scheduler.release(self)
-        self.server.lingering.connection_lost(self.transport)
         self.server.forget(self)
+        self.server.lingering.connection_lost(self.transport)
 
     def queue_input(self, data: bytes) -> None:
         """The general route: add `data` to the unparsed input, and ask for a turn."""

@@ -11,22 +11,26 @@ import asyncio
 import fcntl
 import os
 import socket
+import sys
 import termios
+from collections.abc import Callable
 from contextlib import suppress
 
-LINGER_S, POLL_S = 5.0, 0.01
-LINGERING_LIMIT = 32
-"""Each lingering socket takes a file descriptor. Further sockets only end their output before they close."""
+LINGER_S, POLL_S = 30.0, 0.01
+
+QUIET_POLLS = 100
+"""A socket closes early if its client neither sends nor reads for so many polls. Without input, nothing is reset."""
 
 _READ_BYTES = 1 << 20
 
 
 class LingeringSockets:
-    """Closes the connections of one server."""
+    """Closes the connections of one server. Its sockets use the file descriptors of `count_unused()` connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, count_unused: Callable[[], int]) -> None:
+        self._count_unused = count_unused
         self._closing: set[asyncio.Transport] = set()
-        self._sockets: dict[asyncio.Task[None], socket.socket] = {}
+        self._tasks: dict[socket.socket, asyncio.Task[None]] = {}
 
     def close(self, transport: asyncio.Transport) -> None:
         """Close a transport after its output. Its protocol must call `connection_lost`."""
@@ -40,41 +44,53 @@ class LingeringSockets:
             return
         self._closing.remove(transport)
         with suppress(OSError), socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno())) as raw:
-            has_output = _has_unacknowledged_output(raw)  # After the shutdown, the FIN would count.
+            has_output = _unacknowledged_bytes(raw) > 0  # After the shutdown, the FIN would count.
             raw.shutdown(socket.SHUT_WR)
-            if has_output and len(self._sockets) < LINGERING_LIMIT:
+            if has_output and len(self._tasks) < self._count_unused():
                 kept = socket.socket(fileno=raw.detach())
-                task = asyncio.create_task(_discard_input(kept))
-                self._sockets[task] = kept
-                task.add_done_callback(lambda done: self._sockets.pop(done).close())
+                self._tasks[kept] = asyncio.create_task(_discard_input(kept))
+                self._tasks[kept].add_done_callback(lambda _: self._release(kept))
+
+    def make_room(self) -> None:
+        """Close the oldest socket if a new connection needs its file descriptor."""
+        if self._tasks and len(self._tasks) > self._count_unused():
+            self._release(next(iter(self._tasks)))
 
     async def wait_closed(self) -> None:
         """Wait for the sockets that linger now."""
-        if self._sockets:
-            await asyncio.wait(self._sockets)
+        if self._tasks:
+            await asyncio.wait(self._tasks.values())
 
     def abort(self) -> None:
-        """Close the sockets at once."""
+        """Close all sockets at once."""
         self._closing.clear()
-        for task, raw in self._sockets.items():
+        for raw in list(self._tasks):
+            self._release(raw)
+
+    def _release(self, raw: socket.socket) -> None:
+        if task := self._tasks.pop(raw, None):
             task.cancel()
             raw.close()
 
 
 async def _discard_input(raw: socket.socket) -> None:
+    quiet_polls = earlier_bytes = 0
     with suppress(OSError):  # The client has reset the connection, or the time is over.
         raw.setblocking(False)
         async with asyncio.timeout(LINGER_S):
-            while _has_unacknowledged_output(raw):
+            while quiet_polls < QUIET_POLLS and (output_bytes := _unacknowledged_bytes(raw)):
+                quiet_polls = quiet_polls + 1 if output_bytes == earlier_bytes else 0
+                earlier_bytes = output_bytes
                 with suppress(BlockingIOError):
                     if not raw.recv(_READ_BYTES):
                         return
+                    quiet_polls = 0
                 await asyncio.sleep(POLL_S)
 
 
-def _has_unacknowledged_output(raw: socket.socket) -> bool:
-    """Only Linux tells. Elsewhere, no socket lingers."""
+def _unacknowledged_bytes(raw: socket.socket) -> int:
+    """The output that the kernel holds. Only Linux reports it in this way, so no socket lingers elsewhere."""
     try:
-        return any(fcntl.ioctl(raw, termios.TIOCOUTQ, bytes(4)))
+        return int.from_bytes(fcntl.ioctl(raw, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     except OSError:
-        return False
+        return 0
