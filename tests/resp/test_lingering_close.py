@@ -1,5 +1,6 @@
 """A client gets all its replies, even if it goes on sending after a node or a proxy has ended its connection."""
 
+import asyncio
 import socket
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -78,12 +79,28 @@ def test_input_during_a_stop_drops_no_reply(served, server):
         stopped.result()
 
 
-def test_a_quiet_client_is_not_waited_for_and_still_gets_its_replies(host, served, monkeypatch):
+def test_a_stop_waits_for_a_client_that_keeps_sending(host, served):
+    async def send_during_drain(conn):
+        draining = asyncio.create_task(served.resp.lingering.drain())
+        for _ in range(30):
+            conn.send(encoded("PING"))
+            await asyncio.sleep(lingering.QUIET_S / 20)
+        return draining
+
+    with closing(Raw(served.resp.port)) as conn:
+        request_without_reading(conn, encoded("QUIT"))
+        wait_for_close(served)
+        draining = host.run(send_during_drain(conn))
+        assert conn.rest()[len(REPLY) :] == b"+OK\r\n"
+        wait_until(draining.done)
+
+
+def test_a_stop_does_not_wait_for_a_quiet_client_which_still_gets_its_replies(host, served, monkeypatch):
     monkeypatch.setattr(lingering, "LINGER_S", 3600)
     with closing(Raw(served.resp.port)) as conn:
         request_without_reading(conn, encoded("QUIT"))
         wait_for_close(served)
-        host.run(served.resp.lingering.wait_closed())
+        host.run(served.resp.lingering.drain())
         assert len(conn.rest()) == len(REPLY + b"+OK\r\n")
 
 

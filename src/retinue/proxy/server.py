@@ -108,7 +108,7 @@ class ProxyServer:
             for relay in list(self.relays):
                 relay.stop()
             await asyncio.sleep(STOP_POLL_S)
-        await self.lingering.wait_closed()
+        await self.lingering.drain()
 
     def stop(self) -> None:
         """Close all clients, and stop listening."""

@@ -168,7 +168,7 @@ class RespServer:
             async with asyncio.timeout(STOP_GRACE_S):
                 if self.connections:
                     await self._all_closed.wait()
-                await self.lingering.wait_closed()
+                await self.lingering.drain()
         if self._sweeper is not None:
             self._sweeper.cancel()
         self.abort_connections()

@@ -16,11 +16,14 @@ import termios
 from collections.abc import Callable
 from contextlib import suppress
 
-LINGER_S, POLL_S = 30.0, 0.01
+from retinue import clock
 
-QUIET_POLLS = 100
-"""A socket closes early if its client neither sends nor reads for so many polls. Without input, nothing is reset."""
+LINGER_S = 30.0
 
+QUIET_S = 1.0
+"""A stop does not wait for a socket on which no data has moved for so long. Without input, nothing is reset."""
+
+_MIN_POLL_S, _MAX_POLL_S = 0.01, 0.5
 _READ_BYTES = 1 << 20
 
 
@@ -29,6 +32,7 @@ class LingeringSockets:
 
     def __init__(self, count_unused: Callable[[], int]) -> None:
         self._count_unused = count_unused
+        self._is_stopping = False
         self._closing: set[asyncio.Transport] = set()
         self._tasks: dict[socket.socket, asyncio.Task[None]] = {}
 
@@ -48,7 +52,7 @@ class LingeringSockets:
             raw.shutdown(socket.SHUT_WR)
             if has_output and len(self._tasks) < self._count_unused():
                 kept = socket.socket(fileno=raw.detach())
-                self._tasks[kept] = asyncio.create_task(_discard_input(kept))
+                self._tasks[kept] = asyncio.create_task(self._discard_input(kept))
                 self._tasks[kept].add_done_callback(lambda _: self._release(kept))
 
     def make_room(self) -> None:
@@ -56,8 +60,9 @@ class LingeringSockets:
         if self._tasks and len(self._tasks) > self._count_unused():
             self._release(next(iter(self._tasks)))
 
-    async def wait_closed(self) -> None:
-        """Wait for the sockets that linger now."""
+    async def drain(self) -> None:
+        """The server stops: wait until each socket has delivered its output, or is quiet."""
+        self._is_stopping = True
         if self._tasks:
             await asyncio.wait(self._tasks.values())
 
@@ -72,20 +77,23 @@ class LingeringSockets:
             task.cancel()
             raw.close()
 
-
-async def _discard_input(raw: socket.socket) -> None:
-    quiet_polls = earlier_bytes = 0
-    with suppress(OSError):  # The client has reset the connection, or the time is over.
-        raw.setblocking(False)
-        async with asyncio.timeout(LINGER_S):
-            while quiet_polls < QUIET_POLLS and (output_bytes := _unacknowledged_bytes(raw)):
-                quiet_polls = quiet_polls + 1 if output_bytes == earlier_bytes else 0
-                earlier_bytes = output_bytes
-                with suppress(BlockingIOError):
-                    if not raw.recv(_READ_BYTES):
+    async def _discard_input(self, raw: socket.socket) -> None:
+        moved_s, earlier_bytes = clock.node_s(), 0
+        with suppress(OSError):  # The client has reset the connection, or the time is over.
+            raw.setblocking(False)
+            async with asyncio.timeout(LINGER_S):
+                while output_bytes := _unacknowledged_bytes(raw):
+                    now_s = clock.node_s()
+                    if output_bytes != earlier_bytes:
+                        moved_s, earlier_bytes = now_s, output_bytes
+                    with suppress(BlockingIOError):
+                        if not raw.recv(_READ_BYTES):
+                            return
+                        moved_s = now_s
+                    quiet_s = now_s - moved_s
+                    if self._is_stopping and quiet_s > QUIET_S:
                         return
-                    quiet_polls = 0
-                await asyncio.sleep(POLL_S)
+                    await asyncio.sleep(min(_MIN_POLL_S + quiet_s / 4, _MAX_POLL_S))
 
 
 def _unacknowledged_bytes(raw: socket.socket) -> int:
