@@ -7,7 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
+import redis
 
+from retinue import LocalCluster
 from retinue.resp.connections import lingering
 from tests.proxy.process import ProxyProcess
 from tests.resp.serving import Raw, encoded
@@ -63,6 +65,17 @@ def test_input_after_the_last_request_drops_no_reply(served, server, last, expec
         conn.send(encoded("SET", "late", VALUE) * 50)
         assert conn.rest()[len(REPLY) :] == expected
     assert "late" not in served.node.replica.log.rows
+
+
+def test_input_after_quit_drops_no_reply_with_tls_and_a_token():
+    with LocalCluster(1, tls=True, require_token=True) as cluster:
+        for url in cluster.redis_url, cluster.proxy_url:
+            with redis.from_url(url) as client:
+                conn = client.connection_pool.get_connection()
+                conn.send_packed_command([encoded("ECHO", VALUE) + encoded("QUIT")])
+                conn.send_packed_command([encoded("SET", "late", VALUE)] * 50)
+                assert (len(conn.read_response()), conn.read_response()) == (len(VALUE), b"OK")
+                assert not client.exists("late")
 
 
 def test_input_during_a_stop_drops_no_reply(served, server):
