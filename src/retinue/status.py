@@ -171,6 +171,9 @@ class Status(Struct, frozen=True, kw_only=True):
     followers: Annotated[list[FollowerStatus], _about("On the leader: its followers")]
     link_problems: Annotated[list[str], _about("Why needed links are down")] = field(default_factory=list)
     redis_nodes: Annotated[list[str], _about("Members that its Sentinel knows")] = field(default_factory=list)
+    unknown_commands: Annotated[
+        list[str], _about("Escaped names of the unknown Redis commands that clients have sent since its start")
+    ] = field(default_factory=list)
     storage: Annotated[str, _about("What this node found in its data directory at its start")] = ""
     why_not_serving: Annotated[str | None, _about("Why `GET /health` fails; null if it does not")]
     writable: Annotated[bool, _about("Whether it leads, with the followers and disk space for a write")] = False

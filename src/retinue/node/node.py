@@ -179,6 +179,7 @@ class Node:
         self.tasks = self.jobs = self.driver.tasks  # The second name is the earlier one.
         self._indexing: asyncio.Future[None] | None = None
         self.started_s = clock.node_s()
+        self.unknown_commands: list[str] = []  # The Redis server adds their names.
         self._bind_write_path()
 
     def _bind_write_path(self) -> None:

@@ -12,7 +12,7 @@ import msgspec
 from retinue import parsing
 from retinue.cli import destination, output, precedence
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
-from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary
+from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary, unknown_commands
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.lookup import DEFAULT_URL, running_cluster
@@ -101,7 +101,13 @@ def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str
         for member in survey.members
     ]
     listed = [{**msgspec.to_builtins(finding), "message": finding.message} for finding in findings]
-    return {"ok": passed, "summary": summary(survey), "members": members, "findings": listed}
+    return {
+        "ok": passed,
+        "summary": summary(survey),
+        "members": members,
+        "findings": listed,
+        "unknown_commands": unknown_commands(survey),
+    }
 
 
 def _show(survey: Survey, findings: list[Finding]) -> None:
@@ -113,3 +119,5 @@ def _show(survey: Survey, findings: list[Finding]) -> None:
         print(output.safe(f"{'WRONG' if finding.level == 'wrong' else 'warn':<7}{finding.problem}"))
         for line in (line for cure in finding.cures for line in cure.lines):
             print(output.safe(f"{'':<9}{line}"))
+    if names := unknown_commands(survey):
+        print(output.safe(f"note   Clients have sent Redis commands that retinue lacks: {', '.join(names)}."))

@@ -29,6 +29,11 @@ def summary(survey: Survey) -> str:
     )
 
 
+def unknown_commands(survey: Survey) -> list[str]:
+    """The unknown Redis commands that any member has received. They are no finding, because the cluster is intact."""
+    return sorted({name for report in survey.nodes.values() for name in report.status.unknown_commands})
+
+
 def is_store_full(survey: Survey) -> bool:
     """Whether the leader refuses writes at its data limit."""
     return any(report.status.is_full for report in survey.nodes.values())

@@ -184,6 +184,7 @@ def cluster_status(node: Node) -> Status:
         floor=log.floor,
         chain=f"{log.chain:08x}",
         redis_nodes=list(node.redis_addresses()),
+        unknown_commands=list(node.unknown_commands),
         keys=len(log.rows),
         data_bytes=node.memory.data_bytes,
         max_data_bytes=node.memory.max_data_bytes,

@@ -22,6 +22,7 @@ from retinue.resp.protocol.replies import (
 )
 from retinue.resp.replication import sentinel
 from retinue.resp.replication.psync import MAX_FULL_SYNCS
+from retinue.resp.unknown_commands import record_unknown
 
 
 @command("wait", 3, READ, in_multi=False)
@@ -124,6 +125,8 @@ def sentinel_(client: ClientState, arguments: list[bytes]) -> bytes | None:
     if word == "HELP" and not given:
         return strings([COMMANDS[b"sentinel"].summary])
     if word not in sentinel.ABOUT_MASTER or len(given) != 1:
+        if word not in (*sentinel.ABOUT_MASTER, "MYID", "MASTERS", "HELP"):
+            record_unknown(client, arguments[:2])
         raise CommandError(
             f"ERR unknown subcommand or wrong number of arguments for '{printable(arguments[1])}'. Try SENTINEL HELP."
         )

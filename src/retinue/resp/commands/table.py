@@ -13,6 +13,7 @@ from retinue.resp.execution.draft import Atomic
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.execution.writes import Changes, FlushAll, KeySteps
 from retinue.resp.protocol.replies import CommandError, array, status
+from retinue.resp.unknown_commands import record_unknown
 from retinue.tokens import Role
 
 PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
@@ -146,9 +147,11 @@ def find(client: ClientState, arguments: list[bytes]) -> CommandSpec:
         raise CommandError("NOAUTH Authentication required.")
     if found is None:
         client.server.calls["unknown"] += 1
+        record_unknown(client, arguments[:1])
         raise _unknown_command(arguments)
     found.allow(client.role)
     if (found := subcommand_of(found, arguments)) is None:
+        record_unknown(client, arguments[:2])
         raise CommandError(f"ERR unknown subcommand '{printable(arguments[1])}'. Try {word_of(arguments[0])} HELP.")
     if not found.takes(arguments):
         raise CommandError(f"ERR wrong number of arguments for '{found.full_name}' command")
@@ -157,12 +160,14 @@ def find(client: ClientState, arguments: list[bytes]) -> CommandSpec:
     return found
 
 
-def find_for_script(arguments: list[bytes]) -> CommandSpec:
-    """Look up a command that a script calls. Raises `CommandError`."""
+def find_for_script(arguments: list[bytes], client: ClientState | None = None) -> CommandSpec:
+    """Look up a command that a script calls. An unknown one is recorded for `client`. Raises `CommandError`."""
     found = FAST_COMMANDS.get(arguments[0])
     if found is None and (known := COMMANDS.get(arguments[0].lower())) is not None:
         found = subcommand_of(known, arguments)
     if found is None:
+        if client is not None:
+            record_unknown(client, arguments[: 1 if known is None else 2])
         raise CommandError(f"ERR Unknown Redis command called from script ('{printable(arguments[0])}')")
     if not found.takes(arguments):
         raise CommandError("ERR Wrong number of args calling Redis command from script")

@@ -41,7 +41,7 @@ class Scripts:
     *One-off* scripts, which only `EVAL` has used, go first: their clients send the source each time.
     """
 
-    def __init__(self, look_up: Callable[[list[bytes]], CommandSpec], node: Node) -> None:
+    def __init__(self, look_up: Callable[[list[bytes], ClientState], CommandSpec], node: Node) -> None:
         self._look_up, self._node, self._limits = look_up, node, node.limits
         self._saved = node.saved_scripts
         self._sources: dict[bytes, bytes] = {}
@@ -166,7 +166,7 @@ class Scripts:
         client = draft.client
         client.protocol = protocol
         try:
-            command = self._look_up(arguments)
+            command = self._look_up(arguments, client)
             command.allow(client.role)
             if is_read_only and command.role is Role.WRITE:
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")

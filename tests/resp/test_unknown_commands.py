@@ -1,0 +1,111 @@
+"""The names of unknown commands: in the log, in `GET /status`, in `retinue doctor` and in the manual."""
+
+import hashlib
+import json
+import re
+
+import pytest
+import redis
+
+from retinue import LocalCluster, tokens
+from retinue.cli import main
+from retinue.resp.commands import SUBCOMMANDS
+from retinue.resp.unknown_commands import MAX_NAMES
+from tests.manual import marked_part
+from tests.resp.psync import VALKEY, external_server, port_of
+from tests.waiting import wait_until
+
+
+def listed(served, headers=None):
+    return served("GET", "/status", None, headers or {}).checked().json_object["unknown_commands"]
+
+
+def logged(caplog):
+    return re.findall(r"the unknown command (.*);", caplog.text)
+
+
+def test_each_name_is_recorded_once_escaped_and_without_arguments(start_leader, connect, caplog):
+    requests = [
+        (("pfadd", "private"), "PFADD"),
+        (("PfAdd",), None),
+        (("XGROUP", "CREATE", "private"), "XGROUP"),
+        (("config", "set", "requirepass", "private"), "CONFIG SET"),
+        (("SENTINEL", "FAILOVER", "private"), "SENTINEL FAILOVER"),
+        (("SENTINEL", "MASTERS", "private"), None),
+        (("SENTINEL", "MASTER"), None),
+        (("GET",), None),
+        (("EVAL", "redis.pcall('bitfield', 'private')", 0), "BITFIELD"),
+        (("EVAL", "redis.call('memory', 'stats', 'private')", 0), "MEMORY STATS"),
+        (("EVAL", "redis.call('multi')", 0), None),
+        ((b"\x1b[m\r\n<b>\\ \xff",), r"\x1b\x5bM\x0d\x0a\x3cB\x3e\x5c\x20\xff"),
+        (("",), "(empty)"),
+        (("private" * 10_000,), "(redacted)"),
+        (("MULTI",), None),
+        (("JSON.SET", "private"), "JSON.SET"),
+        (("CLIENT", "TRACKING", "ON"), "CLIENT TRACKING"),
+        (("EXEC",), None),
+    ]
+    conn = connect(served := start_leader())
+    for words, _ in requests * 2:
+        conn(*words)
+    assert listed(served) == logged(caplog) == [name for _, name in requests if name]
+    assert "private" not in caplog.text.lower()
+
+
+def test_the_number_of_names_is_bounded(start_leader, connect, caplog):
+    conn = connect(served := start_leader())
+    names = [f"NO{number}" for number in range(MAX_NAMES + 3)]
+    for name in names:
+        assert conn(name).startswith(b"-ERR unknown command")
+    assert logged(caplog) == names[:MAX_NAMES]
+    assert listed(served) == [*names[:MAX_NAMES], "(more)"]
+    assert caplog.text.count("further names") == 1
+
+
+def test_names_need_a_token_and_never_show_one(start_leader, connect, tmp_path, caplog):
+    read, write = (tokens.create(tmp_path / "tokens", role) for role in ("read", "write"))
+    with (tmp_path / "tokens").open("a") as file:
+        file.write(f"admin {hashlib.sha256(b'short').hexdigest()}\n")
+    conn = connect(served := start_leader(token_file=tmp_path / "tokens"))
+    for words in ("PFADD",), ("CONFIG", "SET"), ("SENTINEL", "SET"):
+        assert conn(*words).startswith(b"-NOAUTH")
+    assert conn("AUTH", read) == b"+OK"
+    for secret in read, f"AUTH {write}", write[:-1], "short":
+        conn(secret)
+        conn("CLIENT", secret)
+    assert served("GET", "/status").status == 401
+    assert listed(served, {"Authorization": f"Bearer {read}"}) == logged(caplog) == ["(redacted)", "CLIENT (redacted)"]
+
+
+def test_the_doctor_lists_the_names_of_all_members_and_keeps_its_verdict(capsys):
+    def doctor(*options):
+        return main(["doctor", "--url", cluster.leader.url, *options]), capsys.readouterr().out
+
+    with (
+        LocalCluster(3) as cluster,
+        redis.from_url(cluster.proxy_url) as proxied,
+        redis.from_url(cluster.followers[0].redis_url) as follower,
+    ):
+        wait_until(lambda: doctor()[0] == 0)
+        healthy = doctor()[1]
+        assert proxied.ping()
+        assert doctor() == (0, healthy)
+        for client, name in (proxied, "PFADD"), (proxied, "CONFIG SET"), (follower, "PFADD"), (follower, "SORT"):
+            with pytest.raises(redis.ResponseError, match="unknown"):
+                client.execute_command(name)
+        note = "note   Clients have sent Redis commands that retinue lacks: CONFIG SET, PFADD, SORT.\n"
+        assert doctor() == (0, healthy + note)
+        document = json.loads(doctor("--json")[1])
+        assert (document["ok"], document["findings"]) == (True, [])
+        assert document["unknown_commands"] == ["CONFIG SET", "PFADD", "SORT"]
+
+
+def test_the_manual_lists_exactly_the_commands_that_only_valkey_has(alone, tmp_path):
+    def commands(port):
+        with redis.Redis(port=port, decode_responses=True) as client:
+            return {name for name in client.command_list() if "|" not in name or name.split("|")[0] in SUBCOMMANDS}
+
+    with external_server(VALKEY, tmp_path) as valkey:
+        missing = commands(port_of(valkey)) - commands(alone.resp.port)
+    in_manual = re.findall(r"`(.+?)`", marked_part("docs/reference/redis.md", "missing"))
+    assert sorted(in_manual) == sorted(name.upper().replace("|", " ") for name in missing)
