@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import argparse
 import importlib.metadata
-import shutil
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -23,7 +22,7 @@ if __name__ == "__main__":
 
 import msgspec
 
-from bench.harness.running import at_least, console, new_table, optional_plot, run_command
+from bench.harness.running import at_least, console, copy_logs, new_table, optional_plot, run_command
 from bench.queues.faults import KINDS, Fault, schedule
 from bench.queues.run import SYSTEMS, Run, measure_all
 from bench.queues.tally import Tally
@@ -79,9 +78,7 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
     try:
         runs = measure_all(plan, folder, arguments.settle, large_jobs=not arguments.no_large_jobs)
     finally:
-        for log in folder.rglob("*.log") if arguments.logs else ():
-            (kept := arguments.logs / log.relative_to(folder)).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(log, kept)
+        copy_logs(folder, arguments.logs)
     own = [tally for run in runs if run.system == "retinue" for tally in run.tallies]
     is_clean = all(tally.is_clean if arguments.strict else not (tally.lost or tally.stored) for tally in own)
     runs += [run for run in arguments.beside.runs if run.system not in plan] if arguments.beside else []

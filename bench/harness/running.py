@@ -99,6 +99,14 @@ def optional_plot(file: Path) -> Iterator[None]:
         console().print(f"plot: {file}", markup=False)
 
 
+def copy_logs(folder: Path, destination: Path | None) -> None:
+    """Copy the logs in `folder` and its subfolders, if there is a `destination`."""
+    if destination is not None:
+        for log in folder.rglob("*.log"):
+            (kept := destination / log.relative_to(folder)).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(log, kept)
+
+
 def run_command(body: Callable[[Tools], int]) -> int:
     """Run `body` in the prepared environment, always clean up, and print errors without a traceback."""
     try:

@@ -1,1 +1,1 @@
-"""The parts of `bench/jobs.py`: applications of job queues, their stores, the faults and the tally."""
+"""The parts of `bench/jobs.py` and `bench/full_store.py`: applications of job queues, stores, faults and tallies."""

@@ -48,12 +48,14 @@ DEFAULTS = Recipes(
 
 def _worker_command(library: str, packages: Path | None, without_options: Sequence[str]) -> list[str]:
     """The page's command, with the program in `packages` or else of this Python environment."""
+    programs = packages / "bin" if packages else Path(sys.executable).parent
+    if library.startswith("huey"):  # The page has no recipe for huey.
+        return ["/usr/bin/env", sys.executable, str(programs / "huey_consumer"), f"{library}_app.huey"]
     (line,) = re.findall(rf"<!-- test: {library} -->\n```sh\n(.*)\n```", PAGE.read_text(encoding="utf-8"))
     for option in without_options:
         line = re.sub(rf" {option} \S+", "", line)
     words = shlex.split(line)
     at = words.index(library)
-    programs = packages / "bin" if packages else Path(sys.executable).parent
     return ["/usr/bin/env", *words[:at], sys.executable, str(programs / library), *words[at + 1 :]]
 
 

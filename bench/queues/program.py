@@ -1,4 +1,4 @@
-"""The application behind the recipes in examples/queues and bench/queues/defaults, which import it as `myapp`.
+"""The application behind the recipes in examples/queues and bench/queues, which import it as `myapp`.
 
 It has one job, and a producer. The job's argument is its name, whose beginning says what it does. Each run is logged
 beside this file.
@@ -16,7 +16,10 @@ from pathlib import Path
 from typing import Any
 
 RUNS, ACKNOWLEDGED, ERRORS = LOGS = "runs.log", "acknowledged.log", "errors.log"
-RELEASE, STOP = "release", "stop"
+RELEASE, STOP, FULL = "release", "stop", "full"
+REFUSAL = "max_data_bytes"
+"""The word that marks the error of a full store, however a library wraps that error."""
+
 LARGE = "large"
 """The beginning of a large job's name, and the file that requests such a job. The producer then deletes the file."""
 

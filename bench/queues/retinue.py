@@ -84,6 +84,14 @@ class _Retinue:
         urls = tuple(each.url for each in self._machines)
         self.url_for_proxy = ClusterUrl(urls, self._new_token("read"), (ca,)).with_token()
 
+    def restart_with(self, settings: dict[str, int]) -> None:
+        for machine in self._machines:
+            machine.kill()
+            with (machine.home / "retinue.toml").open("a") as file:
+                file.writelines(f"{name} = {value}\n" for name, value in settings.items())
+            machine.start()
+        require(self._is_healthy, "The restart with new settings")
+
     def url(self, database: int) -> str:
         return self.proxy.url(self._token, database)
 
@@ -181,11 +189,13 @@ class _Retinue:
 
 
 @contextmanager
-def retinue(folder: Path) -> Iterator[Store]:
-    """Three nodes and a proxy whose own token may only read, until the block ends."""
+def retinue(folder: Path, **settings: int) -> Iterator[Store]:
+    """Three nodes with these settings, and a proxy whose own token may only read, until the block ends."""
     with ExitStack() as stack:
         keeper = processes.Keeper(None)
         stack.callback(keeper.end)
         store = _Retinue(folder, keeper)
+        if settings:
+            store.restart_with(settings)
         store.proxy = stack.enter_context(running_proxy(store.url_for_proxy, folder / "proxy.log"))
         yield store

@@ -64,7 +64,7 @@ def count(system: str, app: App, client: Any, faults_s: Sequence[float], ended_s
         return sorted(bisect_right(faults_s, at_s) for at_s in times_s)
 
     acknowledged_s = {name: at_s for name, (at_s,) in noted(app.folder / ACKNOWLEDGED).items()}
-    payloads = b"".join(_payloads(app.library, client))
+    payloads = b"".join(stored_payloads(app.library, client))
     runs = app.runs()
     missing = acknowledged_s.keys() - runs.keys()
     stored = {name for name in missing if name.encode() in payloads}
@@ -97,7 +97,7 @@ def stalls_s(runs_s: Iterable[float], faults_s: Sequence[float], ended_s: float)
     return longest_s
 
 
-def _payloads(library: str, client: Any) -> list[bytes]:
+def stored_payloads(library: str, client: Any) -> list[bytes]:
     """Texts that include the argument of each job in the store."""
     reads = client.pipeline()
     if library == "rq":
@@ -105,6 +105,8 @@ def _payloads(library: str, client: Any) -> list[bytes]:
             reads.hmget(key, "description")
     elif library == "celery":
         reads.lrange("celery", 0, -1).hvals("unacked")
+    elif library.startswith("huey"):
+        reads.lrange("huey.redis.huey", 0, -1)
     else:
         for queue in ("default", "default.DQ", "default.XQ"):
             reads.hvals(f"dramatiq:{queue}.msgs")
