@@ -159,6 +159,9 @@ class Status(Struct, frozen=True, kw_only=True):
     data_limit_refusal_s: Annotated[
         float | None, _about("Seconds since this node last refused a write at max_data_bytes; null if it never has")
     ] = None
+    worker_refusals: Annotated[
+        int, _about("Writes of job workers that this node has refused at max_data_bytes since its start")
+    ] = 0
     pending_writes: Annotated[int, _about("Writes waiting for their quorum")] = 0
     watchers: Annotated[int, _about("Open watches on this node")] = 0
     write_quorum: Annotated[int, _about("Followers that must acknowledge a write")]

@@ -165,6 +165,19 @@ tests:
       - {alertname: RetinueDataLimitReached, eval_time: 11m, exp_alerts: *data_limit_reached}
       - {alertname: RetinueConnectionsRefused, eval_time: 2m}
 
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_worker_refusals_total{job="retinue",instance="a"}', values: "0 0 1x10"}
+    alert_rule_test:
+      - {alertname: RetinueWorkerRefused, eval_time: 1m}
+      - alertname: RetinueWorkerRefused
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: critical}
+            exp_annotations:
+              summary: "retinue is full and may be losing jobs: stop the workers, and run retinue doctor."
+      - {alertname: RetinueWorkerRefused, eval_time: 9m}
+
   # b is behind by time and then by versions, and c only for a moment.
   - interval: 1m
     input_series:

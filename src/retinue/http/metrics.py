@@ -62,6 +62,9 @@ class NodeGauges(Collector):
             "When the last complete backup that this node served was taken, in seconds since 1970; 0 for none",
             self._node.backups.last_ms / 1000,
         )
+        yield CounterMetricFamily(
+            "retinue_worker_refusals", "Writes of job workers refused at max_data_bytes", status.worker_refusals
+        )
         lag, followers = status.lag, status.followers
         for unit, amount in (("versions", lag.versions), ("ms", lag.ms), ("seconds", lag.ms / 1000)):
             yield GaugeMetricFamily(f"retinue_lag_{unit}", f"How far this node is behind the leader, in {unit}", amount)

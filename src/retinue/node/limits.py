@@ -27,7 +27,7 @@ MIN_VALUE_BYTES, MIN_ENTRY_BYTES, MIN_STEP_BYTES, MIN_REPLY_BYTES = MIB, 32 * MI
 OLD_MEMBER_ENTRY_BYTES, OLD_MEMBER_CPU_S = 73 * MIB, 2.0
 """An older member has smaller frames, and takes a leader in a long step for a dead one."""
 
-WORKER_KEYS, WORKER_BYTES = 16, 16 << 10
+WORKER_BYTES = 16 << 10
 """What a worker's step needs beside its job."""
 
 JOB_S = 600.0
@@ -74,11 +74,6 @@ class StepLimits:
         if size_bytes > self.returnable_bytes:
             self.returnable_bytes = size_bytes
             self._derive()
-
-    def allow_return_of_record(self, size_bytes: int) -> None:
-        """Like `allow_return`, for a value that stays in its hash. Rewriting it lifts no limit further."""
-        is_from_before = size_bytes > self.argument_bytes
-        self.allow_return(size_bytes if is_from_before else min(size_bytes, self.value_bytes))
 
     def tick(self) -> None:
         """Return to the settings once the jobs that needed more are done."""

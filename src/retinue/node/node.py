@@ -69,7 +69,7 @@ from retinue.node.view import ClusterView
 from retinue.node.watches import Watches
 from retinue.node.writes.batch import Finish, put_bytes
 from retinue.node.writes.circuits import Circuits
-from retinue.node.writes.commands import LARGE_BYTES, Flush, Lane, Renewal, SoloWrite
+from retinue.node.writes.commands import LARGE_BYTES, Flush, Lane, LargePut, Renewal, SoloWrite
 from retinue.node.writes.saved_scripts import SavedScripts
 from retinue.node.writes.watched_keys import WatchedKeys
 from retinue.settings import Settings
@@ -158,8 +158,7 @@ class Node:
         self.wait_for_snapshot = self._reads.wait_for_snapshot
         self.memory = MemoryMonitor(self.driver)
         self.limits: StepLimits = self.executor.limits
-        self.note_taken = self.executor.admission.reserve.note_taken
-        self.give_back_recorded = self.executor.pop_receipts.give_back_recorded
+        self.workers = self.executor.workers
         self.note_progress = self.driver.announcer.note_progress
         self.watches = Watches(self.driver)
         self.key_changes: KeyChanges = KeyChanges(self.driver)
@@ -352,7 +351,7 @@ class Node:
     def submit_alone(self, lane: Lane, changes: tuple[Change, ...], finish: Finish) -> None:
         """Write `changes` as a log entry of their own, after the earlier commands of `lane`."""
         begun_ms = self.driver.now_ms
-        self.submit(lane, SoloWrite(changes, finish, begun_ms, begun_ms + self.settings.write_timeout_ms))
+        self.submit(lane, LargePut(changes, finish, begun_ms, begun_ms + self.settings.write_timeout_ms))
 
     def watch_key(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
         """Redis's `WATCH`: mark `watched` as dirty when `key`, which has `row` now, is written."""

@@ -12,7 +12,7 @@ import msgspec
 from retinue import parsing
 from retinue.cli import destination, output, precedence
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
-from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary, unknown_commands
+from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary, unknown_commands, worker_refusals
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.lookup import DEFAULT_URL, running_cluster
@@ -107,6 +107,7 @@ def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str
         "members": members,
         "findings": listed,
         "unknown_commands": unknown_commands(survey),
+        "worker_refusals": worker_refusals(survey),
     }
 
 
@@ -119,5 +120,7 @@ def _show(survey: Survey, findings: list[Finding]) -> None:
         print(output.safe(f"{'WRONG' if finding.level == 'wrong' else 'warn':<7}{finding.problem}"))
         for line in (line for cure in finding.cures for line in cure.lines):
             print(output.safe(f"{'':<9}{line}"))
+    if (count := worker_refusals(survey)) and all(finding.check != "workers" for finding in findings):
+        print(f"note   Jobs or results may be lost: the store was full, and refused workers' writes ({count}).")
     if names := unknown_commands(survey):
         print(output.safe(f"note   Clients have sent Redis commands that retinue lacks: {', '.join(names)}."))

@@ -34,6 +34,11 @@ def unknown_commands(survey: Survey) -> list[str]:
     return sorted({name for report in survey.nodes.values() for name in report.status.unknown_commands})
 
 
+def worker_refusals(survey: Survey) -> int:
+    """How many writes of job workers the members have refused. They are a finding only while the store is full."""
+    return sum(report.status.worker_refusals for report in survey.nodes.values())
+
+
 def is_store_full(survey: Survey) -> bool:
     """Whether the leader refuses writes at its data limit."""
     return any(report.status.is_full for report in survey.nodes.values())

@@ -174,6 +174,10 @@ def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
         cures = _on(survey, [name], "free some space")
         yield Finding("warning", "disk", name, f"The disk of {label} is nearly full{left}.", cures)
     if (share := status.data_share) >= DATA_LIMIT_SHARE:
+        if status.worker_refusals:
+            problem = f"Jobs or results may be lost: {label} has refused workers' writes ({status.worker_refusals})."
+            cures = _on(survey, [name], "stop all job workers until you have deleted keys or raised the limit")
+            yield Finding("warning", "workers", name, problem, cures)
         problem = f"The data on {label} is at {share:.0%} of max_data_bytes"
         if not status.is_full:
             problem += ", where a leader refuses writes that add to it."

@@ -11,7 +11,7 @@ from typing import Protocol
 import msgspec
 
 from retinue.core.collection import Patch
-from retinue.core.entries import Change, CollectionRow, Content, Kind, encode_batch, merge_changes
+from retinue.core.entries import Change, CollectionRow, Content, Kind, RichValue, encode_batch, merge_changes
 from retinue.core.events import Condition, Outcome, Reason, Result, Write
 from retinue.core.log import Log
 from retinue.core.names import INTERNAL_PREFIX, Database
@@ -143,6 +143,17 @@ class SoloWrite(Batch):
         written = self.written_keys() if self.reads else ()
         reads = {key: version for key, version in self.reads.items() if version or key not in written}
         return Write(call_id, self._change, self.deadline, self.request_id, self.acks, reads, self.fingerprints or None)
+
+
+class LargePut(SoloWrite):
+    """A Redis client's put that is solo only for speed, and is admitted like that client's other commands."""
+
+    __slots__ = ()
+
+    @property
+    def writes(self) -> Writes:
+        """What it would write as a command."""
+        return [(each.key, RichValue("", each.value, each.encoding, each.expires_ms)) for each in self.changes]
 
 
 class Renewal(SoloWrite):
@@ -312,6 +323,6 @@ class Lane:
     """The first command writes too much to share an entry."""
     reserve_bytes: int = 0
     job_bytes: int = 0
-    """What the connection has used of its share of the reserve (`reserve.py`), and the job bytes it may return."""
+    """What the connection has used of its share of the reserve (`jobs/`), and the job bytes it may return."""
     waiter_keys: Sequence[str] = ()
     """The keys of a deferred waiter that has stopped this lane. The first command waits as if it read them."""

@@ -62,6 +62,13 @@ class DataLimit:
         """Whether the smallest new key would be admitted."""
         return self.spare_bytes + self._near_bytes > KEY_OVERHEAD_BYTES
 
+    @property
+    def used_bytes(self) -> int:
+        """The size of the trusted data without the list of taken jobs, which takes no room from clients."""
+        rows = self._replica.log.rows
+        taken_bytes, _ = _size_of_row(TAKEN_JOBS_NAME, rows.find(TAKEN_JOBS_NAME))
+        return rows.data_bytes - taken_bytes
+
     def recount(self, unproposed: Iterable[Batch]) -> None:
         """Update the balance. All writes admitted so far must have reached the core, or be in `unproposed`."""
         log, pending = self._replica.log, self._pending
@@ -73,9 +80,8 @@ class DataLimit:
             self._pending_bytes -= charged
         self._near_bytes = max(int(self.max_bytes * NEAR_FRACTION), NEAR_BYTES)
         room_bytes = (self.max_bytes or _UNLIMITED_BYTES) - log.rows.data_bytes - self._pending_bytes
-        if room_bytes < 2 * self._near_bytes:  # The list of taken jobs takes no room from clients.
-            taken_bytes, _ = _size_of_row(TAKEN_JOBS_NAME, log.rows.find(TAKEN_JOBS_NAME))
-            room_bytes += taken_bytes
+        if room_bytes < 2 * self._near_bytes:
+            room_bytes = self.max_bytes - self.used_bytes - self._pending_bytes
         self.spare_bytes = self._recounted_bytes = room_bytes - self._near_bytes
         for batch in unproposed if self.max_bytes else ():
             for key, content in batch.contents.items():

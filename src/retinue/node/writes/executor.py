@@ -42,6 +42,7 @@ from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.expiry import Expiry
 from retinue.node.writes.fast_paths import FastPaths
 from retinue.node.writes.host import Host
+from retinue.node.writes.jobs.workers import Workers
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
@@ -74,7 +75,8 @@ class Executor:
         self.data_limit = DataLimit(replica)
         self.pop_receipts = self.pop_receipts_class(queue)
         self.waiters = self.waiters_class(queue, self.pop_receipts)
-        self.admission = self.admission_class(queue, limits, self.data_limit, self.pop_receipts)
+        self.workers = Workers(queue, limits, self.data_limit, self.pop_receipts)
+        self.admission = self.admission_class(queue, limits, self.data_limit, self.workers)
         conflicts = self.conflicts_class(queue)
         self.fast_paths = FastPaths(queue, conflicts, self.data_limit, self.watched_keys)
         self.saved_scripts = SavedScripts(queue)
@@ -129,7 +131,7 @@ class Executor:
             self.circuits.tick()
         if not self.host.is_loading:
             self.admission.refresh()
-        self.admission.saved_jobs.tick()
+        self.workers.saved_jobs.tick()
         if self.queue.pending:
             self.queue.confirmations.tick()
             leadership, due_ms = self.replica.leadership, self.replica.long_steps.due_ms(self.host.now_ms)

@@ -18,18 +18,17 @@ from __future__ import annotations
 
 import itertools
 import struct
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, Collection, Patch
+from retinue.core.collection import HASH, Collection, Patch
 from retinue.core.datatypes import DATATYPES, Hash, List, SortedSet
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
 from retinue.core.idle import MAX_IDLE_MS
 from retinue.core.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME
-from retinue.node.limits import WORKER_BYTES, WORKER_KEYS, with_envelope
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
 from retinue.node.writes.commands import Flush, LaneOwner, Writes
 from retinue.node.writes.queue import InternalCommand, WriteQueue
@@ -40,9 +39,6 @@ ORPHAN_MS = 10_000.0
 
 COMMAND_POP_RECEIPTS = 1000
 """One command drops or gives back at most so many pop receipts."""
-
-MIN_JOB_BYTES = 64
-"""A shorter element, such as an id, may be part of a value that is not its record."""
 
 _ID = struct.Struct(">QQ")  # the last version before the pop, and a counter
 _POSITION = struct.Struct(">Q")  # A circuit's pop receipt goes on with the position of the pop, and the circuit's id.
@@ -59,9 +55,14 @@ class Popped(msgspec.Struct, frozen=True, array_like=True):
     expires_ms: int = 0
 
 
-class _Held(NamedTuple):
+class HeldReceipt(msgspec.Struct):
+    """The pop receipt of a client's last pop."""
+
+    client: object
     pop_receipt: bytes
     replied_ms: float
+    record_id: int | None = None
+    """Identifies the write that has recorded the job in a full store (`jobs/records.py`)."""
 
 
 _decode = msgspec.msgpack.Decoder(Popped).decode
@@ -78,8 +79,8 @@ class PopReceipts(InternalCommand):
         self.is_stopping = False
         self.keys = [POP_RECEIPTS_NAME]
         self._numbers = itertools.count()
-        self._held: dict[object, _Held] = {}
-        """The pop receipt of each client's last pop with the time of its reply, oldest first."""
+        self._held: dict[object, HeldReceipt] = {}
+        """By client, oldest first."""
         self.due: dict[bytes, bool] = {}
         """Pop receipts to remove, and whether to give their elements back."""
         self._removed: list[bytes] = []
@@ -114,7 +115,7 @@ class PopReceipts(InternalCommand):
         """Keep a pop receipt for a while, since the reply is on its way to the client."""
         if self._replica.serving:  # The result of a pop may arrive after the leadership has ended.
             self._orphans.pop(pop_receipt, None)
-            self._held[client] = _Held(pop_receipt, self._host.now_ms)
+            self._held[client] = HeldReceipt(client, pop_receipt, self._host.now_ms)
 
     def drop(self, client: object, next_keys: Sequence[str] = ()) -> None:
         """Queue the removal of the client's pop receipt. The client may be about to pop from `next_keys`."""
@@ -129,24 +130,18 @@ class PopReceipts(InternalCommand):
             self.due[pop_receipt] = True
             self.submit()
 
-    def recorded_in(self, values: Sequence[bytes]) -> list[object]:
-        """The clients whose last job is inside one of these values. A worker may record it on another connection."""
-        if not (self._held and self._replica.serving and 0 < len(values) <= WORKER_KEYS):
-            return []
-        stored, clients, most_bytes = self._stored(), [], max(map(len, values)) + WORKER_BYTES
-        for client, (pop_receipt, _) in self._held.items():
-            encoded = stored.get_or(pop_receipt, b"")
-            if 0 < len(encoded) < most_bytes and (popped := _decode(encoded)).type == LIST:
-                job = popped.elements[0]
-                record_bytes = with_envelope(len(job))
-                if len(job) >= MIN_JOB_BYTES and any(len(each) <= record_bytes and job in each for each in values):
-                    clients.append(client)
-        return clients
+    def held(self, max_bytes: int) -> Iterator[tuple[HeldReceipt, Popped]]:
+        """The pop receipts of at most this size whose replies were sent, each with its elements."""
+        if self._held and self._replica.serving:
+            stored = self._stored()
+            for held in self._held.values():
+                if 0 < len(encoded := stored.get_or(held.pop_receipt, b"")) <= max_bytes:
+                    yield held, _decode(encoded)
 
-    def give_back_recorded(self, values: Sequence[bytes]) -> None:
-        """A write of these values has failed. If it was the record of a job, its worker drops that job."""
-        for client in self.recorded_in(values):
-            self.give_back(self._held.pop(client).pop_receipt)
+    def give_back_held(self, held: HeldReceipt) -> None:
+        """The client has got these elements, but drops them."""
+        del self._held[held.client]
+        self.give_back(held.pop_receipt)
 
     def inherited(self) -> list[bytes]:
         """The pop receipts that earlier leaders have left."""
@@ -197,7 +192,7 @@ class PopReceipts(InternalCommand):
     def orphan(self, owner: bytes, unacknowledged: bytes) -> None:
         """A circuit has lost its link. It may have a pop receipt whose reply the proxy has not acknowledged."""
         held = self._held.pop(owner, None)
-        for pop_receipt in filter(None, (unacknowledged, held and held.pop_receipt)):
+        for pop_receipt in filter(None, (unacknowledged, held.pop_receipt if held else b"")):
             self.await_owner(pop_receipt)
 
     def await_owner(self, pop_receipt: bytes) -> None:

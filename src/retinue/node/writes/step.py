@@ -161,7 +161,7 @@ class StepRunner:
             self._append(writes, state)
             # The ids of taken jobs share the entry of their pop. A large entry leaves them to the next tick.
             if TAKEN_JOBS_NAME in keys and free_bytes - batch.free_bytes <= self._admission.limits.entry_bytes // 2:
-                self._append(self._admission.saved_jobs.run(state), state)
+                self._append(self._admission.workers.saved_jobs.run(state), state)
             if state.internal_writes or state.messages:
                 self._append_internal([*state.internal_writes, *self._messages.add(state.messages)], state)
         elif admitted is not None:
@@ -233,7 +233,7 @@ class StepRunner:
                 queue.hold(lane)
             else:
                 queue.reply(lane, [lane.commands.popleft()], Result(Outcome.NOT_WRITTEN, Reason.NO_DATABASES))
-        elif (refusal := self._admission.check_solo(write, leadership)) is not None:
+        elif (refusal := self._admission.check_solo(lane, write, leadership)) is not None:
             queue.reply(lane, [lane.commands.popleft()], refusal)
         else:
             for change in write.changes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from retinue.core.datatypes import Hash
+from retinue.node.writes.jobs.workers import jobs_in_fields
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited, word_of
 from retinue.resp.commands.elements import (
@@ -77,8 +78,8 @@ def hincrbyfloat(edits: Edits, arguments: list[bytes]) -> bytes:
 def hget(client: ClientState, arguments: list[bytes]) -> bytes:
     """HGET key field: the value of a field of a hash."""
     value = client.view.collection(arguments[1], Hash).get(arguments[2])
-    if value is not None and client.transaction.buffered_bytes:  # A worker watches the record that it will put back.
-        client.limits.allow_return_of_record(len(value))
+    if value is not None and client.transaction.buffered_bytes:
+        client.node.workers.note_watched(value)
     return bulk_or_null(client.protocol, value)
 
 
@@ -86,8 +87,7 @@ def hget(client: ClientState, arguments: list[bytes]) -> bytes:
 def hmget(client: ClientState, arguments: list[bytes]) -> ReplyTask:
     """HMGET key field [field ...]: the values of fields of a hash."""
     values = client.view.collection(arguments[1], Hash).get_many(arguments[2:])
-    if isinstance(client.view, Draft) and client.view.taken and (jobs := [*filter(None, values)]):
-        # The step has popped ids, and fetches their jobs.
+    if isinstance(client.view, Draft) and (jobs := jobs_in_fields(values, client.view.taken)):
         client.view.take(jobs)
     return listing(client.view, array_head(len(values)), (bulk_or_null(client.protocol, value) for value in values))
 

@@ -10,8 +10,7 @@ from typing import NamedTuple
 
 from retinue.core.datatypes import SortedSet
 from retinue.node.limits import ITEM_BYTES, StepLimits
-from retinue.node.writes.pop_receipts import MIN_JOB_BYTES
-from retinue.node.writes.taken_jobs import TAKEN_AT_ONCE
+from retinue.node.writes.jobs.workers import jobs_in_range
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
 from retinue.resp.commands.elements import editing, reading, run_editor, slice_of
@@ -136,8 +135,8 @@ def _finder_of(arguments: list[bytes]) -> Finder:
 def zremrange(edits: Edits, arguments: list[bytes]) -> bytes:
     """ZREMRANGEBYRANK key start stop: removes a range of a sorted set."""
     ranks = _finder_of(arguments)(found := edits.sorted_set(arguments[1]))
-    if ranks and len(found.members_at(ranks[:1])[0]) >= MIN_JOB_BYTES:  # A scheduler takes the jobs that are due.
-        edits.draft.take(found.members_at(ranks[:TAKEN_AT_ONCE]))
+    if jobs := jobs_in_range(found, ranks):
+        edits.draft.take(jobs)
     found.remove_ranks([ranks], edits)
     return integer(len(ranks))
 

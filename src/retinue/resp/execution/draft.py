@@ -18,10 +18,11 @@ from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import TAKEN_JOBS_NAME
-from retinue.node.limits import ITEM_BYTES, WORKER_KEYS
+from retinue.node.limits import ITEM_BYTES
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.jobs.workers import is_worker_step
 from retinue.node.writes.messages import Message
 from retinue.resp.execution.step_clock import LONG_S, StepClock
 from retinue.resp.execution.writes import (
@@ -134,7 +135,7 @@ class Draft(View):
         if self.held_bytes + self.message_bytes > limits.step_bytes:
             raise StepTooLarge(f"ERR {limits.memory_error}")
         if limits.has_batch_limit and ((keys := len(self._changed)) > 1 or self.changed_elements > 1):
-            is_worker = self.changed_elements and 1 < keys <= WORKER_KEYS and self._changed_bytes < limits.worker_bytes
+            is_worker = is_worker_step(limits, keys, self.changed_elements, self._changed_bytes)
             if not is_worker:  # Under an operator's `batch_limit`, a collection counts half.
                 check_batch(self.client, keys - self._patched_keys // 2, self._changed_bytes)
 
@@ -210,7 +211,7 @@ class Draft(View):
 
     def report_taken(self, lane: Lane) -> None:
         """Tell the reserve what the work has taken. If it saves the ids, their list is a key of the work."""
-        if self._node.note_taken(lane, self.taken):
+        if self._node.workers.note_taken(lane, self.taken):
             self.used[TAKEN_JOBS_NAME] = None
 
     def reply(self, command: CommandSpec, arguments: list[bytes]) -> bytes:

@@ -131,9 +131,8 @@ class TransactionState:
             self._node.unwatch_keys(self._watched)
 
     def note_refusal(self) -> None:
-        """The transaction was refused. If it records a popped job in a hash, as Celery does, the job goes back."""
-        values = [arguments[-1] for command, arguments in self.commands if command.name == "hset"]
-        self._node.give_back_recorded(values)
+        """The transaction was refused, which may give a popped job back."""
+        self._node.workers.note_failed_transaction([arguments for _, arguments in self.commands])
 
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> int:
         size_bytes = sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)

@@ -1,4 +1,4 @@
-"""The internal list in which a leader passes the ids of taken jobs (`taken_jobs.py`) on to the next leader.
+"""The internal list in which a leader passes the ids of taken jobs (`taken.py`) on to the next leader.
 
 The list costs each entry that takes jobs about 2 KiB, so it exists only in a store that may soon be full. A command
 that takes jobs then has the list among its keys, and the executor appends their records to its writes.
@@ -47,6 +47,11 @@ class SavedJobs(InternalCommand):
         self._records: deque[bytes] = deque(maxlen=SAVED_IDS)
         self._recent: set[bytes] = set()
         self._last_number = 0
+
+    @property
+    def ample_bytes(self) -> int:
+        """With more spare bytes than this, the list is never needed."""
+        return int(self._data_limit.max_bytes * DELETE_FRACTION)
 
     @property
     def is_needed(self) -> bool:

@@ -1,6 +1,6 @@
 """The jobs that workers have taken, by which the reserve recognizes their results, retries and successors.
 
-A job can outlast its leader, so the next leader learns of it from `saved_jobs.py`.
+A job can outlast its leader, so the next leader learns of it from `saved.py`.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.node.limits import JOB_S, StepLimits, with_envelope
 from retinue.node.writes.host import Host
-from retinue.node.writes.job_libraries import chain_ids
-from retinue.node.writes.saved_jobs import RECORD, SavedJobs
+from retinue.node.writes.jobs.payloads import chain_ids
+from retinue.node.writes.jobs.saved import RECORD, SavedJobs
 
 REMEMBERED_JOBS, TAKEN_AT_ONCE = 20_000, 200_000
 """A leader remembers `REMEMBERED_JOBS` jobs, plus up to `TAKEN_AT_ONCE` that a scheduler has taken in one step."""

@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from itertools import islice
 
+MIN_JOB_BYTES = 64
+"""A shorter element, such as an id, may be part of a value that is not its record."""
+
 _SEARCHED_BYTES = 32 << 10
 _CHAIN_IDS = 8
 

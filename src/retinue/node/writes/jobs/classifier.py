@@ -1,0 +1,94 @@
+"""Gives a write its priority in the reserve.
+
+Workers do not identify themselves, and use several connections. So a write is judged by its effect, and by its relation
+to the jobs that were taken (`taken.py`). docs/reference/queues.md has the rules.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from retinue.core.collection import LIST, SET, STREAM, ZSET
+from retinue.core.names import TAKEN_JOBS_NAME, Names
+from retinue.core.replica import Replica
+from retinue.node.writes.batch import PatchContent
+from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.data_limit import DataLimit
+from retinue.node.writes.jobs.contents import NAME_BYTES, Effect, effect_of, parts_of, values_of
+from retinue.node.writes.jobs.payloads import ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
+from retinue.node.writes.jobs.reserve import FRACTION, START_BYTES, Priority
+from retinue.node.writes.jobs.taken import TakenJobs
+
+
+@dataclass
+class Classifier:
+    """The rules, from the most specific to the most general."""
+
+    replica: Replica
+    data_limit: DataLimit
+    taken_jobs: TakenJobs
+
+    def classify(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> Priority:
+        """The priority of a command's writes. They use up a job's place, or a part of their connection's share.
+
+        A command that does not read is a plain `SET`. It needs the id of a job in its key, as a result has.
+        """
+        if not (reads or self._job_ids_in([key.encode() for key, _ in writes[:1]])):
+            return Priority.NONE
+        effect, rows = effect_of(writes, self.replica), self.replica.log.rows
+        has_queues = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
+        if not (has_queues or LIST in effect.grown or self.taken_jobs.may_be_running):
+            return Priority.NONE
+        if effect.has_removed and self._has_jobs:
+            return Priority.COMPLETION if effect.has_ttl or effect.grown - {LIST, SET, ZSET} else Priority.MOVE
+        if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
+            return Priority.REGISTRATION
+        return self._by_content(writes, effect) or self._by_connection(lane, writes, size_bytes, effect)
+
+    @property
+    def _has_jobs(self) -> bool:
+        """Whether jobs run, or have taken the data further above the limit than other writes can."""
+        limit = self.data_limit
+        return self.taken_jobs.may_be_running or limit.used_bytes > limit.max_bytes * (1 + FRACTION)
+
+    def _job_ids_in(self, parts: list[bytes]) -> list[bytes]:
+        return [job_id for part in parts for job_id in ids_in(part) if job_id in self.taken_jobs]
+
+    def _by_content(self, writes: Writes, effect: Effect) -> Priority | None:
+        parts = [*parts_of(writes)]
+        job_ids, place_bytes = self._job_ids_in(parts), 0
+        if effect.grown & {LIST, ZSET}:
+            job = max(parts, key=len)
+            place_bytes = self.taken_jobs.claim_place(job_ids, job)
+            if (place_bytes and len(job) <= place_bytes + START_BYTES) or is_retry(job):
+                return Priority.MOVE if len(job) <= place_bytes else Priority.RETRY
+        if any(map(is_huey_error, parts)):
+            return Priority.RETRY
+        is_dramatiq_result = self.taken_jobs.may_be_running and _is_dramatiq_result(writes, self.replica.log.names)
+        return Priority.RESULT if job_ids or place_bytes or is_dramatiq_result else None
+
+    def _by_connection(self, lane: Lane, writes: Writes, size_bytes: int, effect: Effect) -> Priority:
+        if effect.has_removed:
+            return Priority.IDLE_STATE
+        if LIST in effect.grown:
+            if (pushed_bytes := sum(map(len, values_of(writes, LIST))) + 1) > lane.job_bytes:
+                return Priority.NONE
+            lane.job_bytes -= pushed_bytes
+            return Priority.RETRY
+        # The worker of another library registers its name in sets and sorted sets, and its state in keys with a TTL.
+        is_name = effect.grown <= {SET, ZSET} and size_bytes <= NAME_BYTES * len(writes)
+        may_be_worker = lane.job_bytes > 0 or effect.has_ttl or is_name
+        if lane.reserve_bytes + size_bytes > START_BYTES or (effect.grown & {ZSET, STREAM} and not may_be_worker):
+            return Priority.NONE
+        lane.reserve_bytes += size_bytes
+        if not may_be_worker:
+            return Priority.UNLIKELY_STATE
+        return Priority.STATE if self._has_jobs else Priority.IDLE_STATE
+
+
+def _is_dramatiq_result(writes: Writes, names: Names) -> bool:
+    """Whether this is a list of one element with a TTL, like dramatiq's result."""
+    name, content = writes[0]
+    if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(names.key_of(name)):
+        return False
+    return content.encoding == LIST and content.expires_ms > 0 and content.patch.collection.count == 1

@@ -1,0 +1,32 @@
+"""Counts and logs the workers' writes that a full store refuses, because each may cost a job."""
+
+from __future__ import annotations
+
+import logging
+import math
+
+from retinue import clock
+
+log = logging.getLogger(__name__)
+
+LOG_INTERVAL_S = 60.0
+LOGGED_KEY_BYTES = 100
+
+
+class WorkerRefusals:
+    """The refusals since the start of this node."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._logged_at_s = -math.inf
+
+    def add(self, key: bytes) -> None:
+        """A worker's write to this key was refused."""
+        self.count += 1
+        if clock.node_s() >= self._logged_at_s + LOG_INTERVAL_S:
+            self._logged_at_s = clock.node_s()
+            log.error(
+                "A job worker's write to the key %a was refused at max_data_bytes (%d so far), so its job or its "
+                "result may be lost. Stop the workers, then delete keys or raise the limit on every node.",
+                *(key[:LOGGED_KEY_BYTES].decode(errors="replace"), self.count),
+            )

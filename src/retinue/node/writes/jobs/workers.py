@@ -1,0 +1,85 @@
+"""The interface of this folder. Other code reports what clients do, and this folder decides which are workers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from retinue.core.datatypes import SortedSet
+from retinue.node.limits import StepLimits, with_envelope
+from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.data_limit import DataLimit
+from retinue.node.writes.jobs.classifier import Classifier
+from retinue.node.writes.jobs.contents import WORKER_KEYS
+from retinue.node.writes.jobs.payloads import MIN_JOB_BYTES
+from retinue.node.writes.jobs.records import claim_record, give_back_recorded
+from retinue.node.writes.jobs.refusals import WorkerRefusals
+from retinue.node.writes.jobs.reserve import Priority, reserve_bytes
+from retinue.node.writes.jobs.saved import SavedJobs
+from retinue.node.writes.jobs.taken import TAKEN_AT_ONCE, TakenJobs
+from retinue.node.writes.pop_receipts import PopReceipts
+from retinue.node.writes.queue import WriteQueue
+
+
+class Workers:
+    """The exceptions that the limits of one node make for the workers of job queues."""
+
+    def __init__(self, queue: WriteQueue, limits: StepLimits, data_limit: DataLimit, pop_receipts: PopReceipts) -> None:
+        self._replica, self._limits = queue.replica, limits
+        self._data_limit, self._pop_receipts = data_limit, pop_receipts
+        self.saved_jobs = SavedJobs(queue, data_limit)
+        self.refusals = WorkerRefusals()
+        self._taken_jobs = TakenJobs(queue.host, self.saved_jobs)
+        self._classifier = Classifier(queue.replica, data_limit, self._taken_jobs)
+
+    def inherit(self) -> None:
+        """A new leader learns the jobs that earlier leaders have handed out."""
+        self._taken_jobs.inherit(self._limits)
+
+    def admit(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> bool:
+        """Charge writes that the data limit has refused. False unless they are a worker's, and the reserve has room."""
+        limit = self._data_limit
+        if claim_record(self._pop_receipts, writes, size_bytes):
+            priority, room_bytes = Priority.MOVE, self._replica.log.rows.data_bytes + 2 * size_bytes
+        else:
+            priority = self._classifier.classify(lane, writes, size_bytes, reads=reads)
+            room_bytes = reserve_bytes(priority, limit.max_bytes, self._limits)
+        if room_bytes > 0 and limit.admit(writes, size_bytes, room_bytes):
+            return True
+        if priority >= Priority.RESULT or lane.job_bytes > 0:
+            name, _ = writes[0]
+            self.refusals.add(self._replica.log.names.key_of(name))
+        return False
+
+    def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
+        """A command of this connection removes these elements from a list or a sorted set. See `TakenJobs.add`."""
+        size_bytes = sum(map(with_envelope, map(len, jobs)))
+        lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
+        return self._taken_jobs.add(jobs)
+
+    def note_watched(self, value: bytes) -> None:
+        """A client reads a field while it watches keys, as Celery does with the record of a job that it puts back.
+
+        The value stays in its hash, so rewriting it must lift no limit further.
+        """
+        is_from_higher_limits = len(value) > self._limits.argument_bytes
+        self._limits.allow_return(len(value) if is_from_higher_limits else min(len(value), self._limits.value_bytes))
+
+    def note_failed_transaction(self, requests: Sequence[list[bytes]]) -> None:
+        """A transaction of these requests was refused, or has an unknown outcome."""
+        give_back_recorded(self._pop_receipts, requests)
+
+
+def jobs_in_range(members: SortedSet, ranks: range) -> list[bytes]:
+    """The jobs that a client takes by removing a range, as huey's scheduler does with those that are due."""
+    has_jobs = len(ranks) > 0 and len(members.members_at(ranks[:1])[0]) >= MIN_JOB_BYTES
+    return members.members_at(ranks[:TAKEN_AT_ONCE]) if has_jobs else []
+
+
+def jobs_in_fields(values: Iterable[bytes | None], taken: Sequence[bytes]) -> list[bytes]:
+    """The jobs that a step takes by reading fields of a hash: dramatiq pops ids, and fetches their jobs."""
+    return [value for value in values if value] if taken else []
+
+
+def is_worker_step(limits: StepLimits, keys: int, elements: int, size_bytes: int) -> bool:
+    """Whether a step that changes so much may be recording or returning a job, which no batch limit refuses."""
+    return elements > 0 and 1 < keys <= WORKER_KEYS and size_bytes < limits.worker_bytes

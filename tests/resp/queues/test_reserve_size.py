@@ -1,0 +1,167 @@
+"""How far a full store grows, what it loses when its reserves run out, and how it reports that."""
+
+import json
+import os
+import uuid
+from contextlib import suppress
+from functools import partial
+
+import huey
+import pytest
+import redis
+
+from retinue import LocalCluster
+from retinue.cli import main
+from retinue.node.limits import JOB_S
+from retinue.settings import MIB
+from tests.resp.queues.test_full_store import count_accepted
+from tests.tls.encrypted import application_url
+
+JOB_BYTES = 200_000
+
+# With steps of 8 MiB, this store has the proportions of one of 1 GiB: its reserves are 19 % of its limit.
+REAL_PROPORTIONS = {"max_data_bytes": 64 * MIB, "entry_limit_bytes": MIB}
+
+
+def documented_bound(node, job_bytes, held_jobs=1):
+    limit, step = node.memory.max_data_bytes, min(node.limits.step_bytes, 64 * MIB)
+    reserves = max(limit / 8, min(limit, step)) + max(limit / 16, min(8 * limit, step / 2))
+    return limit + reserves + MIB / 2 + (held_jobs + 3) * (1.07 * job_bytes + 8192)
+
+
+class Outage:
+    """Fills a store with jobs of huey, each of which fails once."""
+
+    def __init__(self, connect, job_bytes, error_bytes):
+        self.queue, self.accepted, self.failed, self.done = connect(), 0, set(), []
+        self._payload = bytes(job_bytes)
+
+        def work(number, _):
+            if number not in self.failed:
+                self.failed.add(number)
+                raise ConnectionError("x" * (error_bytes // 2))  # The traceback repeats the text.
+            self.done.append(number)
+
+        self.queue.task(retries=1)(work)
+        self._work = connect().task(retries=1)(work)
+        self.fill()
+
+    def fill(self):
+        self.accepted += count_accepted(lambda number: self._work(self.accepted + number, self._payload))
+
+    def run_next(self):
+        """Do what huey's consumer does. Returns whether there was a job."""
+        if job := self.queue.dequeue():
+            if len(self.failed) < 10:  # A producer takes the room that the job has left.
+                self.fill()
+            with suppress(redis.OutOfMemoryError):
+                self.queue.execute(job)
+        return job is not None
+
+
+@pytest.mark.parametrize(
+    "settings", [REAL_PROPORTIONS, pytest.param({"max_data_bytes": 256 * MIB}, marks=pytest.mark.slow)], ids=str
+)
+@pytest.mark.parametrize(
+    ("kind", "options", "error_bytes", "errors_fit"),
+    [
+        (huey.RedisExpireHuey, {}, JOB_BYTES // 7, True),
+        (huey.RedisHuey, {}, JOB_BYTES // 2, False),
+        (huey.RedisHuey, {"store_intermediate_errors": False}, JOB_BYTES // 2, True),
+    ],
+    ids=["short errors", "long errors", "the manual's cure"],
+)
+def test_an_outage_stays_within_the_bound_and_each_lost_job_is_counted(
+    start_leader, caplog, settings, kind, options, error_bytes, errors_fit
+):
+    caplog.set_level("CRITICAL", "huey")
+    served = start_leader(memory=True, **settings)
+    connect = partial(kind, host="127.0.0.1", port=served.resp.port, read_timeout=0.05, **options)
+    outage, node, peak_bytes = Outage(connect, JOB_BYTES, error_bytes), served.node, 0
+    while outage.run_next():
+        peak_bytes = max(peak_bytes, node.memory.data_bytes)
+    lost = outage.accepted - len(outage.done)
+    assert len(set(outage.done)) == len(outage.done)
+    assert (lost == 0, node.workers.refusals.count) == (errors_fit, lost)
+    assert peak_bytes <= documented_bound(node, JOB_BYTES)
+    assert errors_fit or peak_bytes > 0.97 * documented_bound(node, JOB_BYTES)
+
+
+@pytest.mark.parametrize("size", [2000, 100_000])
+def test_a_plain_set_uses_the_reserve_only_if_its_key_names_a_taken_job(start_leader, open_client, size):
+    served, job = start_leader(max_data_bytes=MIB), str(uuid.uuid4())
+    worker, other = open_client(served), open_client(served)
+    assert (other.lpush("queue", job), worker.rpop("queue")) == (1, job.encode())
+    other.set("filler", bytes(MIB - 1000))
+    with pytest.raises(redis.OutOfMemoryError):
+        other.set(f"result:{uuid.uuid4()}", job.ljust(size))
+    assert other.set(f"result:{job}", bytes(size))
+    assert other.set(f"error:{job}", bytes(size), ex=60)
+    with pytest.raises(redis.OutOfMemoryError):
+        other.set(f"file:{job}", bytes(MIB))
+    assert b"\nretinue_worker_refusals_total 1.0\n" in served("GET", "/metrics").body
+
+
+def test_a_refused_worker_is_reported_and_the_advice_saves_the_other_jobs(capsys):
+    def doctor(*options):
+        main(["doctor", "--url", url, *options])
+        return capsys.readouterr().out
+
+    def checks():
+        return {finding["check"] for finding in json.loads(doctor("--json"))["findings"]}
+
+    settings = {"tls": True, "require_token": True, "resp": True, "max_data_bytes": 100_000}
+    with LocalCluster(1, **settings) as cluster, cluster.client() as http:
+        url = application_url(cluster).with_token()
+        connect = partial(huey.RedisHuey, "shop", url=cluster.proxy_url, read_timeout=0.05)
+        outage = Outage(connect, job_bytes=5000, error_bytes=80_000)
+        assert checks() & {"data_limit", "workers"} == {"data_limit"}
+        while http.request("GET", "/status")["worker_refusals"] < 2:
+            assert outage.run_next()
+        assert cluster.leader.log().count("A job worker's write to the key 'huey.results.shop' was refused") == 1
+        assert "workers" in checks()
+        assert "stop all job workers until you have deleted keys" in doctor()
+
+        outage.queue.storage.flush_results()
+        while outage.run_next():
+            outage.queue.storage.flush_results()
+        assert len(outage.done) == outage.accepted - 2
+        assert not checks() & {"data_limit", "workers"}
+        assert "note   Jobs or results may be lost: the store was full, and refused workers' writes (2)." in doctor()
+
+
+@pytest.mark.parametrize("had_jobs", [False, True])
+@pytest.mark.parametrize("kind", ["session", "order"])
+def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
+    start_leader, open_client, monkeypatch, kind, had_jobs
+):
+    def write(number):
+        with open_client(served).pipeline() as transaction:
+            if kind == "session":
+                transaction.hset(number, "cart", bytes(8000)).expire(number, 3600).execute()
+            else:
+                transaction.smove("open", "paid", number).set(number, bytes(8000)).execute()
+
+    served = start_leader(max_data_bytes=MIB // 2)
+    client = open_client(served)
+    if had_jobs:
+        client.lpush("queue", *(str(uuid.uuid4()) for _ in range(1000)))
+        client.rpop("queue", 1000)
+        wall_ms = served.node.executor.host.wall_ms
+        monkeypatch.setattr(served.node.executor.host, "wall_ms", lambda: wall_ms() + int(1000 * JOB_S))
+    assert (client.lpush("recent", "an event"), client.sadd("open", *range(200))) == (1, 200)
+    assert count_accepted(write) * 8000 < MIB / 2 * 9 / 8
+    assert served.node.workers.refusals.count == 0
+
+
+def test_a_pop_admits_one_record_and_nothing_large_beside_it(start_leader, open_client):
+    served, job = start_leader(max_data_bytes=MIB, pop_receipt_ms=60_000), os.urandom(100_000)
+    worker, other = open_client(served), open_client(served)
+    assert (other.lpush("queue", job), worker.brpop("queue")[1]) == (1, job)
+    count_accepted(lambda number: other.set(number, bytes(50_000)))
+    script = "redis.call('hset', 'unacked', 'tag', ARGV[1]) redis.call('set', 'file', ARGV[2])"
+    with pytest.raises(redis.OutOfMemoryError):
+        other.eval(script, 0, job, bytes(MIB))
+    assert other.hset("unacked", "tag", job) == 1
+    with pytest.raises(redis.OutOfMemoryError):
+        other.hset("unacked", "copy", job)
