@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import subprocess
+import tracemalloc
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from urllib.parse import quote
@@ -15,6 +16,8 @@ import redis
 
 from retinue.backup.format import BackupError
 from retinue.backup.importing.connection import PERMISSIONS, connect
+from retinue.backup.importing.keys import KeyReader
+from retinue.backup.importing.pages import PIPELINE_BYTES
 from retinue.backup.importing.source import RedisSource
 from retinue.backup.importing.url import parse_url
 from retinue.backup.restoring import has_data, restore_into
@@ -153,6 +156,34 @@ def test_a_user_needs_only_the_commands_of_an_old_server_and_all_keys(source, tm
         imported(url, tmp_path)
     source.execute_command("ACL", "SETUSER", "reader", "~*")
     assert imported(url, tmp_path).keys == source.dbsize() + 1
+
+
+def test_small_collections_are_pipelined_without_memory_usage_or_info(source, tmp_path) -> None:
+    script = """for key = 1, 300 do for n = 1, 10 do
+        local word = string.rep('w', 70) .. n
+        redis.call('RPUSH', 'l' .. key, word); redis.call('HSET', 'h' .. key, n, word)
+        redis.call('SADD', 's' .. key, word); redis.call('ZADD', 'z' .. key, n, word)
+        redis.call('XADD', 'x' .. key, '*', n, word)
+    end end"""
+    source.eval(script, 0)
+    source.execute_command("ACL", "SETUSER", "reader", "on", ">word", "~*", "+@read", "+select", "-memory")
+    assert imported(url_of(source, "reader:word@"), tmp_path).keys == 1500
+    assert source.info()["total_reads_processed"] < 600  # One round trip for each key of one type would take as many.
+
+
+@pytest.mark.parametrize(("small", "large", "elements"), [(0, 300, 1), (1500, 1, 300)])
+def test_large_elements_behind_small_ones_are_read_in_bounded_memory(source, small, large, elements) -> None:
+    source.eval("for key = 1, ARGV[1] do redis.call('RPUSH', key, 1, 2, 3, 4) end", 0, small + large)
+    for key in range(1, large + 1):
+        source.rpush(key, *[bytes(PIPELINE_BYTES // 32)] * elements)
+    with connect(parse_url(url_of(source), {})) as connection:
+        tracemalloc.start()
+        try:
+            count = sum(len(page) for _, pages in KeyReader(connection, 1 << 20).read() for page in pages)
+            assert tracemalloc.get_traced_memory()[1] < 2 * PIPELINE_BYTES
+        finally:
+            tracemalloc.stop()
+    assert count == 4 * (small + large) + large * elements
 
 
 def test_a_replica_with_a_private_ca_and_client_certificates(source, certificate, tmp_path) -> None:

@@ -1,4 +1,8 @@
-"""One pass over the keys of the source. Sizes are read first, so that a pipeline's replies stay small on both sides."""
+"""One pass over the keys of the source, in pipelines whose replies stay small on both sides.
+
+The size of a string is read first. That of a collection is estimated from the pipeline before, which is a fair sample,
+because `SCAN` returns the keys in the order of their hashes.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ import msgspec
 
 from retinue.backup.importing import obstacles
 from retinue.backup.importing.connection import Command, Connection, ErrorReply
-from retinue.backup.importing.pages import PAGE_BYTES, PAGE_ELEMENTS, page_command, read_pages, stream_id
+from retinue.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages, stream_id
 from retinue.backup.importing.server import Server
 from retinue.core.collection import HASH, STREAM, TYPE_NAMES, Changes
 from retinue.core.entries import Encoding
@@ -18,13 +22,14 @@ from retinue.core.names import DATABASES, KEY_BYTES
 from retinue.core.streams import LAST_ID, id_field
 
 STRING = int(Encoding.RAW)
-SCAN_KEYS, PIPELINE_BYTES = 500, 8 << 20
+SCAN_KEYS = 500
 
 CLOCK_SKEW_MS = 1000
 """If the source's clock is further from ours, a TTL keeps its remaining time instead of its deadline."""
 
 _LATEST_MS = (1 << 63) - 1
 _TYPES = {name.encode(): type_ for type_, name in enumerate(TYPE_NAMES)} | {b"string": STRING}
+_UNPAGED_READS: dict[int, Command] = {STRING: (b"GET",), STREAM: (b"XINFO", b"STREAM")}
 
 
 class Key(msgspec.Struct, gc=False):
@@ -34,13 +39,6 @@ class Key(msgspec.Struct, gc=False):
     raw: bytes
     type: int
     expires_ms: int
-    size_bytes: int = 0
-    """For a collection, the source's estimate."""
-
-    @property
-    def first_count(self) -> int:
-        """The elements of a collection's first page."""
-        return PAGE_ELEMENTS if self.size_bytes < PAGE_BYTES else 4
 
 
 Content = bytes | Iterable[Changes]
@@ -60,13 +58,15 @@ class KeyReader:
         self.obstacles = obstacles.Obstacles()
         self._connection, self._value_bytes = connection, value_bytes
         self._checks_field_ttls = self.server.may_have_field_ttls
+        self._collection_bytes = PAGE_BYTES
+        """The room that a collection gets in the next pipeline."""
 
     def read(self) -> Iterator[tuple[Key, Content]]:
         """Each key with its content, which must be used before the next. Like `SCAN`, this may repeat a key."""
         for database in self.server.databases:
             if database:  # A server with only database 0 may refuse `SELECT`.
                 self._connection.call(b"SELECT", b"%d" % database)
-            cursor = None
+            cursor, self._collection_bytes = None, PAGE_BYTES
             while cursor != b"0":
                 cursor, raws = self._connection.call(b"SCAN", cursor or b"0", b"COUNT", b"%d" % SCAN_KEYS)
                 for keys in self._pipelines(self._look_up(database, raws)):
@@ -99,15 +99,16 @@ class KeyReader:
         return keys
 
     def _pipelines(self, keys: list[Key]) -> Iterator[list[Key]]:
-        """The keys with their sizes, in groups of about `PIPELINE_BYTES`."""
-        commands = [(b"STRLEN", key.raw) if key.type == STRING else (b"MEMORY", b"USAGE", key.raw) for key in keys]
+        """The keys in groups of about `PIPELINE_BYTES`."""
+        lengths = iter(self._connection.exchange([(b"STRLEN", key.raw) for key in keys if key.type == STRING]))
         group, held_bytes = [], 0
-        for key, size in zip(keys, self._connection.exchange(commands), strict=True):
-            if key.type == STRING and not self._fits(key, self._connection.checked(size) or 0):
+        for key in keys:
+            if key.type != STRING:
+                size_bytes = self._collection_bytes
+            elif not self._fits(key, size_bytes := self._connection.checked(next(lengths)) or 0):
                 continue
-            key.size_bytes = size if isinstance(size, int) else PAGE_BYTES
             group.append(key)
-            if (held_bytes := held_bytes + key.size_bytes) >= PIPELINE_BYTES:
+            if (held_bytes := held_bytes + size_bytes) >= PIPELINE_BYTES:
                 yield group
                 group, held_bytes = [], 0
         yield group
@@ -118,41 +119,45 @@ class KeyReader:
         return size_bytes <= self._value_bytes
 
     def _fetch(self, keys: list[Key]) -> Iterator[tuple[Key, Content]]:
-        commands: list[Command] = []
-        for key in keys:
-            is_string = key.type == STRING
-            commands.append((b"GET", key.raw) if is_string else page_command(key.type, key.raw, 0, key.first_count))
-            if key.type == STREAM:
-                commands.append((b"XINFO", b"STREAM", key.raw))
+        pages = first_pages(self._connection, {key.raw: key.type for key in keys if key.type != STRING})
+        if pages:
+            mean_bytes = sum(page.size_bytes for page in pages.values()) // len(pages)
+            self._collection_bytes = max(2 * mean_bytes, self._collection_bytes // 2)
+        self._check_field_ttls([(key, pages[key.raw]) for key in keys if key.type == HASH])
+        commands = [(*_UNPAGED_READS[key.type], key.raw) for key in keys if key.type in _UNPAGED_READS]
         replies = map(self._connection.checked, self._connection.exchange(commands))
-        for key, reply in zip(keys, replies, strict=True):
+        for key in keys:
             if key.type == STREAM:
                 if info := next(replies):
-                    yield key, self._stream_pages(key, reply, dict(zip(info[::2], info[1::2], strict=True)))
+                    yield key, self._stream_pages(key, pages[key.raw], dict(zip(info[::2], info[1::2], strict=True)))
             elif key.type != STRING:
-                yield key, self._pages(key, reply)
-            elif reply is not None and self._fits(key, len(reply)):
-                yield key, reply
+                yield key, self._pages(key, pages[key.raw])
+            elif (value := next(replies)) is not None and self._fits(key, len(value)):
+                yield key, value
 
-    def _pages(self, key: Key, first_reply: Any) -> Iterator[Changes]:
-        for elements, longest in read_pages(self._connection, key.type, key.raw, key.first_count, first_reply):
-            if elements and key.type == HASH and self._checks_field_ttls:
-                self._check_field_ttls(key, elements)
-            if elements and self._fits(key, longest):
-                yield elements
+    def _pages(self, key: Key, first: Page) -> Iterator[Changes]:
+        for page in all_pages(self._connection, key.type, key.raw, first):
+            if key.type == HASH and page is not first:
+                self._check_field_ttls([(key, page)])
+            if self._fits(key, page.longest_bytes):
+                yield page.elements
 
-    def _check_field_ttls(self, key: Key, fields: Changes) -> None:
-        reply = self._connection.attempt(b"HPTTL", key.raw, b"FIELDS", b"%d" % len(fields), *fields)
-        if isinstance(reply, ErrorReply) and reply.startswith("ERR unknown command"):
-            self._checks_field_ttls = False
-        elif any(ttl_ms >= 0 for ttl_ms in self._connection.checked(reply) or ()):
-            self.obstacles.add(obstacles.FIELD_TTLS, key.database, key.raw)
+    def _check_field_ttls(self, pages: list[tuple[Key, Page]]) -> None:
+        if not self._checks_field_ttls:
+            return
+        hashes = [(key, page.elements) for key, page in pages if page.elements]
+        commands = [(b"HPTTL", key.raw, b"FIELDS", b"%d" % len(fields), *fields) for key, fields in hashes]
+        for (key, _), reply in zip(hashes, self._connection.exchange(commands), strict=True):
+            if isinstance(reply, ErrorReply) and reply.startswith("ERR unknown command"):
+                self._checks_field_ttls = False
+            elif any(ttl_ms >= 0 for ttl_ms in self._connection.checked(reply) or ()):
+                self.obstacles.add(obstacles.FIELD_TTLS, key.database, key.raw)
 
-    def _stream_pages(self, key: Key, first_reply: Any, info: dict[bytes, Any]) -> Iterator[Changes]:
+    def _stream_pages(self, key: Key, first: Page, info: dict[bytes, Any]) -> Iterator[Changes]:
         """The last id, and the entries up to it."""
         if info[b"groups"]:
             self.obstacles.add(obstacles.CONSUMER_GROUPS, key.database, key.raw)
         last = id_field(stream_id(info[b"last-generated-id"]))
         yield {LAST_ID: last}
-        for entries in self._pages(key, first_reply):
+        for entries in self._pages(key, first):
             yield {id_: words for id_, words in entries.items() if id_ <= last}

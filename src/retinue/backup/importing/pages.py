@@ -1,20 +1,74 @@
-"""Reading one collection of the source in pages."""
+"""Reading the collections of the source in pages. The size of each request follows from the reply before it."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
+
 from retinue.backup.importing.connection import Command, Connection
 from retinue.core.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes
 from retinue.core.streams import MAX_ID, SEQUENCE_BITS, encode_words, id_field, id_text
 
-PAGE_BYTES, PAGE_ELEMENTS = 1 << 20, 1000
+PAGE_BYTES, PIPELINE_BYTES = 1 << 20, 8 << 20
+FIRST_ELEMENTS, GROWTH, PAGE_ELEMENTS = 4, 8, 1000
+
+_WORD_BYTES = 64  # what a word takes in memory beside its content
 _SCANS = {HASH: b"HSCAN", SET: b"SSCAN", ZSET: b"ZSCAN"}
 
 
-def page_command(type_: int, key: bytes, cursor: int, count: int) -> Command:
-    """The request for about `count` elements. The first cursor is 0; that of a list is an index, of a stream an id."""
+class Page(msgspec.Struct, gc=False):
+    """The reply to a request for about `count` elements of a collection."""
+
+    count: int
+    elements: Changes
+    cursor: int
+    """Where the next page begins, or 0 at the end. For a list it is an index, and for a stream an id."""
+    size_bytes: int
+    longest_bytes: int
+
+    @property
+    def next_count(self) -> int:
+        """How many elements the next request may ask for."""
+        return min(self.count * PAGE_BYTES // (self.size_bytes + 1) + 1, GROWTH * self.count, PAGE_ELEMENTS)
+
+
+def first_pages(connection: Connection, types: dict[bytes, int]) -> dict[bytes, Page]:
+    """The first page of each of these keys. The pages grow together in rounds, up to about `PIPELINE_BYTES` in all.
+
+    Each round reads from the start again, so that a small collection comes from one reply, which no write can tear.
+    """
+    pages: dict[bytes, Page] = {}
+    counts = dict.fromkeys(types, FIRST_ELEMENTS)
+    while counts:
+        replies = connection.exchange([_command(types[key], key, 0, count) for key, count in counts.items()])
+        for (key, count), reply in zip(counts.items(), replies, strict=True):
+            pages[key] = _page(types[key], connection.checked(reply), 0, count)
+        counts, free_bytes = {}, PIPELINE_BYTES - sum(page.size_bytes for page in pages.values())
+        for key, page in pages.items():
+            if page.cursor and free_bytes > 0 and page.next_count >= 2 * page.count:
+                counts[key] = page.next_count
+                free_bytes -= page.size_bytes * page.next_count // page.count
+    return pages
+
+
+def all_pages(connection: Connection, type_: int, key: bytes, page: Page) -> Iterator[Page]:
+    """This page of a collection, and those after it."""
+    yield page
+    while page.cursor:
+        reply = connection.call(*_command(type_, key, page.cursor, page.next_count))
+        page = _page(type_, reply, page.cursor, page.next_count)
+        yield page
+
+
+def stream_id(text: bytes) -> int:
+    """An id as a number."""
+    ms, sequence = text.split(b"-")
+    return int(ms) << SEQUENCE_BITS | int(sequence)
+
+
+def _command(type_: int, key: bytes, cursor: int, count: int) -> Command:
     if type_ == LIST:
         return b"LRANGE", key, b"%d" % cursor, b"%d" % (cursor + count - 1)
     if type_ == STREAM:
@@ -22,23 +76,10 @@ def page_command(type_: int, key: bytes, cursor: int, count: int) -> Command:
     return _SCANS[type_], key, b"%d" % cursor, b"COUNT", b"%d" % count
 
 
-def read_pages(connection: Connection, type_: int, key: bytes, count: int, reply: Any) -> Iterator[tuple[Changes, int]]:
-    """The elements of each page, with the length of its longest word. `reply` is that to the first `page_command`."""
-    cursor = 0
-    while reply:
-        elements, words, cursor = _decode(type_, reply, cursor, count)
-        longest = max(map(len, words), default=0)
-        yield elements, longest
-        if not cursor:
-            return
-        count = min(PAGE_BYTES // (longest + 1) + 1, 4 * count, PAGE_ELEMENTS)
-        reply = connection.call(*page_command(type_, key, cursor, count))
-
-
-def stream_id(text: bytes) -> int:
-    """An id as a number."""
-    ms, sequence = text.split(b"-")
-    return int(ms) << SEQUENCE_BITS | int(sequence)
+def _page(type_: int, reply: Any, cursor: int, count: int) -> Page:
+    elements, words, cursor = _decode(type_, reply, cursor, count) if reply else ({}, [], 0)
+    lengths = list(map(len, words))
+    return Page(count, elements, cursor, sum(lengths) + _WORD_BYTES * len(words), max(lengths, default=0))
 
 
 def _decode(type_: int, reply: Any, cursor: int, count: int) -> tuple[Changes, list[bytes], int]:
