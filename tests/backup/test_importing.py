@@ -201,14 +201,38 @@ def test_a_replica_with_a_private_ca_and_client_certificates(source, certificate
         assert imported(url, tmp_path / "data").keys == source.dbsize()
 
 
-def test_cluster_mode_is_refused_also_without_info(tmp_path) -> None:
-    with external_server(
-        VALKEY, tmp_path, **{"cluster-enabled": "yes", "cluster-port": str(ports_in_a_row(1))}
-    ) as shard:
-        for rule in ("+info", "-info"):
-            shard.execute_command("ACL", "SETUSER", "default", rule)
-            with pytest.raises(BackupError, match="cluster mode"):
-                imported(url_of(shard), tmp_path / "data")
+@pytest.fixture
+def cluster_nodes(tmp_path) -> Iterator[tuple[redis.Redis, redis.Redis]]:
+    """Two servers of one cluster. The first has all slots."""
+    port = ports_in_a_row(2)
+    first, second = ({"cluster-enabled": "yes", "cluster-port": str(each)} for each in (port, port + 1))
+    with external_server(VALKEY, tmp_path, **first) as shard, external_server(VALKEY, tmp_path, **second) as other:
+        shard.cluster("ADDSLOTSRANGE", 0, 16383)
+        shard.cluster("MEET", "127.0.0.1", port_of(other), port + 1)
+        wait_until(lambda: all(node.cluster("INFO")["cluster_state"] == "ok" for node in (shard, other)))
+        yield shard, other
+
+
+def test_a_cluster_is_imported_only_from_a_node_that_serves_every_slot(cluster_nodes, tmp_path) -> None:
+    shard, other = cluster_nodes
+    shard.set("a", 1), shard.rpush("b", 1)
+    with pytest.raises(BackupError, match=f"leaves keys to 127.0.0.1:{port_of(shard)}"):
+        imported(url_of(other), tmp_path / "data")
+    shard.execute_command("ACL", "SETUSER", "reader", "on", ">word", *PERMISSIONS.split())
+    assert imported(url_of(shard, "reader:word@"), tmp_path / "whole").keys == 2
+    for step, rule in (("MIGRATING", "+info"), ("NODE", "-info")):
+        shard.cluster("SETSLOT", 77, step, other.cluster("MYID"))
+        shard.execute_command("ACL", "SETUSER", "reader", rule)
+        with pytest.raises(BackupError, match="cluster mode"):
+            imported(url_of(shard, "reader:word@"), tmp_path / "data")
+
+
+@pytest.mark.slow
+def test_the_replica_of_a_single_shard_is_imported(cluster_nodes, tmp_path) -> None:
+    shard, replica = cluster_nodes
+    shard.set("a", 1), replica.cluster("REPLICATE", shard.cluster("MYID"))
+    wait_until(lambda: replica.info()["master_link_status"] == "up")
+    assert imported(url_of(replica), tmp_path / "data").keys == 1
 
 
 @pytest.mark.parametrize(

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import itertools
 import re
+from binascii import crc_hqx
 
 from retinue.backup.format import BackupError
 from retinue.backup.importing.connection import Connection, ErrorReply
 
-_MODES = {
-    "cluster": "is in cluster mode, and has only a part of the keys: copy all shards into one server, and import that",
-    "sentinel": "is a Sentinel: give the address of its primary, or of a replica",
-}
+_SLOTS = 16384
 
 
 class Server:
@@ -22,25 +20,42 @@ class Server:
         reply = connection.attempt(b"INFO")
         text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
         self._info = info = dict(re.findall(r"(?m)^(\w+):(.*?)\r?$", text))
-        self._check_mode(info.get("redis_mode") or info.get("server_mode", ""))
+        has_keyspace = "# Keyspace" in text
+        self.mode = info.get("redis_mode") or info.get("server_mode") or ("" if has_keyspace else self._probe_mode())
+        if self.mode == "sentinel":
+            raise BackupError(f"{connection.url} is a Sentinel: give the address of its primary, or of a replica.")
         if "1" in (info.get("loading"), info.get("master_sync_in_progress")):
             raise BackupError(f"{connection.url} is still loading its data: repeat the command when it has finished.")
         listed = {int(number): int(keys) for number, keys in re.findall(r"(?m)^db(\d+):keys=(\d+)", text)}
-        self.databases = listed if "# Keyspace" in text else self._probe_databases()
+        self.databases = listed if has_keyspace else self._probe_databases()
         """The number of keys in each database that has some."""
         counts = re.findall(r"(?:subexpiry|keys_with_volatile_items)=(\d+)", text)
         self.may_have_field_ttls = not counts or any(map(int, counts))
         self.changes = int(info.get("rdb_changes_since_last_save", 0))
 
-    def _check_mode(self, mode: str) -> None:
-        if mode in _MODES:
-            raise BackupError(f"{self._connection.url} {_MODES[mode]}.")
+    def check_has_all_keys(self) -> None:
+        """In cluster mode, look up a key of each slot. Unlike `CLUSTER INFO`, that needs no further permission."""
+        if self.mode != "cluster":
+            return
+        connection = self._connection
+        if self._info.get("role") != "master":
+            connection.attempt(b"READONLY")  # Otherwise a replica redirects every read.
+        by_slot = {crc_hqx(key := number.to_bytes(2), 0) % _SLOTS: key for number in range(1 << 16)}
+        for reply in connection.exchange([(b"TYPE", key) for key in by_slot.values()]):
+            if isinstance(reply, ErrorReply) and reply.startswith(("MOVED", "ASK")):
+                raise BackupError(
+                    f"{connection.url} is in cluster mode, and leaves keys to {reply.split()[-1]}. Nothing was "
+                    "imported: if the cluster has one shard, give the address of its primary. Otherwise copy all "
+                    "shards into a new server, and import that."
+                )
+            connection.checked(reply)
+
+    def _probe_mode(self) -> str:
+        hello = self._connection.attempt(b"HELLO", b"2")  # It needs no permission.
+        return hello[hello.index(b"mode") + 1].decode() if isinstance(hello, list) and b"mode" in hello else ""
 
     def _probe_databases(self) -> dict[int, int]:
         connection, found = self._connection, {}
-        hello = connection.attempt(b"HELLO", b"2")  # It needs no permission.
-        if isinstance(hello, list) and b"mode" in hello:
-            self._check_mode(hello[hello.index(b"mode") + 1].decode())
         for number in itertools.count():
             reply = connection.attempt(b"SELECT", b"%d" % number)
             if number and isinstance(reply, ErrorReply) and reply.startswith("ERR"):

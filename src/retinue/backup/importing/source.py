@@ -63,6 +63,7 @@ class RedisSource:
         self.warnings: list[str] = []
         self._connection, self._stage, self._ignores_changes = connection, stage, ignores_changes
         self._server = Server(connection)
+        self._server.check_has_all_keys()
         self._digests: dict[str, _Digest] = {}
         limits = StepLimits(settings)
         limits.scale(usable_bytes(nodes), has_old_member=False)
@@ -78,6 +79,7 @@ class RedisSource:
         self.header = msgspec.structs.replace(self.header, taken_ms=now_ms())
         yield from self._read(version, progress)
         after = Server(self._connection)
+        after.check_has_all_keys()
         self.warnings = after.warnings()
         if after.changes > self._server.changes:
             self.warnings.append(
