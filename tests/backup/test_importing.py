@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import subprocess
 import tracemalloc
@@ -17,6 +18,7 @@ import redis
 from retinue.backup.format import BackupError
 from retinue.backup.importing.connection import PERMISSIONS, connect
 from retinue.backup.importing.keys import KeyReader
+from retinue.backup.importing.obstacles import Obstacles
 from retinue.backup.importing.pages import PIPELINE_BYTES
 from retinue.backup.importing.source import RedisSource
 from retinue.backup.importing.url import parse_url
@@ -105,21 +107,30 @@ def test_a_read_only_user_imports_everything_and_leaves_no_password(source, opti
     assert not [file for file in Path("data").rglob("*") if file.is_file() and b"s3cr3t" in file.read_bytes()]
 
 
-def test_one_run_names_all_that_cannot_be_taken_and_the_advice_helps(source, tmp_path) -> None:
-    source.xgroup_create("events", "workers", mkstream=True)
+def test_one_run_names_all_that_cannot_be_taken_and_the_advice_helps(source, tmp_path, options, capsys) -> None:
+    source.xgroup_create("events", "workers", mkstream=True), source.xadd("events", {"n": 1})
     source.hset("session", "field", 1), source.hexpire("session", 500, "field")
     source.set("far", 1), source.move("far", 17), source.set("k" * 70_000, 1)
-    source.set("big", bytes(2 << 20)), source.rpush("jobs", *range(2000), bytes(2 << 20))
+    source.set("big", bytes(2 << 20)), source.rpush("jobs", *range(9000), bytes(3 << 20))
     source.mset(dict.fromkeys(range(20), bytes(1 << 19)))
     with pytest.raises(BackupError) as refused:
         imported(url_of(source), tmp_path, value_limit_bytes=1 << 20, max_data_bytes=8 << 20)
     for named in ('"events"', '"session"', '"far" (database 17)', 'kkk..."', '"big"', '"jobs"', "max_data_bytes"):
         assert named in refused.value.detail
     assert not has_data(tmp_path)
-    source.xgroup_destroy("events", "workers"), source.hpersist("session", "field"), source.rename("k" * 70_000, "k")
-    with redis.Redis(port=port_of(source), db=17) as far:
-        far.move("far", 2)
-    assert imported(url_of(source), tmp_path, value_limit_bytes=2 << 20, max_data_bytes=20 << 20).keys == 26
+    assert not re.search(r"\b[A-Z]{3,}\b|delete|remove", refused.value.detail)  # It names no command for the source.
+
+    advised = ["--skip-unsupported", "--value-limit-bytes=2MiB", "--max-data-bytes=20MiB"]
+    assert all(option.partition("=")[0] in refused.value.detail for option in advised)
+    changes = source.info()["rdb_changes_since_last_save"]
+    assert main(["restore", url_of(source), *options, *advised, "--json"]) == 0
+    result = json.loads(capsys.readouterr().out)
+    assert (result["keys"], result["changed"], len(result["unsupported"])) == (23, [], 5)
+    assert all(key in " ".join(result["warnings"]) for (key,) in result["unsupported"].values())
+    with redis.Redis(port=int(options[3]) - RESP_PORT_OFFSET) as new:
+        assert (new.dbsize(), new.exists("jobs"), new.strlen("big")) == (23, 0, 2 << 20)
+        assert (new.xlen("events"), new.hget("session", "field")) == (1, b"1")
+    assert source.info()["rdb_changes_since_last_save"] == changes
 
 
 @pytest.mark.parametrize("change", ["SET a 2", "DEL a", "SET new 1", "EXPIRE a 500", "LMOVE list list LEFT RIGHT"])
@@ -152,7 +163,7 @@ def test_a_user_needs_only_the_commands_of_an_old_server_and_all_keys(source, tm
     rules = "on ~count +@read +select -pexpiretime -memory"
     source.execute_command("ACL", "SETUSER", "reader", f">{PASSWORD}", *rules.split())
     url = url_of(source, f"reader:{quote(PASSWORD, safe='')}@")
-    with pytest.raises(BackupError, match=r"give the user the permissions `~\*"):
+    with pytest.raises(BackupError, match=r"connect as a user with the permissions `~\*"):
         imported(url, tmp_path)
     source.execute_command("ACL", "SETUSER", "reader", "~*")
     assert imported(url, tmp_path).keys == source.dbsize() + 1
@@ -179,7 +190,7 @@ def test_large_elements_behind_small_ones_are_read_in_bounded_memory(source, sma
     with connect(parse_url(url_of(source), {})) as connection:
         tracemalloc.start()
         try:
-            count = sum(len(page) for _, pages in KeyReader(connection, 1 << 20).read() for page in pages)
+            count = sum(len(page) for _, pages in KeyReader(connection, 1 << 20, Obstacles()).read() for page in pages)
             assert tracemalloc.get_traced_memory()[1] < 2 * PIPELINE_BYTES
         finally:
             tracemalloc.stop()

@@ -72,6 +72,9 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         "--ignore-changes", action="store_true", help="import a Redis even if its keys change meanwhile"
     )
     restore.add_argument(
+        "--skip-unsupported", action="store_true", help="import a Redis without the data that the cluster cannot take"
+    )
+    restore.add_argument(
         "--for-serve",
         action="store_true",
         help="start nothing: fill the data directory of the leader that `serve` runs with these settings",
@@ -194,11 +197,23 @@ def _import(
         output.note("The URL names a database, but all databases are imported, each under its number.")
     reminders = nullcontext() if sys.stderr.isatty() else waiting_for(f"the keys of {url}")  # A terminal has the bar.
     with key_progress() as stage, interruptible(), reminders, connect(url) as connection:
-        source = RedisSource(connection, settings, nodes, stage, ignores_changes=parsed.ignore_changes)
+        source = RedisSource(
+            connection,
+            settings,
+            nodes,
+            stage,
+            ignores_changes=parsed.ignore_changes,
+            skips_unsupported=parsed.skip_unsupported,
+        )
         restored = restore(source, stage("copying"))
     for warning in source.warnings:
         output.warn(warning)
-    return restored, {"source": str(url), "changed": source.changed, "warnings": source.warnings}
+    return restored, {
+        "source": str(url),
+        "changed": source.changed,
+        "unsupported": source.obstacles.described(),
+        "warnings": source.warnings,
+    }
 
 
 def _announce(parsed: argparse.Namespace, restored: Restored, imported: dict[str, object]) -> dict[str, object]:

@@ -64,7 +64,7 @@ class Connection:
             return None
         advice = {
             "NOAUTH": "put its password into REDISCLI_AUTH, or into the URL",
-            "NOPERM": f"give the user the permissions `{PERMISSIONS}`",
+            "NOPERM": f"connect as a user with the permissions `{PERMISSIONS}`",
         }.get(reply.partition(" ")[0], "repeat the command when the server can be read")
         raise BackupError(f"{self.url} refuses a read ({reply.rstrip('. ')}). Nothing was imported: {advice}.")
 

@@ -53,9 +53,9 @@ def now_ms() -> int:
 class KeyReader:
     """Reads keys, and notes those that a cluster with this limit on values cannot take. Raises `BackupError`."""
 
-    def __init__(self, connection: Connection, value_bytes: int) -> None:
+    def __init__(self, connection: Connection, value_bytes: int, found: obstacles.Obstacles) -> None:
         self.server = Server(connection)
-        self.obstacles = obstacles.Obstacles()
+        self.obstacles = found
         self._connection, self._value_bytes = connection, value_bytes
         self._checks_field_ttls = self.server.may_have_field_ttls
         self._collection_bytes = PAGE_BYTES
@@ -80,14 +80,14 @@ class KeyReader:
         replies = connection.exchange([(word, raw) for raw in raws for word in (b"TYPE", b"PTTL")])
         received_ms, checked = now_ms(), map(connection.checked, replies)
         for raw, type_name, ttl_ms in zip(raws, checked, checked, strict=True):
-            if type_name == b"none" or ttl_ms < -1:
+            if type_name == b"none" or ttl_ms < -1 or (database, raw) in self.obstacles.left_out:
                 continue
             if database >= DATABASES:
                 self.obstacles.add(obstacles.HIGH_DATABASE, database, raw)
             elif len(raw) > KEY_BYTES:
                 self.obstacles.add(obstacles.LONG_KEY, database, raw)
             elif type_name not in _TYPES:
-                self.obstacles.add(obstacles.MODULE_TYPE.format(type_name.decode()), database, raw)
+                self.obstacles.add(obstacles.module_type(type_name.decode()), database, raw)
             else:
                 expires_ms = 0 if ttl_ms < 0 else min(received_ms + ttl_ms, _LATEST_MS)
                 keys.append(Key(database, raw, _TYPES[type_name], expires_ms))
@@ -115,7 +115,7 @@ class KeyReader:
 
     def _fits(self, key: Key, size_bytes: int) -> bool:
         if size_bytes > self._value_bytes:
-            self.obstacles.add(obstacles.LARGE_VALUE.format(self._value_bytes), key.database, key.raw)
+            self.obstacles.add(obstacles.large_value(self._value_bytes), key.database, key.raw)
         return size_bytes <= self._value_bytes
 
     def _fetch(self, keys: list[Key]) -> Iterator[tuple[Key, Content]]:

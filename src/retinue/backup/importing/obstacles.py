@@ -1,20 +1,45 @@
-"""What the source has that a cluster cannot take. All of it is collected, so that one run names it."""
+"""What the source has that a cluster cannot take. All of it is collected, so that one run names it.
+
+The source may be in use, and it is the way back. So no message of the import advises a change to it.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from retinue.core.names import DATABASES, KEY_BYTES
-
-CONSUMER_GROUPS = "Streams with consumer groups (remove these with XGROUP DESTROY)"
-FIELD_TTLS = "Hashes with TTLs on fields (remove these with HPERSIST)"
-HIGH_DATABASE = f"Keys in a database above {DATABASES - 1} (MOVE them to a lower one)"
-LONG_KEY = f"Keys of more than {KEY_BYTES} bytes (RENAME them)"
-MODULE_TYPE = "Keys of the type {} (delete them, or store them as another type)"
-LARGE_VALUE = "Keys with a value or element of more than {} bytes (raise value_limit_bytes, or delete them)"
+from retinue.settings import VALUE_BYTES_MAX
 
 _SHOWN_KEYS, _SHOWN_BYTES = 20, 200
+
+
+class Obstacle(NamedTuple):
+    """A kind of data that a cluster cannot take."""
+
+    reason: str
+    loss: str = ""
+    """What its keys lose if they are imported anyway. If this is empty, they are left out."""
+
+
+CONSUMER_GROUPS = Obstacle(
+    "Streams with consumer groups, whose workers cannot run on retinue", "keep their entries and lose their groups"
+)
+FIELD_TTLS = Obstacle("Hashes with TTLs on fields", "keep those fields, which then never expire")
+HIGH_DATABASE = Obstacle(f"Keys in a database above {DATABASES - 1}")
+LONG_KEY = Obstacle(f"Keys of more than {KEY_BYTES} bytes")
+
+
+def module_type(name: str) -> Obstacle:
+    """The obstacle of a type that a module has added."""
+    return Obstacle(f"Keys of the type {name}")
+
+
+def large_value(limit_bytes: int) -> Obstacle:
+    """The obstacle of a value above this limit."""
+    advice = f" (raise --value-limit-bytes, up to {VALUE_BYTES_MAX})" if limit_bytes < VALUE_BYTES_MAX else ""
+    return Obstacle(f"Keys with a value or element of more than {limit_bytes} bytes{advice}")
 
 
 def describe(database: int, key: bytes) -> str:
@@ -29,16 +54,26 @@ def listing(keys: Sequence[str]) -> str:
 
 
 class Obstacles:
-    """The described keys for each reason."""
+    """The keys that have an obstacle, each with its database."""
 
     def __init__(self) -> None:
-        self.keys: defaultdict[str, list[str]] = defaultdict(list)
+        self._keys: defaultdict[Obstacle, set[tuple[int, bytes]]] = defaultdict(set)
+        self.left_out: set[tuple[int, bytes]] = set()
 
-    def add(self, reason: str, database: int, key: bytes) -> None:
-        """Note a key, perhaps once for each of its pages."""
-        if (described := describe(database, key)) not in self.keys[reason][-1:]:
-            self.keys[reason].append(described)
+    def add(self, obstacle: Obstacle, database: int, key: bytes) -> None:
+        """Note a key, perhaps again."""
+        self._keys[obstacle].add((database, key))
+        if not obstacle.loss:
+            self.left_out.add((database, key))
 
-    def sentences(self) -> list[str]:
-        """One for each reason."""
-        return [f"{reason}: {listing(keys)}." for reason, keys in self.keys.items()]
+    def described(self) -> dict[str, list[str]]:
+        """The described keys for each reason."""
+        return {obstacle.reason: [describe(*key) for key in sorted(keys)] for obstacle, keys in self._keys.items()}
+
+    def messages(self) -> list[str]:
+        """For each obstacle, its keys and what becomes of them."""
+        keys = self.described()
+        return [
+            f"{reason}: {listing(keys[reason])}. With --skip-unsupported, they {loss or 'are left out'}."
+            for reason, loss in self._keys
+        ]

@@ -17,7 +17,7 @@ import msgspec
 from retinue.backup.format import DATABASES_VERSION, FORMAT, BackupError, Header
 from retinue.backup.importing.connection import Connection
 from retinue.backup.importing.keys import CLOCK_SKEW_MS, Content, Key, KeyReader, now_ms
-from retinue.backup.importing.obstacles import describe, listing
+from retinue.backup.importing.obstacles import Obstacles, describe, listing
 from retinue.backup.importing.server import Server
 from retinue.backup.reading import OnProgress
 from retinue.backup.seeding import SLICE_BYTES
@@ -54,14 +54,17 @@ class RedisSource:
         stage: Callable[[str], OnProgress | None],
         *,
         ignores_changes: bool,
+        skips_unsupported: bool = False,
     ) -> None:
         self.header = Header(FORMAT, DATABASES_VERSION, "", 0, now_ms(), str(connection.url))
         self.names = Names(new_mark(os.urandom))
         self.keys = self.elements = 0
         self.changed: list[str] = []
         """The described keys in which the passes differ."""
+        self.obstacles = Obstacles()
         self.warnings: list[str] = []
         self._connection, self._stage, self._ignores_changes = connection, stage, ignores_changes
+        self._skips_unsupported = skips_unsupported
         self._server = Server(connection)
         self._server.check_has_all_keys()
         self._digests: dict[str, _Digest] = {}
@@ -80,7 +83,7 @@ class RedisSource:
         yield from self._read(version, progress)
         after = Server(self._connection)
         after.check_has_all_keys()
-        self.warnings = after.warnings()
+        self.warnings = self.obstacles.messages() + after.warnings()
         if after.changes > self._server.changes:
             self.warnings.append(
                 f"{self._connection.url} took writes during the import, and the copy lacks the later ones. For a "
@@ -89,12 +92,13 @@ class RedisSource:
 
     def _read(self, version: int, progress: OnProgress | None) -> Iterator[tuple[str, Row]]:
         """One pass. Beyond the limit on data, it only adds up the rest."""
-        reader, seen = KeyReader(self._connection, self._value_bytes), set()
+        reader, seen = KeyReader(self._connection, self._value_bytes, self.obstacles), set()
         total = sum(reader.server.databases.values())
         self.keys = self.elements = self._data_bytes = 0
         for key, content in reader.read():
             if (name := self.names.databases[key.database].name_of(key.raw)) in seen:
                 continue
+            before = self.keys, self.elements, self._data_bytes
             for number, value in enumerate(self._values(key, content)):
                 if not number:
                     self.keys += 1
@@ -104,15 +108,23 @@ class RedisSource:
                 if not 0 < self._max_bytes < self._data_bytes:
                     seen.add(name)
                     yield name, Row(version, 0, value, key.type, key.expires_ms)
-        sentences = reader.obstacles.sentences()
+            if (key.database, key.raw) in self.obstacles.left_out:
+                # The survey forgets what it has read of this collection, and the copy skips it. If only the copy has
+                # found the obstacle, the rows that it has written count as a change.
+                self._digests.pop(name, None)
+                self.keys, self.elements, self._data_bytes = before
+        self._check_fits()
+
+    def _check_fits(self) -> None:
+        messages = [] if self._skips_unsupported else self.obstacles.messages()
         if 0 < self._max_bytes < self._data_bytes:
-            sentences.append(
-                f"The data takes {self._data_bytes} bytes on each node, and max_data_bytes is {self._max_bytes}: raise "
-                "it, run fewer nodes on this machine, or delete keys."
+            messages.append(
+                f"The data takes {self._data_bytes} bytes on each node, and max_data_bytes is {self._max_bytes}: "
+                "repeat the command with a higher --max-data-bytes, or on a machine with more memory for each node."
             )
-        if sentences:
+        if messages:
             start = f"Nothing was imported, because {self._connection.url} has data that the cluster cannot take."
-            raise BackupError(" ".join([start, *sentences]), unsupported=dict(reader.obstacles.keys))
+            raise BackupError(" ".join([start, *messages]), unsupported=self.obstacles.described())
 
     def _values(self, key: Key, content: Content) -> Iterator[bytes]:
         """A string, or the chunks of a collection. Adds up their sizes."""
