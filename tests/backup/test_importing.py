@@ -68,6 +68,17 @@ def imported(
     return rows
 
 
+@pytest.fixture
+def warnings_of(tmp_path_factory, capsys) -> Callable[[str], list[str]]:
+    """Imports a URL with the subcommand, but starts no node."""
+
+    def run(url: str) -> list[str]:
+        assert main(["restore", url, "--for-serve", "--data-dir", str(tmp_path_factory.mktemp("data")), "--json"]) == 0
+        return json.loads(capsys.readouterr().out)["warnings"]
+
+    return run
+
+
 def fill(client: redis.Redis, count: int) -> None:
     words = [b"\xff%d" % number for number in range(count)]
     client.mset({"": "empty", b"\xff\0": b"\r\n\xfe", "k" * 5000: "", "count": count, **dict.fromkeys(words[:700], 1)})
@@ -143,6 +154,22 @@ def test_a_change_during_the_import_is_refused_unless_it_is_ignored(source, tmp_
         run()
     assert not has_data(tmp_path)
     assert f'"{change.split()[1]}" (database 0). They may be outdated' in run(ignores_changes=True).warnings[-1]
+
+
+@pytest.mark.parametrize("source", [VALKEY, pytest.param(REDIS, marks=pytest.mark.slow)], indirect=True)
+def test_the_warnings_name_what_the_application_will_miss_and_nothing_else(source, warnings_of) -> None:
+    fill(source, 3), source.set("word", "HYLLA"), source.save(), source.config_set("maxmemory-policy", "allkeys-lru")
+    source.execute_command("ACL", "SETUSER", "reader", "on", ">word", "~*", "+@read", "+select")
+    (unknown,) = warnings_of(url_of(source, "reader:word@"))
+    assert "INFO commandstats" in unknown
+    assert warnings_of(url_of(source)) == []  # The statistics now have the commands of an import.
+
+    source.pfadd("visitors", 1), source.config_resetstat(), source.config_set("maxmemory", "1gb")
+    source.setbit("seen", 7, 1), source.eval("redis.call('SORT', 'none')", 0), source.client_tracking_off()
+    commands, values, eviction = warnings_of(url_of(source))
+    assert ": CLIENT TRACKING, SETBIT, SORT." in commands
+    assert ': "visitors" (database 0).' in values
+    assert "allkeys-lru" in eviction
 
 
 def test_a_key_that_expires_meanwhile_is_no_change(source, tmp_path) -> None:
@@ -239,11 +266,14 @@ def test_a_cluster_is_imported_only_from_a_node_that_serves_every_slot(cluster_n
 
 
 @pytest.mark.slow
-def test_the_replica_of_a_single_shard_is_imported(cluster_nodes, tmp_path) -> None:
+def test_the_replica_of_a_single_shard_is_imported(cluster_nodes, tmp_path, warnings_of) -> None:
     shard, replica = cluster_nodes
     shard.set("a", 1), replica.cluster("REPLICATE", shard.cluster("MYID"))
     wait_until(lambda: replica.info()["master_link_status"] == "up")
     assert imported(url_of(replica), tmp_path / "data").keys == 1
+    statistics, client = warnings_of(url_of(replica))
+    assert "is a replica" in statistics
+    assert "cluster mode" in client
 
 
 @pytest.mark.parametrize(

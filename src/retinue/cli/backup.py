@@ -189,7 +189,9 @@ def _import(
 ) -> tuple[Restored, dict[str, object]]:
     """Restore from a running Redis. Also returns the JSON fields that only an import has."""
     from retinue.backup.importing.connection import connect
+    from retinue.backup.importing.missing import missing_features
     from retinue.backup.importing.source import RedisSource  # not at the top: Windows has no store
+    from retinue.resp.commands import COMMANDS, SUBCOMMANDS
 
     # The nodes must not inherit the password.
     url = parse_url(parsed.file, {name: os.environ.pop(name, "") for name in PASSWORD_VARIABLES})
@@ -206,13 +208,15 @@ def _import(
             skips_unsupported=parsed.skip_unsupported,
         )
         restored = restore(source, stage("copying"))
-    for warning in source.warnings:
+    commands = {known.full_name for table in (COMMANDS, *SUBCOMMANDS.values()) for known in table.values()}
+    warnings = missing_features(source.server, source.hyperloglogs, commands) + source.warnings
+    for warning in warnings:
         output.warn(warning)
     return restored, {
         "source": str(url),
         "changed": source.changed,
         "unsupported": source.obstacles.described(),
-        "warnings": source.warnings,
+        "warnings": warnings,
     }
 
 

@@ -16,10 +16,9 @@ class Server:
     """The state of the source at one time. Raises `BackupError` if it cannot be imported."""
 
     def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-        reply = connection.attempt(b"INFO")
-        text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
-        self._info = info = dict(re.findall(r"(?m)^(\w+):(.*?)\r?$", text))
+        self._connection, self.url = connection, connection.url
+        text = self._read_info()
+        self.info = info = dict(re.findall(r"(?m)^(\w+):(.*?)\r?$", text))
         has_keyspace = "# Keyspace" in text
         self.mode = info.get("redis_mode") or info.get("server_mode") or ("" if has_keyspace else self._probe_mode())
         if self.mode == "sentinel":
@@ -32,13 +31,16 @@ class Server:
         counts = re.findall(r"(?:subexpiry|keys_with_volatile_items)=(\d+)", text)
         self.may_have_field_ttls = not counts or any(map(int, counts))
         self.changes = int(info.get("rdb_changes_since_last_save", 0))
+        statistics = self._read_info(b"commandstats") if text else ""
+        self.served = set(re.findall(r"(?m)^cmdstat_([\w.|-]+):calls=[1-9]", statistics.lower()))
+        """The full names of the commands that it has run since its start, such as `get` and `client|id`."""
 
     def check_has_all_keys(self) -> None:
         """In cluster mode, look up a key of each slot. Unlike `CLUSTER INFO`, that needs no further permission."""
         if self.mode != "cluster":
             return
         connection = self._connection
-        if self._info.get("role") != "master":
+        if self.info.get("role") != "master":
             connection.attempt(b"READONLY")  # Otherwise a replica redirects every read.
         by_slot = {crc_hqx(key := number.to_bytes(2), 0) % _SLOTS: key for number in range(1 << 16)}
         for reply in connection.exchange([(b"TYPE", key) for key in by_slot.values()]):
@@ -49,6 +51,10 @@ class Server:
                     "shards into a new server, and import that."
                 )
             connection.checked(reply)
+
+    def _read_info(self, *section: bytes) -> str:
+        reply = self._connection.attempt(b"INFO", *section)
+        return reply.decode(errors="replace") if isinstance(reply, bytes) else ""
 
     def _probe_mode(self) -> str:
         hello = self._connection.attempt(b"HELLO", b"2")  # It needs no permission.
@@ -64,13 +70,4 @@ class Server:
             if keys := connection.call(b"DBSIZE"):
                 found[number] = keys
         connection.call(b"SELECT", b"0")
-        return found
-
-    def warnings(self) -> list[str]:
-        """What an operator must know about a copy of its keys."""
-        url, found = self._connection.url, []
-        if self._info.get("master_link_status") == "down":
-            found.append(f"{url} is a replica without a link to its primary: if that is up, import it instead.")
-        if self._info.get("number_of_libraries", "0") != "0":
-            found.append(f"The functions of {url} are not imported, because there is no FCALL: send them with EVAL.")
         return found

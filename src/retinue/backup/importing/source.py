@@ -17,6 +17,7 @@ import msgspec
 from retinue.backup.format import DATABASES_VERSION, FORMAT, BackupError, Header
 from retinue.backup.importing.connection import Connection
 from retinue.backup.importing.keys import CLOCK_SKEW_MS, Content, Key, KeyReader, now_ms
+from retinue.backup.importing.missing import HYPERLOGLOG_HEADERS
 from retinue.backup.importing.obstacles import Obstacles, describe, listing
 from retinue.backup.importing.server import Server
 from retinue.backup.reading import OnProgress
@@ -61,12 +62,13 @@ class RedisSource:
         self.keys = self.elements = 0
         self.changed: list[str] = []
         """The described keys in which the passes differ."""
+        self.hyperloglogs: list[str] = []
         self.obstacles = Obstacles()
         self.warnings: list[str] = []
         self._connection, self._stage, self._ignores_changes = connection, stage, ignores_changes
         self._skips_unsupported = skips_unsupported
-        self._server = Server(connection)
-        self._server.check_has_all_keys()
+        self.server = Server(connection)
+        self.server.check_has_all_keys()
         self._digests: dict[str, _Digest] = {}
         limits = StepLimits(settings)
         limits.scale(usable_bytes(nodes), has_old_member=False)
@@ -83,8 +85,12 @@ class RedisSource:
         yield from self._read(version, progress)
         after = Server(self._connection)
         after.check_has_all_keys()
-        self.warnings = self.obstacles.messages() + after.warnings()
-        if after.changes > self._server.changes:
+        self.warnings = self.obstacles.messages()
+        if after.info.get("master_link_status") == "down":
+            self.warnings.append(
+                f"{after.url} is a replica without a link to its primary: if that is up, import it instead."
+            )
+        if after.changes > self.server.changes:
             self.warnings.append(
                 f"{self._connection.url} took writes during the import, and the copy lacks the later ones. For a "
                 "complete copy, stop its writers and import it again."
@@ -95,9 +101,12 @@ class RedisSource:
         reader, seen = KeyReader(self._connection, self._value_bytes, self.obstacles), set()
         total = sum(reader.server.databases.values())
         self.keys = self.elements = self._data_bytes = 0
+        self.hyperloglogs = []
         for key, content in reader.read():
             if (name := self.names.databases[key.database].name_of(key.raw)) in seen:
                 continue
+            if isinstance(content, bytes) and content.startswith(HYPERLOGLOG_HEADERS):
+                self.hyperloglogs.append(describe(key.database, key.raw))
             before = self.keys, self.elements, self._data_bytes
             for number, value in enumerate(self._values(key, content)):
                 if not number:
