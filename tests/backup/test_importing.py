@@ -322,3 +322,18 @@ def test_an_import_into_a_home(source, machines) -> None:
     refusal = machines.run("a", "restore", url_of(source), *given, code=2)
     assert main([*advice(refusal, "retinue init")[1:], "--background"]) == 0
     assert "blue" in machines.run("a", "get", "color")
+
+
+@pytest.mark.slow
+def test_a_home_takes_the_limits_that_its_import_needs_and_passes_them_on(source, machines) -> None:
+    source.set("big", bytes(21 << 20))
+    command = ["restore", url_of(source)]
+    assert "--value-limit-bytes" in machines.refused("a", *command)
+    assert "--value-limit-bytes=1GiB" in machines.refused("a", *command, "--value-limit-bytes=1GiB", code=2)
+    command.append("--value-limit-bytes=21MiB")
+    assert "--max-data-bytes" in machines.refused("a", *command, "--max-data-bytes=20MiB")
+    assert "1 key" in machines.create("a", *command, "--max-data-bytes=1GiB")
+    machines.create("b", "join", machines.invite("a"))
+    for home in map(machines.home, "ab"):
+        settings = home.settings(home.identity())
+        assert (settings.value_limit_bytes, settings.max_data_bytes) == (21 << 20, 1 << 30)

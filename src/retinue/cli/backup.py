@@ -37,14 +37,16 @@ from retinue.errors import (
     Unreachable,
 )
 from retinue.home.addresses import new_identity
-from retinue.home.files import default_home, named_home
+from retinue.home.files import NEW_SETTINGS, default_home, named_home
+from retinue.settings import Settings, collect
 
 if TYPE_CHECKING:
     from retinue.backup.restoring import Restored, Source
-    from retinue.settings import Settings
 
 START_KEYS_PER_S = 5000
 """A restored cluster gets another second to start for each so many keys or elements."""
+_DATA_LIMITS = ("max_data_bytes", "value_limit_bytes")
+"""These settings decide which data fits, so a new home needs them before its retinue.toml can be edited."""
 _READING = "the end of the backup"
 
 
@@ -250,9 +252,14 @@ def _restore_for_serve(parsed: argparse.Namespace) -> int:
 def _restore_home(parsed: argparse.Namespace) -> int:
     from retinue.home import founding  # not at the top: Windows has no store
 
-    others = [*given_settings(parsed).keys() - {"port"}, *(["follower_count"] if parsed.follower_count else [])]
+    others = [
+        *given_settings(parsed).keys() - {"port", *_DATA_LIMITS},
+        *(["follower_count"] if parsed.follower_count else []),
+    ]
     if others:
         raise SettingsError(f"{min(others)} is for the local cluster: a home has its settings in retinue.toml.")
+    limits, _ = collect({name: getattr(parsed, name) for name in _DATA_LIMITS}, {})
+    settings = NEW_SETTINGS | {name: value for name, value in limits.items() if value is not None}
     target = home.home_of(parsed)
     if target.exists() and is_url(parsed.file):
         raise SettingsError(
@@ -269,11 +276,11 @@ def _restore_home(parsed: argparse.Namespace) -> int:
                 )
             if file == reading.STDIN:
                 reader.verify()  # The other end of the pipe must not fail.
-        output.note("This backup was restored here before. The data stays as it is now.")
+        output.note("This backup was restored here before. The data stays as it is now, and so does retinue.toml.")
         return home.start(parsed, target, lambda: home.initialized(target))
     identity = new_identity(parsed.name, parsed.address, parsed.port)
     fill = partial(_fill, parsed)
-    restored, document = founding.create_home(target, identity, fill, lambda done: _origin(done[0].header))
+    restored, document = founding.create_home(target, identity, fill, lambda done: _origin(done[0].header), settings)
     document = _announce(parsed, restored, document)
 
     def invite() -> home.Report:

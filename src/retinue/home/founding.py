@@ -28,7 +28,13 @@ Meta = Mapping[str, str]
 """What the new store must have beside the data: its node starts as a follower, whose settings name no members."""
 
 
-def create_home(home: Home, identity: Identity, fill: Callable[[Settings, Meta], T], backup: Callable[[T], str]) -> T:
+def create_home(
+    home: Home,
+    identity: Identity,
+    fill: Callable[[Settings, Meta], T],
+    backup: Callable[[T], str],
+    settings: Mapping[str, object] = NEW_SETTINGS,
+) -> T:
     """Create the home of a cluster of one node. `fill` creates its data, and `backup` names where that came from."""
     check_ports(identity)
     with home.creating():
@@ -36,7 +42,7 @@ def create_home(home: Home, identity: Identity, fill: Callable[[Settings, Meta],
         secret = tokens.read_secret(home.secret_file)
         home.write(home.secret_file, secret + b"\n")  # durably
         home.write(home.ca_file, Authority(secret).pem)
-        home.write_settings(NEW_SETTINGS)
+        home.write_settings(settings)
         filled = fill(dataclasses.replace(home.settings(identity), role="leader"), first_meta(home, identity))
         home.write_identity(msgspec.structs.replace(identity, backup=backup(filled)))
     return filled
