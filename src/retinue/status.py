@@ -162,6 +162,9 @@ class Status(Struct, frozen=True, kw_only=True):
     worker_refusals: Annotated[
         int, _about("Writes of job workers that this node has refused at max_data_bytes since its start")
     ] = 0
+    worker_refusal_s: Annotated[
+        float | None, _about("Seconds since this node last refused a job worker's write; null if it never has")
+    ] = None
     pending_writes: Annotated[int, _about("Writes waiting for their quorum")] = 0
     watchers: Annotated[int, _about("Open watches on this node")] = 0
     write_quorum: Annotated[int, _about("Followers that must acknowledge a write")]

@@ -4,11 +4,14 @@ import json
 import os
 import uuid
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 
 import huey
 import pytest
 import redis
+import rq
+from rq.scheduler import RQScheduler
 
 from retinue import LocalCluster
 from retinue.cli import main
@@ -27,6 +30,11 @@ def documented_bound(node, job_bytes, held_jobs=1):
     limit, step = node.memory.max_data_bytes, min(node.limits.step_bytes, 64 * MIB)
     reserves = max(limit / 8, min(limit, step)) + max(limit / 16, min(8 * limit, step / 2))
     return limit + reserves + MIB / 2 + (held_jobs + 3) * (1.07 * job_bytes + 8192)
+
+
+def pass_ten_minutes(served, monkeypatch):
+    wall_ms = served.node.executor.host.wall_ms
+    monkeypatch.setattr(served.node.executor.host, "wall_ms", lambda: wall_ms() + int(1000 * JOB_S))
 
 
 class Outage:
@@ -94,7 +102,7 @@ def test_a_plain_set_uses_the_reserve_only_if_its_key_names_a_taken_job(start_le
     assert (other.lpush("queue", job), worker.rpop("queue")) == (1, job.encode())
     other.set("filler", bytes(MIB - 1000))
     with pytest.raises(redis.OutOfMemoryError):
-        other.set(f"result:{uuid.uuid4()}", job.ljust(size))
+        worker.set(f"session:{uuid.uuid4()}", job.ljust(size))
     assert other.set(f"result:{job}", bytes(size))
     assert other.set(f"error:{job}", bytes(size), ex=60)
     with pytest.raises(redis.OutOfMemoryError):
@@ -118,7 +126,9 @@ def test_a_refused_worker_is_reported_and_the_advice_saves_the_other_jobs(capsys
         assert checks() & {"data_limit", "workers"} == {"data_limit"}
         while http.request("GET", "/status")["worker_refusals"] < 2:
             assert outage.run_next()
-        assert cluster.leader.log().count("A job worker's write to the key 'huey.results.shop' was refused") == 1
+        assert (
+            cluster.leader.log().count("worker's write to a key that begins with 'huey.results.shop' was refused") == 1
+        )
         assert "workers" in checks()
         assert "stop all job workers until you have deleted keys" in doctor()
 
@@ -147,11 +157,34 @@ def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
     if had_jobs:
         client.lpush("queue", *(str(uuid.uuid4()) for _ in range(1000)))
         client.rpop("queue", 1000)
-        wall_ms = served.node.executor.host.wall_ms
-        monkeypatch.setattr(served.node.executor.host, "wall_ms", lambda: wall_ms() + int(1000 * JOB_S))
+        pass_ten_minutes(served, monkeypatch)
     assert (client.lpush("recent", "an event"), client.sadd("open", *range(200))) == (1, 200)
-    assert count_accepted(write) * 8000 < MIB / 2 * 9 / 8
+    accepted = count_accepted(write)
+    rq.Worker(["default"], connection=client).register_birth()
+    accepted += count_accepted(lambda number: write(accepted + number))
+    assert accepted * 8000 < MIB / 2 * 9 / 8
+    with pytest.raises(redis.OutOfMemoryError):
+        client.lpush("recent", bytes(MIB // 2))
     assert served.node.workers.refusals.count == 0
+
+
+def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, open_client, monkeypatch):
+    def add_session(number):
+        open_client(served).pipeline().hset(number, "cart", bytes(2000)).expire(number, 3600).execute()
+
+    served = start_leader(max_data_bytes=200_000)
+    queue = rq.Queue(connection=(client := open_client(served)))
+    worker, scheduler = rq.SimpleWorker([queue], connection=client), RQScheduler([queue], connection=client)
+    queue.enqueue(os.urandom, 20_000, job_id="report")
+    scheduled = queue.enqueue_in(timedelta(seconds=-1), abs, 1)
+    worker.register_birth()
+    running, _ = worker.dequeue_job_and_maintain_ttl(None)
+    pass_ten_minutes(served, monkeypatch)
+    count_accepted(add_session)
+    scheduler.acquire_locks()
+    scheduler.enqueue_scheduled_jobs()
+    worker.execute_job(running, queue)
+    assert (queue.job_ids, running.get_status()) == ([scheduled.id], "finished")
 
 
 def test_a_pop_admits_one_record_and_nothing_large_beside_it(start_leader, open_client):

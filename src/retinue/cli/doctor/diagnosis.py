@@ -35,7 +35,7 @@ def unknown_commands(survey: Survey) -> list[str]:
 
 
 def worker_refusals(survey: Survey) -> int:
-    """How many writes of job workers the members have refused. They are a finding only while the store is full."""
+    """How many writes of job workers the members have refused. Only recent refusals are a finding."""
     return sum(report.status.worker_refusals for report in survey.nodes.values())
 
 

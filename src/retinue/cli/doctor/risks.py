@@ -11,7 +11,7 @@ from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Report
 from retinue.cli.doctor.survivors import voters, voters_needed
 from retinue.settings import is_loopback
-from retinue.status import DATA_LIMIT_SHARE, Status
+from retinue.status import DATA_LIMIT_SHARE, RECENT_REFUSAL_S, Status
 
 MAX_CLOCK_SKEW_MS = 1000
 MIN_CERTIFICATE_DAYS = 14
@@ -174,7 +174,7 @@ def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
         cures = _on(survey, [name], "free some space")
         yield Finding("warning", "disk", name, f"The disk of {label} is nearly full{left}.", cures)
     if (share := status.data_share) >= DATA_LIMIT_SHARE:
-        if status.worker_refusals:
+        if status.worker_refusal_s is not None and status.worker_refusal_s < RECENT_REFUSAL_S:
             problem = f"Jobs or results may be lost: {label} has refused workers' writes ({status.worker_refusals})."
             cures = _on(survey, [name], "stop all job workers until you have deleted keys or raised the limit")
             yield Finding("warning", "workers", name, problem, cures)

@@ -190,6 +190,7 @@ def cluster_status(node: Node) -> Status:
         max_data_bytes=node.memory.max_data_bytes,
         data_limit_refusal_s=node.memory.since_refusal_s,
         worker_refusals=node.workers.refusals.count,
+        worker_refusal_s=node.workers.refusals.since_last_s,
         pending_writes=0 if leadership is None else leadership.pending.undecided,
         watchers=node.watches.count,
         write_quorum=node.write_quorum,

@@ -14,7 +14,7 @@ from retinue.core.replica import Replica
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit
-from retinue.node.writes.jobs.contents import NAME_BYTES, Effect, effect_of, parts_of, values_of
+from retinue.node.writes.jobs.contents import NAME_BYTES, WORKER_KEYS, Effect, effect_of, parts_of, values_of
 from retinue.node.writes.jobs.payloads import ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
 from retinue.node.writes.jobs.reserve import FRACTION, START_BYTES, Priority
 from retinue.node.writes.jobs.taken import TakenJobs
@@ -39,17 +39,20 @@ class Classifier:
         has_queues = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
         if not (has_queues or LIST in effect.grown or self.taken_jobs.may_be_running):
             return Priority.NONE
-        if effect.has_removed and self._has_jobs:
+        # A scheduler moves a job into its queue, however long ago the last job was taken.
+        if effect.has_removed and (LIST in effect.grown or self._has_jobs(writes)):
             return Priority.COMPLETION if effect.has_ttl or effect.grown - {LIST, SET, ZSET} else Priority.MOVE
         if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
             return Priority.REGISTRATION
         return self._by_content(writes, effect) or self._by_connection(lane, writes, size_bytes, effect)
 
-    @property
-    def _has_jobs(self) -> bool:
-        """Whether jobs run, or have taken the data further above the limit than other writes can."""
-        limit = self.data_limit
-        return self.taken_jobs.may_be_running or limit.used_bytes > limit.max_bytes * (1 + FRACTION)
+    def _has_jobs(self, writes: Writes) -> bool:
+        """Whether a job was taken recently, the data is larger than it gets without jobs, or a known worker writes."""
+        return (
+            self.taken_jobs.may_be_running
+            or self.data_limit.used_bytes > self.data_limit.max_bytes * (1 + FRACTION)
+            or any(is_worker_key(key) for key, _ in writes[:WORKER_KEYS])
+        )
 
     def _job_ids_in(self, parts: list[bytes]) -> list[bytes]:
         return [job_id for part in parts for job_id in ids_in(part) if job_id in self.taken_jobs]
@@ -69,7 +72,7 @@ class Classifier:
 
     def _by_connection(self, lane: Lane, writes: Writes, size_bytes: int, effect: Effect) -> Priority:
         if effect.has_removed:
-            return Priority.IDLE_STATE
+            return Priority.IDLE_REMOVAL
         if LIST in effect.grown:
             if (pushed_bytes := sum(map(len, values_of(writes, LIST))) + 1) > lane.job_bytes:
                 return Priority.NONE
@@ -83,7 +86,7 @@ class Classifier:
         lane.reserve_bytes += size_bytes
         if not may_be_worker:
             return Priority.UNLIKELY_STATE
-        return Priority.STATE if self._has_jobs else Priority.IDLE_STATE
+        return Priority.STATE if self._has_jobs(writes) else Priority.IDLE_STATE
 
 
 def _is_dramatiq_result(writes: Writes, names: Names) -> bool:

@@ -29,6 +29,8 @@ class Priority(IntEnum):
     """Data that an unknown worker might need, although it does not resemble a worker's state."""
     IDLE_STATE = auto()
     """It resembles a worker's state, as sessions do too, but no jobs run."""
+    IDLE_REMOVAL = auto()
+    """It removes an element, as the maintenance of a queue does, but no jobs run."""
     STATE = auto()
     """It resembles a worker's state, and jobs run."""
     RESULT = auto()
@@ -53,7 +55,9 @@ def reserve_bytes(priority: Priority, max_bytes: int, limits: StepLimits) -> int
     return {
         Priority.NONE: 0,
         Priority.UNLIKELY_STATE: least_bytes // 2,
-        Priority.IDLE_STATE: least_bytes,
+        # These two stay well below `FRACTION`, because more data is taken as a sign of jobs.
+        Priority.IDLE_STATE: least_bytes * 5 // 8,
+        Priority.IDLE_REMOVAL: least_bytes * 6 // 8,
         Priority.STATE: first_bytes,
         Priority.RESULT: first_bytes + limits.returnable_bytes,
         Priority.COMPLETION: completion_bytes,

@@ -45,7 +45,8 @@ class Workers:
             room_bytes = reserve_bytes(priority, limit.max_bytes, self._limits)
         if room_bytes > 0 and limit.admit(writes, size_bytes, room_bytes):
             return True
-        if priority >= Priority.RESULT or lane.job_bytes > 0:
+        has_taken_job = lane.job_bytes > 0 and self._taken_jobs.may_be_running
+        if priority >= Priority.RESULT or (reads and has_taken_job):
             name, _ = writes[0]
             self.refusals.add(self._replica.log.names.key_of(name))
         return False
