@@ -15,6 +15,7 @@ import psutil
 import pytest
 import redis
 
+from retinue import LocalCluster
 from retinue.backup.format import BackupError
 from retinue.backup.importing.connection import PERMISSIONS, connect
 from retinue.backup.importing.keys import KeyReader
@@ -172,6 +173,11 @@ def test_the_warnings_name_what_the_application_will_miss_and_nothing_else(sourc
     assert "allkeys-lru" in eviction
 
 
+def test_an_application_that_comes_from_retinue_misses_nothing(warnings_of) -> None:
+    with LocalCluster(nodes=1) as old:
+        assert warnings_of(old.redis_url) == []
+
+
 def test_a_key_that_expires_meanwhile_is_no_change(source, tmp_path) -> None:
     source.set("stays", 1), source.set("goes", 1, px=400)
     done = imported(url_of(source), tmp_path, lambda: wait_until(lambda: not source.exists("goes")))
@@ -209,11 +215,7 @@ def test_small_collections_are_pipelined_without_memory_usage_or_info(source, tm
     assert source.info()["total_reads_processed"] < 600  # One round trip for each key of one type would take as many.
 
 
-@pytest.mark.parametrize(("small", "large", "elements"), [(0, 300, 1), (1500, 1, 300)])
-def test_large_elements_behind_small_ones_are_read_in_bounded_memory(source, small, large, elements) -> None:
-    source.eval("for key = 1, ARGV[1] do redis.call('RPUSH', key, 1, 2, 3, 4) end", 0, small + large)
-    for key in range(1, large + 1):
-        source.rpush(key, *[bytes(PIPELINE_BYTES // 32)] * elements)
+def elements_read_in_bounded_memory(source: redis.Redis) -> int:
     with connect(parse_url(url_of(source), {})) as connection:
         tracemalloc.start()
         try:
@@ -221,7 +223,27 @@ def test_large_elements_behind_small_ones_are_read_in_bounded_memory(source, sma
             assert tracemalloc.get_traced_memory()[1] < 2 * PIPELINE_BYTES
         finally:
             tracemalloc.stop()
-    assert count == 4 * (small + large) + large * elements
+    return count
+
+
+@pytest.mark.parametrize("rule", ["+memory", "-memory"])
+@pytest.mark.parametrize(("small", "large", "elements"), [(0, 300, 1), (1500, 1, 300)])
+def test_large_elements_behind_small_ones_are_read_in_bounded_memory(source, small, large, elements, rule) -> None:
+    source.execute_command("ACL", "SETUSER", "default", rule)
+    source.eval("for key = 1, ARGV[1] do redis.call('RPUSH', key, 1, 2, 3, 4) end", 0, small + large)
+    for key in range(1, large + 1):
+        source.rpush(key, *[bytes(PIPELINE_BYTES // 32)] * elements)
+    assert elements_read_in_bounded_memory(source) == 4 * (small + large) + large * elements
+
+
+@pytest.mark.parametrize(
+    ("rule", "lists", "small", "large"), [("+memory", 8, 41, 20), ("-memory", 1, 41, 100), ("-memory", 1, 255, 100)]
+)
+def test_a_long_run_of_small_elements_does_not_lead_to_a_huge_reply(source, rule, lists, small, large) -> None:
+    source.execute_command("ACL", "SETUSER", "default", rule)
+    for key in range(lists):
+        source.rpush(key, *range(small), *[bytes(PIPELINE_BYTES // 32)] * large)
+    assert elements_read_in_bounded_memory(source) == lists * (small + large)
 
 
 def test_a_replica_with_a_private_ca_and_client_certificates(source, certificate, tmp_path) -> None:

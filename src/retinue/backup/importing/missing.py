@@ -29,7 +29,7 @@ def missing_features(server: Server, hyperloglogs: Sequence[str], commands: Set[
             f"{url} has served commands that retinue lacks: {', '.join(lacking).upper().replace('|', ' ')}. Keep the "
             "programs that need them on that server, or change those programs before you switch."
         )
-    if not server.served or info.get("role") == "slave":
+    if "retinue_version" not in info and (not server.served or info.get("role") == "slave"):
         reason = "is a replica, which sees only some commands" if server.served else "does not show INFO commandstats"
         found.append(
             f"{url} {reason}, so the import cannot tell whether the application needs eviction or a command that "

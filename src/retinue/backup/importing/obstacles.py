@@ -24,7 +24,7 @@ class Obstacle(NamedTuple):
 
 
 CONSUMER_GROUPS = Obstacle(
-    "Streams with consumer groups, whose workers cannot run on retinue", "keep their entries and lose their groups"
+    "Streams with consumer groups (their workers cannot run on retinue)", "keep their entries and lose their groups"
 )
 FIELD_TTLS = Obstacle("Hashes with TTLs on fields", "keep those fields, which then never expire")
 HIGH_DATABASE = Obstacle(f"Keys in a database above {DATABASES - 1}")

@@ -12,7 +12,7 @@ from retinue.core.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET,
 from retinue.core.streams import MAX_ID, SEQUENCE_BITS, encode_words, id_field, id_text
 
 PAGE_BYTES, PIPELINE_BYTES = 1 << 20, 8 << 20
-FIRST_ELEMENTS, GROWTH, PAGE_ELEMENTS = 4, 8, 1000
+FIRST_ELEMENTS, GROWTH, PAGE_ELEMENTS = 4, 4, 1000
 
 _WORD_BYTES = 64  # what a word takes in memory beside its content
 _SCANS = {HASH: b"HSCAN", SET: b"SSCAN", ZSET: b"ZSCAN"}
@@ -31,25 +31,33 @@ class Page(msgspec.Struct, gc=False):
     @property
     def next_count(self) -> int:
         """How many elements the next request may ask for."""
-        return min(self.count * PAGE_BYTES // (self.size_bytes + 1) + 1, GROWTH * self.count, PAGE_ELEMENTS)
+        element_bytes = max(self.size_bytes // self.count, self.longest_bytes)
+        return min(PAGE_BYTES // (element_bytes + 1) + 1, GROWTH * self.count, PAGE_ELEMENTS)
 
 
 def first_pages(connection: Connection, types: dict[bytes, int]) -> dict[bytes, Page]:
     """The first page of each of these keys. The pages grow together in rounds, up to about `PIPELINE_BYTES` in all.
 
     Each round reads from the start again, so that a small collection comes from one reply, which no write can tear.
+    Small elements may hide large ones behind them, so a size that the source reports takes precedence.
     """
     pages: dict[bytes, Page] = {}
     counts = dict.fromkeys(types, FIRST_ELEMENTS)
+    sizes: dict[bytes, int] | None = None
     while counts:
         replies = connection.exchange([_command(types[key], key, 0, count) for key, count in counts.items()])
         for (key, count), reply in zip(counts.items(), replies, strict=True):
             pages[key] = _page(types[key], connection.checked(reply), 0, count)
+        if sizes is None:
+            sizes = _reported_sizes(connection, [key for key, page in pages.items() if page.cursor])
         counts, free_bytes = {}, PIPELINE_BYTES - sum(page.size_bytes for page in pages.values())
         for key, page in pages.items():
-            if page.cursor and free_bytes > 0 and page.next_count >= 2 * page.count:
-                counts[key] = page.next_count
-                free_bytes -= page.size_bytes * page.next_count // page.count
+            if not page.cursor or sizes.get(key, 0) > PAGE_BYTES:
+                continue
+            count = PAGE_ELEMENTS if key in sizes else page.next_count
+            if free_bytes > 0 and count >= 2 * page.count:
+                counts[key] = count
+                free_bytes -= sizes.get(key, page.size_bytes * count // page.count)
     return pages
 
 
@@ -66,6 +74,12 @@ def stream_id(text: bytes) -> int:
     """An id as a number."""
     ms, sequence = text.split(b"-")
     return int(ms) << SEQUENCE_BITS | int(sequence)
+
+
+def _reported_sizes(connection: Connection, keys: list[bytes]) -> dict[bytes, int]:
+    """The bytes that each key takes on the source. The result is empty if the source refuses `MEMORY USAGE`."""
+    sizes = connection.exchange([(b"MEMORY", b"USAGE", key) for key in keys])
+    return {key: size for key, size in zip(keys, sizes, strict=True) if isinstance(size, int)}
 
 
 def _command(type_: int, key: bytes, cursor: int, count: int) -> Command:
