@@ -7,10 +7,12 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 
+import dramatiq
 import huey
 import pytest
 import redis
 import rq
+from dramatiq.results.backends import RedisBackend
 from rq.scheduler import RQScheduler
 
 from retinue import LocalCluster
@@ -106,7 +108,7 @@ def test_a_plain_set_uses_the_reserve_only_if_its_key_names_a_taken_job(start_le
     assert other.set(f"result:{job}", bytes(size))
     assert other.set(f"error:{job}", bytes(size), ex=60)
     with pytest.raises(redis.OutOfMemoryError):
-        other.set(f"file:{job}", bytes(MIB))
+        other.set(f"file:{job}", bytes(2 * MIB))
     assert b"\nretinue_worker_refusals_total 1.0\n" in served("GET", "/metrics").body
 
 
@@ -168,10 +170,43 @@ def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
     assert served.node.workers.refusals.count == 0
 
 
-def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, open_client, monkeypatch):
-    def add_session(number):
-        open_client(served).pipeline().hset(number, "cart", bytes(2000)).expire(number, 3600).execute()
+def add_session(served, size):
+    with redis.Redis(port=served.resp.port) as client:
+        client.pipeline().hset(key := uuid.uuid4().hex, "cart", bytes(size)).expire(key, 3600).execute()
 
+
+def test_the_reserve_stays_open_until_the_data_has_shrunk(start_leader, open_client, monkeypatch):
+    client = open_client(served := start_leader(max_data_bytes=MIB))
+    assert (client.lpush("queue", 1, 2), client.rpop("queue"), client.set("file", bytes(MIB // 2))) == (2, b"1", True)
+    while served.node.memory.data_bytes < 1.1 * MIB:
+        add_session(served, 10_000)
+    pass_ten_minutes(served, monkeypatch)
+    assert open_client(served).sadd("workers", "new") == 1
+    client.delete("file")
+    count_accepted(lambda _: add_session(served, 10_000))
+    assert served.node.memory.data_bytes < 1.1 * MIB
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_rq_schedules_a_retry_and_dramatiq_stores_a_result_above_sessions(
+    start_leader, open_client, monkeypatch, is_late
+):
+    queue = rq.Queue(connection=(client := open_client(served := start_leader(max_data_bytes=100_000))))
+    worker, backend = rq.SimpleWorker([queue], connection=client), RedisBackend(client=open_client(served))
+    queue.enqueue(abs, "no number", job_id="report", retry=rq.Retry(1, interval=60))
+    client.lpush("recent", "an event")
+    worker.register_birth()
+    job, _ = worker.dequeue_job_and_maintain_ttl(None)
+    if is_late:
+        pass_ten_minutes(served, monkeypatch)
+    for size in 8000, 1:
+        count_accepted(lambda _, size=size: add_session(served, size))
+    worker.execute_job(job, queue)
+    backend.store_result(message := dramatiq.Message("default", "task", (), {}, {}), "done", 60_000)
+    assert (queue.scheduled_job_registry.get_job_ids(), backend.get_result(message)) == (["report"], "done")
+
+
+def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, open_client, monkeypatch):
     served = start_leader(max_data_bytes=200_000)
     queue = rq.Queue(connection=(client := open_client(served)))
     worker, scheduler = rq.SimpleWorker([queue], connection=client), RQScheduler([queue], connection=client)
@@ -180,7 +215,7 @@ def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, op
     worker.register_birth()
     running, _ = worker.dequeue_job_and_maintain_ttl(None)
     pass_ten_minutes(served, monkeypatch)
-    count_accepted(add_session)
+    count_accepted(lambda _: add_session(served, 2000))
     scheduler.acquire_locks()
     scheduler.enqueue_scheduled_jobs()
     worker.execute_job(running, queue)

@@ -186,11 +186,7 @@ def cluster_status(node: Node) -> Status:
         redis_nodes=list(node.redis_addresses()),
         unknown_commands=list(node.unknown_commands),
         keys=len(log.rows),
-        data_bytes=node.memory.data_bytes,
-        max_data_bytes=node.memory.max_data_bytes,
-        data_limit_refusal_s=node.memory.since_refusal_s,
-        worker_refusals=node.workers.refusals.count,
-        worker_refusal_s=node.workers.refusals.since_last_s,
+        **_data_limit(node),
         pending_writes=0 if leadership is None else leadership.pending.undecided,
         watchers=node.watches.count,
         write_quorum=node.write_quorum,
@@ -225,6 +221,17 @@ def _standing(node: Node) -> dict[str, Any]:
         "healed": exclusion.healed,
         "damage": node.driver.healing.damage,
         "scrubs": node.driver.healing.scrubs,
+    }
+
+
+def _data_limit(node: Node) -> dict[str, Any]:
+    """The size of the data, its limit, and the refusals at that limit."""
+    return {
+        "data_bytes": node.memory.data_bytes,
+        "max_data_bytes": node.memory.max_data_bytes,
+        "data_limit_refusal_s": node.memory.since_refusal_s,
+        "worker_refusals": node.workers.refusals.count,
+        "worker_refusal_s": node.workers.refusals.since_last_s,
     }
 
 

@@ -15,7 +15,7 @@ from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.jobs.contents import NAME_BYTES, WORKER_KEYS, Effect, effect_of, parts_of, values_of
-from retinue.node.writes.jobs.payloads import ids_in, is_digest_key, is_huey_error, is_retry, is_worker_key
+from retinue.node.writes.jobs.payloads import ids_in, is_digest_key, is_huey_error, is_job_key, is_retry, is_worker_key
 from retinue.node.writes.jobs.reserve import FRACTION, START_BYTES, Priority
 from retinue.node.writes.jobs.taken import TakenJobs
 
@@ -27,6 +27,8 @@ class Classifier:
     replica: Replica
     data_limit: DataLimit
     taken_jobs: TakenJobs
+    _is_open: bool = False
+    """Whether the whole reserve was open at the last write."""
 
     def classify(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> Priority:
         """The priority of a command's writes. They use up a job's place, or a part of their connection's share.
@@ -39,20 +41,24 @@ class Classifier:
         has_queues = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
         if not (has_queues or LIST in effect.grown or self.taken_jobs.may_be_running):
             return Priority.NONE
+        self._update_is_open()
         # A scheduler moves a job into its queue, however long ago the last job was taken.
-        if effect.has_removed and (LIST in effect.grown or self._has_jobs(writes)):
+        if effect.has_removed and (LIST in effect.grown or self._is_open or _has_worker_key(writes)):
             return Priority.COMPLETION if effect.has_ttl or effect.grown - {LIST, SET, ZSET} else Priority.MOVE
         if size_bytes <= START_BYTES and all(is_worker_key(key) for key, _ in writes):
             return Priority.REGISTRATION
         return self._by_content(writes, effect) or self._by_connection(lane, writes, size_bytes, effect)
 
-    def _has_jobs(self, writes: Writes) -> bool:
-        """Whether a job was taken recently, the data is larger than it gets without jobs, or a known worker writes."""
-        return (
-            self.taken_jobs.may_be_running
-            or self.data_limit.used_bytes > self.data_limit.max_bytes * (1 + FRACTION)
-            or any(is_worker_key(key) for key, _ in writes[:WORKER_KEYS])
-        )
+    def _update_is_open(self) -> None:
+        """The reserve opens for a taken job, or for more data than an application without jobs can write.
+
+        It closes only when the data is small enough to leave room for idle workers.
+        """
+        limit, fraction = self.data_limit, FRACTION / 2 if self._is_open else FRACTION
+        self._is_open = self.taken_jobs.may_be_running or limit.used_bytes > limit.max_bytes * (1 + fraction)
+
+    def _changes_stored_job(self, writes: Writes) -> bool:
+        return any(is_job_key(key) and key in self.replica.log.rows for key, _ in writes[:WORKER_KEYS])
 
     def _job_ids_in(self, parts: list[bytes]) -> list[bytes]:
         return [job_id for part in parts for job_id in ids_in(part) if job_id in self.taken_jobs]
@@ -67,8 +73,8 @@ class Classifier:
                 return Priority.MOVE if len(job) <= place_bytes else Priority.RETRY
         if any(map(is_huey_error, parts)):
             return Priority.RETRY
-        is_dramatiq_result = self.taken_jobs.may_be_running and _is_dramatiq_result(writes, self.replica.log.names)
-        return Priority.RESULT if job_ids or place_bytes or is_dramatiq_result else None
+        concerns_job = job_ids or place_bytes or self._changes_stored_job(writes)
+        return Priority.RESULT if concerns_job or _is_dramatiq_result(writes, self.replica.log.names) else None
 
     def _by_connection(self, lane: Lane, writes: Writes, size_bytes: int, effect: Effect) -> Priority:
         if effect.has_removed:
@@ -86,7 +92,13 @@ class Classifier:
         lane.reserve_bytes += size_bytes
         if not may_be_worker:
             return Priority.UNLIKELY_STATE
-        return Priority.STATE if self._has_jobs(writes) else Priority.IDLE_STATE
+        if _has_worker_key(writes):
+            return Priority.RESULT
+        return Priority.STATE if self._is_open else Priority.IDLE_STATE
+
+
+def _has_worker_key(writes: Writes) -> bool:
+    return any(is_worker_key(key) for key, _ in writes[:WORKER_KEYS])
 
 
 def _is_dramatiq_result(writes: Writes, names: Names) -> bool:

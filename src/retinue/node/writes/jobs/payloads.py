@@ -69,6 +69,11 @@ def is_worker_key(key: str) -> bool:
     return _WORKER_KEY.search(key) is not None
 
 
+def is_job_key(key: str) -> bool:
+    """Whether RQ keeps a job in this key. The application may have chosen the job's id."""
+    return "rq:job:" in key
+
+
 def is_digest_key(key: bytes) -> bool:
     """Whether dramatiq may keep a result in this key, which is a digest of the job's id."""
     return _DIGEST_KEY.fullmatch(key) is not None

@@ -34,7 +34,7 @@ class Priority(IntEnum):
     STATE = auto()
     """It resembles a worker's state, and jobs run."""
     RESULT = auto()
-    """A job's result or subtask. From this priority on, a write is taken for a worker's."""
+    """A job's status, result or subtask. From this priority on, a write is taken for a worker's."""
     COMPLETION = auto()
     """It removes a job, and stores something else."""
     RETRY = auto()
@@ -59,7 +59,7 @@ def reserve_bytes(priority: Priority, max_bytes: int, limits: StepLimits) -> int
         Priority.IDLE_STATE: least_bytes * 5 // 8,
         Priority.IDLE_REMOVAL: least_bytes * 6 // 8,
         Priority.STATE: first_bytes,
-        Priority.RESULT: first_bytes + limits.returnable_bytes,
+        Priority.RESULT: first_bytes + limits.returnable_bytes + START_BYTES // 2,
         Priority.COMPLETION: completion_bytes,
         Priority.RETRY: retry_bytes,
         Priority.REGISTRATION: retry_bytes + START_BYTES // 2,
