@@ -11,7 +11,7 @@ import signal
 import socket
 import ssl
 import struct
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from functools import partial
 from types import SimpleNamespace
 
@@ -62,9 +62,11 @@ def check_freed(kind, *arguments, parts=PARTS):
 
     with gc_paused():
         gc.collect(0)  # From here on, the youngest generation has only new objects.
-        with contextmanager(kind)(*arguments):
-            wait_until(new_parts, "the connection is open")
-            opened = new_parts()
+        opened = set()
+        with closing(kind(*arguments)) as states:
+            for _ in states:
+                wait_until(lambda: opened or new_parts(), "the connection is open")
+                opened.update(new_parts())
         with suppress(AssertionError):
             wait_until(lambda: not opened & new_parts())
         assert [part.__name__ for _, part in opened & new_parts()] == []
@@ -131,6 +133,7 @@ DASHBOARD = {"GET /": b"200 OK", "GET /kv/missing": b"404 Not Found", "GET /even
 
 def talk(open_socket, conversation, is_reset):
     with open_socket() as connection:
+        yield  # After an invalid request, the node may free the connection before the test has seen it.
         converse(connection, *conversation)
         yield
         if is_reset:
