@@ -11,15 +11,18 @@ import msgspec
 import pytest
 
 from retinue.client.pool import Pools
+from retinue.dashboard.events import Events
+from retinue.dashboard.load import LoadGenerator
 from retinue.dashboard.nodes import PolledNodes
 from retinue.dashboard.pictures import PICTURES
+from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.live.assets import PAGE
 from retinue.live.canvas import PAINTED
 from retinue.live.events import LiveEvent
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Event, states
-from tests.waiting import in_loop
+from tests.waiting import WAIT_TIMEOUT_S, in_loop
 
 
 def place(key: str) -> int:
@@ -106,6 +109,31 @@ async def test_writes_may_complete_while_a_new_leader_is_checked(live: Live) -> 
         writes.record_acknowledged("canvas/2,0", never_written + 2)
         await checking
     assert (writes.lost, writes.lost_keys) == (2, {"canvas/0,0"})
+
+
+@in_loop
+async def test_a_leader_that_was_recovering_at_the_last_poll_is_checked_later(live: Live) -> None:
+    async def wait_for_chunk(part):
+        while part not in (await sent.get()).get("body", b""):
+            pass
+
+    with closing(Pools("")) as pools:
+        nodes = PolledNodes(pools, {"leader": live.cluster.url("leader")})
+        while nodes.leader is None or not nodes.leader.status["serving"]:
+            await nodes.poll()
+        status, writes, sent = nodes.leader.status, Writes(pools, nodes), asyncio.Queue()
+        nodes.leader.status = {**status, "serving": False}
+        writes.record_acknowledged("canvas/0,0", 10**9)
+        events = Events(pools, nodes, writes, Ticks(nodes, writes, LoadGenerator(writes)), page="", can=[])
+        viewing = events.stream(authenticated=True)({"type": "http"}, asyncio.Event().wait, sent.put)
+        async with asyncio.timeout(WAIT_TIMEOUT_S), asyncio.TaskGroup() as group:
+            tasks = [group.create_task(viewing), group.create_task(events.run())]
+            await wait_for_chunk(b"hello")
+            nodes.leader.status = status
+            await wait_for_chunk(b'"lost":1')
+            for task in tasks:
+                task.cancel()
+    assert writes.lost_keys == {"canvas/0,0"}
 
 
 def test_a_write_lost_with_its_only_replicas_is_reported(healed: Live) -> None:

@@ -120,6 +120,7 @@ class Events:
             if not response.is_stream and response.json_object.get("type") != NotLeader.problem_type():
                 await self._continue_without_events()
             while response.is_stream and self.watched and self._nodes.leader is leader:
+                await self._writes.check(leader)  # The first check does nothing if the leader was still recovering.
                 async with asyncio.timeout(STREAM_TIMEOUT_S):
                     chunk = await stream.read()
                 if not chunk:
