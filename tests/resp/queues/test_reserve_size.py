@@ -34,9 +34,9 @@ def documented_bound(node, job_bytes, held_jobs=1):
     return limit + reserves + MIB / 2 + (held_jobs + 3) * (1.07 * job_bytes + 8192)
 
 
-def pass_ten_minutes(served, monkeypatch):
-    wall_ms = served.node.executor.host.wall_ms
-    monkeypatch.setattr(served.node.executor.host, "wall_ms", lambda: wall_ms() + int(1000 * JOB_S))
+def pass_ten_minutes(served):
+    """Make the last pop ten minutes older. A shift of the executor's clock would also expire keys with new TTLs."""
+    served.node.workers._taken_jobs._running_until_s -= JOB_S
 
 
 class Outage:
@@ -145,7 +145,7 @@ def test_a_refused_worker_is_reported_and_the_advice_saves_the_other_jobs(capsys
 @pytest.mark.parametrize("had_jobs", [False, True])
 @pytest.mark.parametrize("kind", ["session", "order"])
 def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
-    start_leader, open_client, monkeypatch, kind, had_jobs
+    start_leader, open_client, kind, had_jobs
 ):
     def write(number):
         with open_client(served).pipeline() as transaction:
@@ -159,7 +159,7 @@ def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
     if had_jobs:
         client.lpush("queue", *(str(uuid.uuid4()) for _ in range(1000)))
         client.rpop("queue", 1000)
-        pass_ten_minutes(served, monkeypatch)
+        pass_ten_minutes(served)
     assert (client.lpush("recent", "an event"), client.sadd("open", *range(200))) == (1, 200)
     accepted = count_accepted(write)
     rq.Worker(["default"], connection=client).register_birth()
@@ -175,12 +175,12 @@ def add_session(served, size):
         client.pipeline().hset(key := uuid.uuid4().hex, "cart", bytes(size)).expire(key, 3600).execute()
 
 
-def test_the_reserve_stays_open_until_the_data_has_shrunk(start_leader, open_client, monkeypatch):
+def test_the_reserve_stays_open_until_the_data_has_shrunk(start_leader, open_client):
     client = open_client(served := start_leader(max_data_bytes=MIB))
     assert (client.lpush("queue", 1, 2), client.rpop("queue"), client.set("file", bytes(MIB // 2))) == (2, b"1", True)
     while served.node.memory.data_bytes < 1.1 * MIB:
         add_session(served, 10_000)
-    pass_ten_minutes(served, monkeypatch)
+    pass_ten_minutes(served)
     assert open_client(served).sadd("workers", "new") == 1
     client.delete("file")
     count_accepted(lambda _: add_session(served, 10_000))
@@ -188,9 +188,7 @@ def test_the_reserve_stays_open_until_the_data_has_shrunk(start_leader, open_cli
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_rq_schedules_a_retry_and_dramatiq_stores_a_result_above_sessions(
-    start_leader, open_client, monkeypatch, is_late
-):
+def test_rq_schedules_a_retry_and_dramatiq_stores_a_result_above_sessions(start_leader, open_client, is_late):
     queue = rq.Queue(connection=(client := open_client(served := start_leader(max_data_bytes=100_000))))
     worker, backend = rq.SimpleWorker([queue], connection=client), RedisBackend(client=open_client(served))
     queue.enqueue(abs, "no number", job_id="report", retry=rq.Retry(1, interval=60))
@@ -198,7 +196,7 @@ def test_rq_schedules_a_retry_and_dramatiq_stores_a_result_above_sessions(
     worker.register_birth()
     job, _ = worker.dequeue_job_and_maintain_ttl(None)
     if is_late:
-        pass_ten_minutes(served, monkeypatch)
+        pass_ten_minutes(served)
     for size in 8000, 1:
         count_accepted(lambda _, size=size: add_session(served, size))
     worker.execute_job(job, queue)
@@ -206,7 +204,7 @@ def test_rq_schedules_a_retry_and_dramatiq_stores_a_result_above_sessions(
     assert (queue.scheduled_job_registry.get_job_ids(), backend.get_result(message)) == (["report"], "done")
 
 
-def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, open_client, monkeypatch):
+def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, open_client):
     served = start_leader(max_data_bytes=200_000)
     queue = rq.Queue(connection=(client := open_client(served)))
     worker, scheduler = rq.SimpleWorker([queue], connection=client), RQScheduler([queue], connection=client)
@@ -214,7 +212,7 @@ def test_rq_schedules_and_finishes_jobs_long_after_the_last_pop(start_leader, op
     scheduled = queue.enqueue_in(timedelta(seconds=-1), abs, 1)
     worker.register_birth()
     running, _ = worker.dequeue_job_and_maintain_ttl(None)
-    pass_ten_minutes(served, monkeypatch)
+    pass_ten_minutes(served)
     count_accepted(lambda _: add_session(served, 2000))
     scheduler.acquire_locks()
     scheduler.enqueue_scheduled_jobs()
