@@ -13,6 +13,7 @@ from retinue.resp.commands import SUBCOMMANDS
 from retinue.resp.unknown_commands import MAX_NAMES
 from tests.manual import marked_part
 from tests.resp.psync import VALKEY, external_server, port_of
+from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 
@@ -79,13 +80,14 @@ def test_names_need_a_token_and_never_show_one(start_leader, connect, tmp_path, 
 
 def test_the_doctor_lists_the_names_of_all_members_and_keeps_its_verdict(capsys):
     def doctor(*options):
-        return main(["doctor", "--url", cluster.leader.url, *options]), capsys.readouterr().out
+        return main(["doctor", "--url", url, *options]), capsys.readouterr().out
 
     with (
-        LocalCluster(3) as cluster,
+        LocalCluster(3, tls=True, require_token=True, resp=True) as cluster,
         redis.from_url(cluster.proxy_url) as proxied,
         redis.from_url(cluster.followers[0].redis_url) as follower,
     ):
+        url = application_url(cluster).with_token()
         wait_until(lambda: doctor()[0] == 0)
         healthy = doctor()[1]
         assert proxied.ping()
