@@ -170,6 +170,53 @@ def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
     assert served.node.workers.refusals.count == 0
 
 
+def test_lists_that_resemble_results_stay_within_an_eighth_if_no_job_was_taken(start_leader, open_client):
+    def add_list(_):
+        with redis.Redis(port=served.resp.port) as client:
+            client.pipeline().rpush(key := uuid.uuid4().hex, bytes(8000)).expire(key, 3600).execute()
+
+    served = start_leader(max_data_bytes=MIB // 2)
+    assert count_accepted(add_list) * 8000 < MIB / 2 * 9 / 8
+    assert served.node.workers.refusals.count == 0
+
+
+@pytest.mark.parametrize("has_running_job", [False, True])
+@pytest.mark.parametrize("kind", ["dependent", "same id", "scheduled with the same id", "metadata"])
+def test_rq_producers_that_touch_stored_jobs_leave_the_reserve_to_workers(
+    start_leader, open_client, kind, has_running_job
+):
+    def produce(number):
+        job, payload = jobs[number % len(jobs)], os.urandom(20_000)
+        with redis.Redis(port=served.resp.port) as producer:
+            if kind == "dependent":
+                rq.Queue(connection=producer).enqueue(len, payload, depends_on=jobs[-1].id)
+            elif kind == "same id":
+                rq.Queue(connection=producer).enqueue(len, payload, job_id=job.id)
+            elif kind == "scheduled with the same id":
+                rq.Queue(connection=producer).enqueue_in(timedelta(hours=1), len, payload, job_id=job.id)
+            else:
+                producer.hset(job.key, "meta", job.serializer.dumps({"payload": payload}))
+
+    queue = rq.Queue(connection=(client := open_client(served := start_leader(max_data_bytes=MIB // 4))))
+    jobs = [queue.enqueue(os.urandom, 1000) for _ in range(30)]
+    if has_running_job:
+        assert (client.lpush("other queue", 1), client.rpop("other queue")) == (1, b"1")
+    count_accepted(produce)
+    assert served.node.memory.data_bytes < MIB / 4 * 9 / 8
+    rq.SimpleWorker([queue], connection=client).work(burst=True)
+    assert {job.get_status() for job in jobs} == {"finished"}
+    assert (queue.count, queue.deferred_job_registry.count, served.node.workers.refusals.count) == (0, 0, 0)
+
+
+def test_new_rq_jobs_with_a_ttl_stay_within_an_eighth(start_leader, open_client):
+    def produce(_):
+        with redis.Redis(port=served.resp.port) as producer:
+            rq.Queue(connection=producer).enqueue(len, os.urandom(8000), depends_on=first.id, ttl=3600)
+
+    first = rq.Queue(connection=open_client(served := start_leader(max_data_bytes=MIB // 4))).enqueue(abs, 1)
+    assert count_accepted(produce) * 8000 < MIB / 4 * 9 / 8
+
+
 def add_session(served, size):
     with redis.Redis(port=served.resp.port) as client:
         client.pipeline().hset(key := uuid.uuid4().hex, "cart", bytes(size)).expire(key, 3600).execute()

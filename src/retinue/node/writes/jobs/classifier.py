@@ -58,7 +58,9 @@ class Classifier:
         self._is_open = self.taken_jobs.may_be_running or limit.used_bytes > limit.max_bytes * (1 + fraction)
 
     def _changes_stored_job(self, writes: Writes) -> bool:
-        return any(is_job_key(key) and key in self.replica.log.rows for key, _ in writes[:WORKER_KEYS])
+        """Whether the writes change a job of RQ, and create none."""
+        job_keys = [key for key, _ in writes[:WORKER_KEYS] if is_job_key(key)]
+        return bool(job_keys) and all(key in self.replica.log.rows for key in job_keys)
 
     def _job_ids_in(self, parts: list[bytes]) -> list[bytes]:
         return [job_id for part in parts for job_id in ids_in(part) if job_id in self.taken_jobs]
@@ -73,8 +75,8 @@ class Classifier:
                 return Priority.MOVE if len(job) <= place_bytes else Priority.RETRY
         if any(map(is_huey_error, parts)):
             return Priority.RETRY
-        concerns_job = job_ids or place_bytes or self._changes_stored_job(writes)
-        return Priority.RESULT if concerns_job or _is_dramatiq_result(writes, self.replica.log.names) else None
+        is_dramatiq_result = self.taken_jobs.was_any_taken and _is_dramatiq_result(writes, self.replica.log.names)
+        return Priority.RESULT if job_ids or place_bytes or is_dramatiq_result else None
 
     def _by_connection(self, lane: Lane, writes: Writes, size_bytes: int, effect: Effect) -> Priority:
         if effect.has_removed:
@@ -92,7 +94,8 @@ class Classifier:
         lane.reserve_bytes += size_bytes
         if not may_be_worker:
             return Priority.UNLIKELY_STATE
-        if _has_worker_key(writes):
+        # Producers write a job's keys too. So a key's name only ranks a write that has passed the checks above.
+        if _has_worker_key(writes) or self._changes_stored_job(writes):
             return Priority.RESULT
         return Priority.STATE if self._is_open else Priority.IDLE_STATE
 

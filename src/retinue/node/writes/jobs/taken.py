@@ -34,6 +34,11 @@ class TakenJobs:
         return crc32(job_id) in self._jobs
 
     @property
+    def was_any_taken(self) -> bool:
+        """Whether this node knows of a job that was taken, however long ago."""
+        return self._running_until_s > 0
+
+    @property
     def may_be_running(self) -> bool:
         """Whether a job was taken recently."""
         return self._host.wall_ms() < 1000 * self._running_until_s
@@ -70,6 +75,6 @@ class TakenJobs:
         now_s = self._host.wall_ms() // 1000
         for checksum, is_successor, size_bytes, taken_s in map(RECORD.unpack, self._saved.load()):
             self._remember(checksum, is_successor, size_bytes, REMEMBERED_JOBS)
+            self._running_until_s = max(self._running_until_s, taken_s + JOB_S)
             if now_s < taken_s + JOB_S:
-                self._running_until_s = max(self._running_until_s, taken_s + JOB_S)
                 limits.allow_return(size_bytes)
