@@ -208,13 +208,34 @@ def test_rq_producers_that_touch_stored_jobs_leave_the_reserve_to_workers(
     assert (queue.count, queue.deferred_job_registry.count, served.node.workers.refusals.count) == (0, 0, 0)
 
 
-def test_new_rq_jobs_with_a_ttl_stay_within_an_eighth(start_leader, open_client):
-    def produce(_):
+@pytest.mark.parametrize("has_same_id", [False, True])
+def test_rq_jobs_with_a_ttl_stay_within_an_eighth(start_leader, open_client, has_same_id):
+    def enqueue(job_id, size):
         with redis.Redis(port=served.resp.port) as producer:
-            rq.Queue(connection=producer).enqueue(len, os.urandom(8000), depends_on=first.id, ttl=3600)
+            rq.Queue(connection=producer).enqueue(len, os.urandom(size), job_id=job_id, depends_on=first.id, ttl=3600)
 
     first = rq.Queue(connection=open_client(served := start_leader(max_data_bytes=MIB // 4))).enqueue(abs, 1)
-    assert count_accepted(produce) * 8000 < MIB / 4 * 9 / 8
+    for number in range(30):
+        enqueue(f"old-{number}", 1)
+    count_accepted(lambda number: enqueue(f"old-{number}" if has_same_id else f"new-{number}", 15_000))
+    assert served.node.memory.data_bytes < MIB / 4 * 9 / 8
+
+
+def save_progress(port):
+    """A job. It has a connection of its own, as in the child process of RQ's default worker."""
+    with redis.Redis(port=port) as connection:
+        job = rq.job.Job.fetch(rq.get_current_job().id, connection)
+        job.meta["progress"] = "half"
+        job.save_meta()
+
+
+def test_a_running_rq_job_with_a_chosen_id_saves_its_progress_above_results(start_leader, open_client):
+    queue = rq.Queue(connection=(client := open_client(served := start_leader(max_data_bytes=MIB))))
+    queue.enqueue(os.urandom, 100_000)
+    job = queue.enqueue(save_progress, served.resp.port, job_id="report")
+    count_accepted(lambda number: client.set(number, bytes(9000)))
+    rq.SimpleWorker([queue], connection=client).work(burst=True)
+    assert (job.get_status(), job.get_meta()) == ("finished", {"progress": "half"})
 
 
 def add_session(served, size):

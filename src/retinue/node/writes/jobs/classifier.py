@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from retinue.core.collection import LIST, SET, STREAM, ZSET
+from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
+from retinue.core.datatypes import Hash
 from retinue.core.names import TAKEN_JOBS_NAME, Names
 from retinue.core.replica import Replica
 from retinue.node.writes.batch import PatchContent
@@ -57,11 +58,6 @@ class Classifier:
         limit, fraction = self.data_limit, FRACTION / 2 if self._is_open else FRACTION
         self._is_open = self.taken_jobs.may_be_running or limit.used_bytes > limit.max_bytes * (1 + fraction)
 
-    def _changes_stored_job(self, writes: Writes) -> bool:
-        """Whether the writes change a job of RQ, and create none."""
-        job_keys = [key for key, _ in writes[:WORKER_KEYS] if is_job_key(key)]
-        return bool(job_keys) and all(key in self.replica.log.rows for key in job_keys)
-
     def _job_ids_in(self, parts: list[bytes]) -> list[bytes]:
         return [job_id for part in parts for job_id in ids_in(part) if job_id in self.taken_jobs]
 
@@ -76,7 +72,8 @@ class Classifier:
         if any(map(is_huey_error, parts)):
             return Priority.RETRY
         is_dramatiq_result = self.taken_jobs.was_any_taken and _is_dramatiq_result(writes, self.replica.log.names)
-        return Priority.RESULT if job_ids or place_bytes or is_dramatiq_result else None
+        is_rq_progress = LIST not in effect.grown and _changes_running_rq_job(writes)
+        return Priority.RESULT if job_ids or place_bytes or is_dramatiq_result or is_rq_progress else None
 
     def _by_connection(self, lane: Lane, writes: Writes, size_bytes: int, effect: Effect) -> Priority:
         if effect.has_removed:
@@ -94,14 +91,23 @@ class Classifier:
         lane.reserve_bytes += size_bytes
         if not may_be_worker:
             return Priority.UNLIKELY_STATE
-        # Producers write a job's keys too. So a key's name only ranks a write that has passed the checks above.
-        if _has_worker_key(writes) or self._changes_stored_job(writes):
+        if _has_worker_key(writes):
             return Priority.RESULT
         return Priority.STATE if self._is_open else Priority.IDLE_STATE
 
 
 def _has_worker_key(writes: Writes) -> bool:
     return any(is_worker_key(key) for key, _ in writes[:WORKER_KEYS])
+
+
+def _changes_running_rq_job(writes: Writes) -> bool:
+    """The key alone does not show a worker, because producers write the keys of waiting jobs."""
+    for key, content in writes[:WORKER_KEYS]:
+        if is_job_key(key) and isinstance(content, PatchContent) and content.encoding == HASH:
+            status = Hash(content.patch.base).get_or(b"status", b"")
+            if status == b"started":
+                return True
+    return False
 
 
 def _is_dramatiq_result(writes: Writes, names: Names) -> bool:
