@@ -243,6 +243,18 @@ def add_session(served, size):
         client.pipeline().hset(key := uuid.uuid4().hex, "cart", bytes(size)).expire(key, 3600).execute()
 
 
+@pytest.mark.parametrize("job_id", [None, "report"])
+def test_rq_starts_a_job_when_results_have_filled_the_first_reserve(start_leader, open_client, job_id):
+    queue = rq.Queue(connection=(client := open_client(served := start_leader(max_data_bytes=100_000))))
+    job = queue.enqueue(abs, 1, job_id=job_id)
+    client.lpush("other queue", other_id := str(uuid.uuid4()))
+    client.rpop("other queue")
+    for size in 8000, 1:
+        count_accepted(lambda number, size=size: client.set(f"{other_id}:{size}:{number}", bytes(size)))
+    rq.SimpleWorker([queue], connection=open_client(served)).work(burst=True)
+    assert job.get_status() == "finished"
+
+
 def test_the_reserve_stays_open_until_the_data_has_shrunk(start_leader, open_client):
     client = open_client(served := start_leader(max_data_bytes=MIB))
     assert (client.lpush("queue", 1, 2), client.rpop("queue"), client.set("file", bytes(MIB // 2))) == (2, b"1", True)

@@ -92,7 +92,7 @@ class Classifier:
         if not may_be_worker:
             return Priority.UNLIKELY_STATE
         if _has_worker_key(writes):
-            return Priority.RESULT
+            return Priority.RETRY
         return Priority.STATE if self._is_open else Priority.IDLE_STATE
 
 

@@ -38,7 +38,7 @@ class Priority(IntEnum):
     COMPLETION = auto()
     """It removes a job, and stores something else."""
     RETRY = auto()
-    """A retry, the error that precedes it, or the next job of a chain."""
+    """A retry, the error that precedes it, the next job of a chain, or the start of a job by a known worker."""
     REGISTRATION = auto()
     """The registration or the lock of a known worker."""
     MOVE = auto()
