@@ -221,6 +221,14 @@ def test_rq_jobs_with_a_ttl_stay_within_an_eighth(start_leader, open_client, has
     assert served.node.memory.data_bytes < MIB / 4 * 9 / 8
 
 
+def test_dramatiq_stores_the_large_result_of_a_job_that_the_leader_does_not_know(start_leader, open_client):
+    backend = RedisBackend(client=(client := open_client(start_leader(max_data_bytes=2 * MIB))))
+    client.lpush("queue", "a job")
+    count_accepted(lambda number: client.set(number, bytes(50_000)))
+    backend.store_result(message := dramatiq.Message("default", "task", (), {}, {}), "x" * 100_000, 60_000)
+    assert backend.get_result(message) == "x" * 100_000
+
+
 def save_progress(port):
     """A job. It has a connection of its own, as in the child process of RQ's default worker."""
     with redis.Redis(port=port) as connection:

@@ -71,9 +71,11 @@ class Classifier:
                 return Priority.MOVE if len(job) <= place_bytes else Priority.RETRY
         if any(map(is_huey_error, parts)):
             return Priority.RETRY
-        is_dramatiq_result = self.taken_jobs.was_any_taken and _is_dramatiq_result(writes, self.replica.log.names)
-        is_rq_progress = LIST not in effect.grown and _changes_running_rq_job(writes)
-        return Priority.RESULT if job_ids or place_bytes or is_dramatiq_result or is_rq_progress else None
+        if job_ids or place_bytes or (LIST not in effect.grown and _changes_running_rq_job(writes)):
+            return Priority.RESULT
+        if _is_dramatiq_result(writes, self.replica.log.names):
+            return Priority.RESULT if self._is_open or self.taken_jobs.was_any_taken else Priority.IDLE_STATE
+        return None
 
     def _by_connection(self, lane: Lane, writes: Writes, size_bytes: int, effect: Effect) -> Priority:
         if effect.has_removed:
