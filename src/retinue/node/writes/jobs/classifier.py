@@ -103,7 +103,7 @@ def _has_worker_key(writes: Writes) -> bool:
 
 
 def _changes_running_rq_job(writes: Writes) -> bool:
-    """The key alone does not show a worker, because producers write the keys of waiting jobs."""
+    """Whether the writes change a job that RQ has started. A change to a waiting job may come from a producer."""
     for key, content in writes[:WORKER_KEYS]:
         if is_job_key(key) and isinstance(content, PatchContent) and content.encoding == HASH:
             status = Hash(content.patch.base).get_or(b"status", b"")
