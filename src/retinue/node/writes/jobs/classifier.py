@@ -94,6 +94,7 @@ class Classifier:
         if not may_be_worker:
             return Priority.UNLIKELY_STATE
         if _has_worker_key(writes):
+            # RQ starts a job with such a write, and its worker exits if results have left no room for it.
             return Priority.RETRY
         return Priority.STATE if self._is_open else Priority.IDLE_STATE
 
