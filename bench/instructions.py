@@ -28,21 +28,11 @@ if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
 from bench.harness.running import CHECKOUT, console, new_table
-from retinue.errors import EXIT_DONE, EXIT_FAILED
-
-WORKING_TREE = "this checkout"
+from bench.harness.sources import WORKING_TREE, source_of
+from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError
 
 # With `--only`, the followers run inside `ffi_call`. So do the clients, if it is the leader that is counted.
 _COLLECT = {"leader": ["--toggle-collect=ffi_call", "--collect-atstart=yes"], "follower": ["--toggle-collect=ffi_call"]}
-
-
-def _source_of(commit: str, folder: Path) -> Path:
-    if commit == WORKING_TREE:
-        return CHECKOUT / "src"
-    archive = subprocess.run(["git", "archive", commit, "src"], cwd=CHECKOUT, stdout=subprocess.PIPE, check=True)
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
-    return folder / "src"
 
 
 def _program(parsed: argparse.Namespace, folder: Path) -> list[str]:
@@ -54,10 +44,10 @@ def _program(parsed: argparse.Namespace, folder: Path) -> list[str]:
 
 
 def count(commit: str, parsed: argparse.Namespace) -> dict[str, float]:
-    """Thousands of instructions per operation, by workload. Raises `CalledProcessError`."""
+    """Thousands of instructions per operation, by workload. Raises `CalledProcessError` or `ClusterError`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        environment = os.environ | {"PYTHONPATH": str(_source_of(commit, folder)), "PYTHONHASHSEED": "0"}
+        environment = os.environ | {"PYTHONPATH": str(source_of(commit, folder)), "PYTHONHASHSEED": "0"}
         valgrind = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid"]
         valgrind += _COLLECT.get(parsed.only, [])
         program = [sys.executable, "-P", *_program(parsed, folder), "--callgrind"]
@@ -85,6 +75,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     commits = parsed.commits if len(parsed.commits) > 1 else [*parsed.commits, WORKING_TREE]
     try:
         counts = [count(commit, parsed) for commit in commits]
+    except ClusterError as error:
+        print(error.detail, file=sys.stderr)
+        return EXIT_FAILED
     except subprocess.CalledProcessError as error:
         print(f"{error.cmd[0]} failed: see above. An old commit may lack a workload.", file=sys.stderr)
         return EXIT_FAILED

@@ -80,21 +80,24 @@ def build(cache: Path, *, tls: bool = False) -> Path:
     """
     digest = hashlib.sha256(b"".join(source.read_bytes() for source in SOURCES)).hexdigest()[:12]
     program = cache / f"load-{'tls-' if tls else ''}{digest}"
-    if program.exists():
-        return program
+    if not program.exists():
+        compile_c(SOURCES[0], program, ["-DWITH_TLS", "-lssl", "-lcrypto"] if tls else [])
+    return program
+
+
+def compile_c(source: Path, output: Path, options: list[str]) -> None:
+    """Compile and link one file. Raises `ClusterError`."""
     compiler = next((found for name in ("cc", "gcc", "clang") if (found := shutil.which(name))), None)
     if compiler is None:
-        raise ClusterError("The load generator cannot be built: there is no C compiler (on Debian: apt install gcc).")
-    cache.mkdir(parents=True, exist_ok=True)
-    temporary = program.with_suffix(f".{os.getpid()}")
-    options = ["-DWITH_TLS", "-lssl", "-lcrypto"] if tls else []
+        raise ClusterError(f"{source.name} cannot be built: there is no C compiler (on Debian: apt install gcc).")
+    output.parent.mkdir(parents=True, exist_ok=True)
+    temporary = output.with_suffix(f".{os.getpid()}")
     done = subprocess.run(
-        [compiler, "-O2", "-o", str(temporary), str(SOURCES[0]), *options], capture_output=True, text=True, check=False
+        [compiler, "-O2", "-o", str(temporary), str(source), *options], capture_output=True, text=True, check=False
     )
     if done.returncode:
-        raise ClusterError(f"{SOURCES[0].name} cannot be built: {(done.stderr.strip() or 'no reason given')[:300]}")
-    temporary.replace(program)
-    return program
+        raise ClusterError(f"{source.name} cannot be built: {(done.stderr.strip() or 'no reason given')[:300]}")
+    temporary.replace(output)
 
 
 def run(program: Path, load: Load) -> LoadResult:

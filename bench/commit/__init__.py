@@ -1,0 +1,1 @@
+"""The systems, workloads and timeline of `bench/one_commit.py`."""

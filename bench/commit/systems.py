@@ -1,0 +1,133 @@
+"""The compared systems, each with three synced nodes. `variables` are added to the environment of their processes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import psutil
+
+from bench.commit import floor
+from bench.systems.contract import HOST
+from bench.systems.proxy_process import POLL_S, START_TIMEOUT_S, own_environment
+from retinue.cluster import processes
+from retinue.cluster.ports import free_ports
+from retinue.errors import ClusterError
+from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
+
+VALKEY, FLOOR = "Valkey", "the floor"
+NODES = ("leader", "follower 1", "follower 2")
+
+# This runs on the source of other commits too.
+_HOLDER = """
+import sys, retinue
+with retinue.LocalCluster(nodes=3, directory=sys.argv[1]) as cluster:
+    urls = [node.redis_url for node in (cluster.leader, *cluster.followers)]
+    print(*([cluster.proxy_url] if sys.argv[2] == "proxy" else []), *urls, flush=True)
+    sys.stdin.read()
+"""
+
+
+@dataclass
+class Running:
+    """A system that runs, and a client's connection to it."""
+
+    name: str
+    ports: dict[str, int]
+    pids: dict[str, int]
+    """These two are by role."""
+    client: socket.socket
+
+    @property
+    def port(self) -> int:
+        """The port for writes."""
+        return int(self.client.getpeername()[1])
+
+    def cpu_s(self) -> float:
+        """The CPU time of its threads. The counters that psutil reads are too coarse for a short round."""
+        files = [file for pid in self.pids.values() for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
+        return sum(int(file.read_text().split()[0]) for file in files) / 1e9
+
+
+def connect(port: int) -> socket.socket:
+    """A connection that sends at once."""
+    connection = socket.create_connection((HOST, port))
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return connection
+
+
+def _await_listener(port: int) -> int:
+    """The id of the process that listens on this port. Raises `ClusterError`."""
+    deadline_s = time.monotonic() + START_TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        for each in psutil.net_connections("tcp"):
+            if each.status == psutil.CONN_LISTEN and each.laddr == (HOST, port) and each.pid:
+                return each.pid
+        time.sleep(POLL_S)
+    raise ClusterError(f"No server has begun to listen on port {port}.")
+
+
+@contextmanager
+def _connected(name: str, ports: Sequence[int], pids: Sequence[int]) -> Iterator[Running]:
+    roles = NODES if len(ports) == len(NODES) else ("proxy", *NODES)
+    with connect(ports[0]) as client:
+        yield Running(name, dict(zip(roles, ports, strict=True)), dict(zip(roles, pids, strict=True)), client)
+
+
+@contextmanager
+def running_retinue(
+    name: str, source: Path, folder: Path, variables: Mapping[str, str], *, has_proxy: bool
+) -> Iterator[Running]:
+    """A `LocalCluster` of the package in `source`. Raises `ClusterError`."""
+    command = [sys.executable, "-Pc", _HOLDER, str(folder), "proxy" if has_proxy else "direct"]
+    environment = {**own_environment(), **variables, "PYTHONPATH": str(source)}
+    with subprocess.Popen(
+        command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
+    ) as holder:
+        assert holder.stdout is not None
+        ports = [urlsplit(url).port or 0 for url in holder.stdout.readline().split()]
+        if not ports:
+            raise ClusterError(f"The cluster of {name} has not started: see above. An old commit may lack the proxy.")
+        with _connected(name, ports, [_await_listener(port) for port in ports]) as system:
+            yield system
+
+
+@contextmanager
+def running_valkey(folder: Path, variables: Mapping[str, str]) -> Iterator[Running]:
+    """A primary and two replicas. Raises `ClusterError`."""
+
+    class Servers(ValkeyServers):
+        def launch(self, name: str, command: Sequence[str | Path | int]) -> None:
+            super().launch(name, ["/usr/bin/env", *[f"{key}={value}" for key, value in variables.items()], *command])
+
+    servers = asyncio.run(Servers(2, options=SYNCED, parent=folder).__aenter__())
+    try:
+        with _connected(VALKEY, servers.ports, [each.pid for each in servers.processes.values()]) as system:
+            yield system
+    finally:
+        asyncio.run(servers.__aexit__(None, None, None))
+
+
+@contextmanager
+def running_floor(folder: Path, variables: Mapping[str, str]) -> Iterator[Running]:
+    """Three processes of `floor.py`. Raises `ClusterError`."""
+    leader, *followers = ports = free_ports(len(NODES))
+    pids = {}
+    with ExitStack() as stack:
+        keeper = processes.Keeper(None)
+        stack.callback(keeper.end)
+        for port in (*followers, leader):
+            arguments = [folder / f"{port}.db", *(ports if port == leader else [port])]
+            command = [sys.executable, "-P", floor.__file__, *map(str, arguments)]
+            keeper.keep(processes.spawn(command, {**os.environ, **variables}, folder / "floor.log"))
+            pids[port] = _await_listener(port)
+        yield stack.enter_context(_connected(FLOOR, ports, [pids[port] for port in ports]))

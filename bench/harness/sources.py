@@ -1,0 +1,25 @@
+"""The package's source at another commit, for a comparison in the same run."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from bench.harness.running import CHECKOUT
+from retinue.errors import ClusterError
+
+WORKING_TREE = "this checkout"
+
+
+def source_of(commit: str, folder: Path) -> Path:
+    """The import path of a commit, which is unpacked and compiled in `folder`. Raises `ClusterError`."""
+    if commit == WORKING_TREE:
+        return CHECKOUT / "src"
+    archive = subprocess.run(["git", "archive", commit, "src"], cwd=CHECKOUT, capture_output=True, check=False)
+    if archive.returncode:
+        raise ClusterError(f"{commit} cannot be read ({archive.stderr.decode().strip()}): name a commit of this clone.")
+    folder.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
+    return folder / "src"
