@@ -29,7 +29,7 @@ BUDGETS = {
     "MULTI of ten": {"leader": 350, "follower": 9.7},
     "HSET and HGET, pipelines of 50": {"leader": 116.4, "follower": 2.1},
     "Celery job": {"leader": 1728, "follower": 218},
-    "RQ job": {"leader": 6341, "follower": 1073},
+    "RQ job": {"leader": 6244, "follower": 1044},
     "HTTP PUT": {"leader": 71.8, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }

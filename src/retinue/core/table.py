@@ -65,6 +65,7 @@ _SHIFT = PLACE_BITS - (SHARDS - 1).bit_length()
 _HEAD = struct.Struct("<qq")
 _HEAD_BYTES, _PUT = _HEAD.size, int(Kind.PUT)
 _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it exists.
+_OVERWRITE_KEYS = 6  # With fewer keys, `_overwrite` gains less than its exception may cost.
 
 _Stored = Row | bytes
 _S = TypeVar("_S", bound=_Stored)
@@ -283,15 +284,20 @@ class Table(_Rows):
     def apply(self, entry: Entry) -> None:
         """Put and delete the keys of an entry."""
         small, shards, version, epoch = self._small, self._shards, entry.version, entry.epoch
-        if entry.kind == _PUT and entry.encoding < HASH and not self._snapshots:
-            key, stored = entry.key, _stored(version, epoch, entry.value, entry.encoding, entry.expires_ms)
-            self._put(shards[crc32(key.encode()) >> _SHIFT] if small is None else small, key, stored)
+        if entry.kind == _PUT and not self._snapshots:
+            rows = shards[crc32(entry.key.encode()) >> _SHIFT] if small is None else small
+            if entry.encoding < HASH:
+                self._put(rows, entry.key, _stored(version, epoch, entry.value, entry.encoding, entry.expires_ms))
+            else:
+                self._patch(rows, entry.key, Row(version, epoch, entry.value, entry.encoding, entry.expires_ms))
         else:
             contents = entry.contents()
             if self._snapshots:
                 self._preserve(contents)
             writes = iter(contents.items())
-            if (unusual := self._overwrite(writes, _HEAD.pack(version, epoch))) is not None:
+            if len(contents) < _OVERWRITE_KEYS:
+                self._write_each(writes, version, epoch)
+            elif (unusual := self._overwrite(writes, _HEAD.pack(version, epoch))) is not None:
                 self._write_each(chain([unusual], writes), version, epoch)
         if small is not None and self._count > SMALL_KEYS:
             self._split()

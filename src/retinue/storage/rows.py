@@ -167,9 +167,9 @@ def row_of(entry: Entry) -> StoredEntry:
     raw_key, raw_id = key.encode(), request_id.encode()
     head = _pack_entry(version, epoch, kind, encoding, expires_ms, len(raw_key), len(raw_id))
     checksum = crc32(value, crc32(head + raw_key + raw_id))
-    # Store text if that is lossless. The shell truncates text at a NUL, so such a value stays a BLOB.
+    # Store text if that is lossless. A patch is never text, and the shell truncates text at a NUL.
     try:
-        readable = value if 0 in value else value.decode()
+        readable = value if encoding >= HASH or 0 in value else value.decode()
     except UnicodeDecodeError:
         readable = value
     return version, epoch, kind, key, readable, encoding, expires_ms, request_id, checksum
