@@ -15,15 +15,15 @@ import logging
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from retinue import clock
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
 from retinue.links.watcher_program import WorkMeter
+from retinue.node.driver.commit_thread import CommitThread, Work
 from retinue.storage.memory import AnyStore
 from retinue.storage.space import STEP_BYTES
 
@@ -66,14 +66,14 @@ class GroupCommit:
         self.is_stalled = False
         """Whether the transaction in flight has met damage."""
         self._waiting: tuple[Sequence[Save], Callable[[], None]] | None = None  # for space, or for a fresh store
-        self._in_thread: asyncio.Future[Exception | None] | None = None
+        self._in_thread: asyncio.Future[None] | None = None  # `_in_flight`, while the thread has that transaction
         self._on_resume = on_resume
         self._store = store
         self._on_failure = on_failure
         self._in_flight: asyncio.Future[None] | None = None
-        self._executor = ThreadPoolExecutor(1, "commit")
+        self._thread = CommitThread()
         self._average_ms = self._begun_s = 0.0
-        self._work: Future[Any] | None = None  # what the thread does for the store
+        self._work: Work[object] | None = None  # what the thread does for the store
         self._work_bytes, self._meter = 0.0, WorkMeter()
         self._stopped = False
         self._is_reclaiming = False
@@ -93,17 +93,17 @@ class GroupCommit:
 
         It shows that by using CPU time between two calls. A wait for the disk uses none, and is judged by its bytes.
         """
-        if self._work is None or self._work.done():
+        if self._work is None or self._work.is_done:
             return False
         uses_cpu = self._meter.shows_work(time.process_time() - time.thread_time())
         taken_s = clock.node_s() - self._begun_s
         is_in_time = taken_s < self._work_bytes / SLOWEST_BYTES_PER_S
         return taken_s > longer_than_s and (is_in_time or uses_cpu)
 
-    def _submit(self, work: Callable[[], _T], size_bytes: float) -> Future[_T]:
-        self._begun_s, self._work_bytes, self._meter = clock.node_s(), size_bytes, WorkMeter()
-        self._work = self._executor.submit(work)
-        return self._work
+    def _submit(self, work: Work[object], then: Callable[[], None], size_bytes: float) -> None:
+        self._thread.submit(work, then)
+        self._work, self._begun_s, self._work_bytes, self._meter = work, clock.node_s(), size_bytes, WorkMeter()
+        self._loop.call_later(REST_AFTER_S, self._share_gil, work, time.thread_time())
 
     def start(self) -> None:
         """Bind to the running event loop. Call this before `commit`."""
@@ -114,7 +114,7 @@ class GroupCommit:
         self._stopped = True
         if self._in_flight is not None and not self.is_stalled:
             await asyncio.wait([self._in_flight], timeout=STOP_TIMEOUT_S)
-        self._executor.shutdown()
+        self._thread.stop()
 
     async def finished(self) -> None:
         """Wait for the transaction in flight. Raises `NotServing` while the disk is full."""
@@ -138,14 +138,14 @@ class GroupCommit:
     async def run_between(self, work: Callable[[], _T]) -> _T:
         """Run `work` in the thread, between two transactions. A cancellation waits for it, as it uses the store."""
         async with self.paused():
-            working = self._submit(work, 0)
-            if not wait([working], BLOCKING_S).done:
-                self._share_gil(working, time.thread_time())
-                ended = asyncio.wrap_future(working)
+            working, ended = Work(work), asyncio.Event()
+            self._submit(working, ended.set, 0)
+            if not working.wait(BLOCKING_S):
                 try:
-                    await asyncio.shield(ended)
-                finally:
-                    await asyncio.wait([ended])
+                    await ended.wait()
+                except asyncio.CancelledError:
+                    await ended.wait()
+                    raise
             return working.result()
 
     def complete_stalled(self) -> None:
@@ -194,22 +194,21 @@ class GroupCommit:
             self._commit_in_thread((), stepped, STEP_BYTES)
 
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None], size_bytes: float) -> None:
-        self._in_flight, self.busy = self._loop.create_future(), True
-        work = self._submit(partial(self._save, saves), size_bytes)
-        ended = self._in_thread = asyncio.wrap_future(work, loop=self._loop)
-        ended.add_done_callback(lambda done: self._on_done(done.result(), saves, then))
-        self._share_gil(work, time.thread_time())
+        self._in_flight = self._in_thread = self._loop.create_future()
+        self.busy = True
+        work = Work(partial(self._save, saves))
+        self._submit(work, lambda: self._on_done(work.result(), saves, then), size_bytes)
 
-    def _share_gil(self, work: Future[_T], cpu_at_rest_s: float) -> None:
+    def _share_gil(self, work: Work[object], cpu_at_rest_s: float) -> None:
         """Keep a loop that never sleeps, as in a long task or a dump, from starving the thread.
 
         Such a loop releases the GIL for microseconds, too short for a thread on another core to wake. And each release
         restarts the interval after which that thread would demand the GIL.
         """
         if time.thread_time() - cpu_at_rest_s >= REST_AFTER_S:
-            wait([work], REST_S)
+            work.wait(REST_S)
             cpu_at_rest_s = time.thread_time()
-        if not work.done():
+        if not work.is_done:
             self._loop.call_later(REST_AFTER_S, self._share_gil, work, cpu_at_rest_s)
 
     def _save(self, saves: Sequence[Save]) -> Exception | None:

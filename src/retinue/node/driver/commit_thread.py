@@ -1,0 +1,81 @@
+"""The thread for slow work on the store.
+
+On a slow disk every commit passes through it. A `ThreadPoolExecutor`, with its two kinds of futures, would add a tenth
+to the CPU time of such a commit.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from queue import SimpleQueue
+from typing import Generic, TypeVar
+
+_T_co = TypeVar("_T_co", covariant=True)
+
+
+class Work(Generic[_T_co]):
+    """One call in the thread."""
+
+    def __init__(self, function: Callable[[], _T_co]) -> None:
+        self.is_done = False
+        self._function = function
+        self._error: BaseException | None = None
+        self._unfinished = threading.Lock()
+        self._unfinished.acquire()
+
+    def run(self) -> None:
+        """Call the function, and keep its outcome."""
+        try:
+            self._result = self._function()
+        except BaseException as error:
+            self._error = error
+        del self._function  # It may hold large saves.
+        self.is_done = True
+        self._unfinished.release()
+
+    def wait(self, timeout_s: float) -> bool:
+        """Block until it is done, but at most so long. Returns whether it is done."""
+        return self.is_done or self._unfinished.acquire(timeout=timeout_s)
+
+    def result(self) -> _T_co:
+        """Once it is done: return what the function has returned, or raise what it has raised."""
+        if self._error is not None:
+            raise self._error
+        return self._result
+
+
+class CommitThread:
+    """Runs work in order. The thread starts with the first."""
+
+    def __init__(self) -> None:
+        self._queue: SimpleQueue[tuple[Work[object], Callable[[], None]] | None] = SimpleQueue()
+        self._thread: threading.Thread | None = None
+
+    def submit(self, work: Work[object], then: Callable[[], None]) -> None:
+        """Run `work` in the thread, and afterwards `then` in the event loop."""
+        if self._thread is None:
+            self._loop = asyncio.get_running_loop()
+            thread = threading.Thread(target=self._serve, name="commit", daemon=True)
+            thread.start()
+            self._thread = thread
+        self._queue.put((work, then))
+
+    def stop(self) -> None:
+        """Block until all work is done, and end the thread."""
+        if self._thread is not None:
+            self._queue.put(None)
+            self._thread.join()
+            self._thread = None
+
+    def _serve(self) -> None:
+        while (submitted := self._queue.get()) is not None:
+            self._run(*submitted)
+            del submitted  # An idle thread must not keep the saves of the last commit.
+
+    def _run(self, work: Work[object], then: Callable[[], None]) -> None:
+        work.run()
+        with suppress(RuntimeError):  # The event loop is closed.
+            self._loop.call_soon_threadsafe(then)
