@@ -2,16 +2,9 @@
 
 from retinue.core.entries import content_of
 from retinue.core.names import MARK_BYTE
-from retinue.resp.connections.fast_path import (
-    SHORT_INPUT_BYTES,
-    leading_sets,
-    lone_get,
-    lone_set,
-    only_sets,
-    whole_requests,
-)
+from retinue.resp.connections.fast_path import leading_sets, lone_get, lone_set, only_sets
 from retinue.resp.protocol.frames import request
-from retinue.resp.protocol.parser import Oversized, RequestParser
+from retinue.resp.protocol.parser import SHORT_INPUT_BYTES, Oversized, RequestParser, whole_requests
 from tests.fuzz.packets import splits
 
 MODULES = {"retinue.resp.protocol.parser", "retinue.resp.connections.fast_path"}

@@ -1,10 +1,12 @@
 """The proxy's logic without sockets: where rounds end, frames in any chunks, and the state of a circuit."""
 
+from itertools import combinations
 from types import SimpleNamespace
 
 import pytest
 
 from retinue.proxy.circuit import Circuit
+from retinue.proxy.client_input import ClientInput
 from retinue.proxy.rounds import ROUND_REQUESTS, Rounds
 from retinue.resp.protocol import frames
 from tests.fuzz.proxy_frames import received, with_header
@@ -40,6 +42,27 @@ def test_a_round_ends_where_sending_it_again_would_change_a_reply(wanted):
 def test_writes_follow_reads_in_a_round_if_all_members_know_that():
     wanted = f"GET SET MULTI SET EXEC MULTI SET EXEC | BLPOP | GET | SET:{'v' * frames.ROUND_BYTES} | GET"
     assert cut(wanted.replace("|", ""), may_mix=True) == wanted
+
+
+def requests_in(*chunks):
+    circuit, client_input = Circuit(b"id", SimpleNamespace(cursor=0)), ClientInput()
+    circuit.is_authenticated = True
+    for chunk in chunks:
+        client_input.add(chunk, circuit.arrival)
+        assert client_input.parse(circuit)
+    return [each.encoded for each in circuit.waiting.requests]
+
+
+def test_a_value_that_looks_like_a_request_stays_a_value_wherever_the_input_is_cut():
+    requests = [frames.request(b"SET", b"k", frames.request(b"FLUSHALL")), *[frames.request(b"PING")] * 2]
+    stream = b"".join(requests)
+    for first, second in combinations(range(1, len(stream)), 2):
+        assert requests_in(stream[:first], stream[first:second], stream[second:]) == requests
+
+
+def test_no_request_follows_a_protocol_error():
+    ping = frames.request(b"PING")
+    assert requests_in(ping, b"*1\r\n$x\r\n", ping) == [ping]
 
 
 @pytest.mark.parametrize("size", [1, 5, 13, 1000])

@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+import msgspec
+
 from retinue.proxy.rounds import REQUEST_OVERHEAD_BYTES, Arrival, Kind, Request, Rounds, is_mixed
 from retinue.resp.protocol import frames
 from retinue.resp.protocol.frames import Acknowledge, Closed, End, Replies, Resume, Round, frame, request
@@ -172,7 +174,7 @@ class Circuit:
         arrival = self.round[0].arrival
         held_since = arrival.cursor if arrival.outages < self._outages else None
         header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty, self._round_may_mix)
-        if self._is_settling:
+        if header.is_empty and self._is_settling:
             header.delivered = self._delivered
         self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
 
@@ -223,12 +225,12 @@ class Circuit:
             if not is_last:
                 continue
             chunks, self._chunks = self._chunks, []
-            if isinstance(header, Replies) and self._is_false_timeout(chunks):
-                self.waiting = self.rounds_class()
-                self._note(header)
-                self._ports.close("")
-                return
             if isinstance(header, Replies):
+                if self.is_stopping and self._is_false_timeout(chunks):
+                    self.waiting = self.rounds_class()
+                    self._note(header)
+                    self._ports.close("")
+                    return
                 self._ports.send_to_client(*chunks)
                 if self._has_left:
                     return
@@ -243,7 +245,7 @@ class Circuit:
 
     def _is_false_timeout(self, chunks: list[bytes]) -> bool:
         """A client that has waited until the stop is closed without a reply, as by a node that stops."""
-        return self.is_stopping and self.is_blocking and b"".join(chunks) in NO_LIST.values()
+        return self.is_blocking and b"".join(chunks) in NO_LIST.values()
 
     def _note(self, replies: Replies) -> None:
         self._cursor, self._may_mix, self.is_authenticated = replies.cursor, replies.may_mix, replies.is_authenticated
@@ -274,7 +276,7 @@ class Circuit:
             if replies.is_unwritten:
                 self._since = replies.cursor
             if replies.retry_as is not None:
-                self.round[0] = self.round[0]._replace(encoded=request(*replies.retry_as))
+                self.round[0] = msgspec.structs.replace(self.round[0], encoded=request(*replies.retry_as))
         if replies.is_paused:
             self._ports.send_to_leader(frame(Acknowledge(self.answered)))
 

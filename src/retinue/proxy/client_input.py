@@ -8,7 +8,7 @@ from collections import deque
 from retinue.proxy.circuit import Circuit
 from retinue.proxy.rounds import Arrival
 from retinue.resp.protocol import frames
-from retinue.resp.protocol.parser import BULK_MAX, RequestParser, first_line
+from retinue.resp.protocol.parser import BULK_MAX, RequestParser, first_line, whole_requests
 
 _LINE_BYTES = 256
 
@@ -28,7 +28,7 @@ class ClientInput:
 
     def move(self, cursor: int) -> None:
         """Give all chunks a cursor of the cluster that the proxy has just found."""
-        self._chunks = deque((data, arrival._replace(cursor=cursor)) for data, arrival in self._chunks)
+        self._chunks = deque((data, Arrival(cursor, arrival.outages)) for data, arrival in self._chunks)
 
     def take(self) -> bytes:
         """Remove all input without parsing it."""
@@ -51,6 +51,14 @@ class ClientInput:
             if rest := whole[len(data) :]:
                 self._chunks.appendleft((rest, arrival))
         self.unparsed_bytes -= len(data)
-        for arguments in parser.feed(bytes(data)):
-            circuit.waiting.add(arguments, frames.request(*arguments), arrival)
+        for arguments, encoded in self._requests(bytes(data)):
+            circuit.waiting.add(arguments, encoded, arrival)
         return True
+
+    def _requests(self, data: bytes) -> list[tuple[list[bytes], bytes]]:
+        """The arguments and the encoding of each request that a chunk completes."""
+        parser = self.parser
+        whole = None if parser.unauthenticated or parser.buffered_bytes or parser.error else whole_requests(data)
+        if whole is not None and len(whole) == 1:
+            return [(whole[0], data)]
+        return [(arguments, frames.request(*arguments)) for arguments in whole or parser.feed(data)]

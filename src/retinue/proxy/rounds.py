@@ -13,7 +13,8 @@ from collections import deque
 from collections.abc import Iterable
 from enum import Flag, auto
 from itertools import dropwhile, islice
-from typing import NamedTuple
+
+import msgspec
 
 from retinue.resp.commands import COMMANDS
 from retinue.resp.protocol.frames import ROUND_BYTES
@@ -38,6 +39,7 @@ class Kind(Flag):
     """It has an effect that leaves no record, so it cannot be sent again."""
 
 
+_NEUTRAL = Kind.NEUTRAL  # Each access to an enum member costs a lookup.
 _BLOCKING_POP = Kind.WRITES | Kind.ALONE | Kind.BLOCKS
 _EXCEPTIONS = {
     "ping echo select discard unwatch": Kind.NEUTRAL,
@@ -60,7 +62,7 @@ _UNKNOWN = _BLOCKING_POP
 _NOT_QUEUED = {name for name, each in COMMANDS.items() if not each.queued} - {b"multi"}
 
 
-class Arrival(NamedTuple):
+class Arrival(msgspec.Struct, frozen=True):
     """When a request has reached the proxy."""
 
     cursor: int
@@ -69,7 +71,7 @@ class Arrival(NamedTuple):
     """How many outages its circuit had behind it."""
 
 
-class Request(NamedTuple):
+class Request(msgspec.Struct, frozen=True):
     """A request of a client."""
 
     encoded: bytes
@@ -107,7 +109,7 @@ class Rounds:
     def add(self, arguments: list[bytes], encoded: bytes, arrival: Arrival) -> None:
         """Add a request. Whether it opens or ends a transaction follows from its words, whatever its reply is."""
         name, is_bare = arguments[0].lower(), len(arguments) == 1
-        kind = Kind.NEUTRAL if self._is_in_transaction and name not in _NOT_QUEUED else self.kind_of(name)
+        kind = _NEUTRAL if self._is_in_transaction and name not in _NOT_QUEUED else self.kind_of(name)
         if name == b"client" and b"".join(arguments[1:2]).lower() == b"kill":
             kind = Kind.ALONE | Kind.UNRECORDED  # On the next leader, its id or address means another client.
         elif name == b"multi" and is_bare:
@@ -124,17 +126,20 @@ class Rounds:
     def take(self, *, may_mix: bool) -> list[Request]:
         """Remove the next round."""
         requests, left_bytes = self.requests, self.size_bytes - ROUND_BYTES
+        if len(requests) == 1:
+            self.size_bytes = 0
+            return [requests.pop()]
         taken: list[Request] = []
         has_read = False
         while requests and len(taken) < ROUND_REQUESTS and self.size_bytes > left_bytes:
             kind = requests[0].kind
-            if taken and kind is not Kind.NEUTRAL and (Kind.ALONE in kind or (has_read and Kind.WRITES in kind)):
+            if taken and kind is not _NEUTRAL and (Kind.ALONE in kind or (has_read and Kind.WRITES in kind)):
                 break
             if taken and len(requests[0].encoded) > ROUND_BYTES:
                 break
             taken.append(requests.popleft())
             self.size_bytes -= len(taken[-1].encoded) + REQUEST_OVERHEAD_BYTES
-            if kind is not Kind.NEUTRAL:
+            if kind is not _NEUTRAL:
                 if Kind.ALONE in kind:
                     break
                 has_read = has_read or (not may_mix and Kind.READS in kind)

@@ -70,9 +70,9 @@ class _CutLinksRun(StepRunner):
     def _run_command(self, lane: Lane, state: State, leadership: Leadership, is_first: bool) -> Command | None:
         if not isinstance(circuit := lane.circuit, Circuit) or circuit.is_live:
             return super()._run_command(lane, state, leadership, is_first)
-        circuit._has_ended = False
+        circuit.is_live = True
         command = super()._run_command(lane, state, leadership, is_first)
-        circuit._has_ended = True
+        circuit.is_live = False
         return command
 
 

@@ -104,15 +104,12 @@ class Circuit:
         self.deadline = 0.0
         self.may_resume = False
         """The link has ended, and the circuit may come back on another."""
-        self.has_record = self._has_ended = False
+        self.is_live = True
+        """The commands of this link may run, and its replies be sent."""
+        self.has_record = False
         self._record_bytes = 0
         self._circuits, self._link, self._replica = circuits, link, circuits.replica
         self._host = circuits.queue.host
-
-    @property
-    def is_live(self) -> bool:
-        """Whether the commands of this link may run, and its replies be sent."""
-        return not self._has_ended
 
     @property
     def outwaits_timeout(self) -> bool:
@@ -236,10 +233,10 @@ class Circuit:
 
     def cut(self) -> None:
         """End this link. The circuit may come back on another."""
-        if not self._has_ended:
+        if self.is_live:
             if self._circuits.attached.get(self.name) is self:
                 self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
-            self._has_ended = self.may_resume = True
+            self.is_live, self.may_resume = False, True
             self._circuits.detach(self, is_closed=False)
             self._link.cut()
 
@@ -247,7 +244,7 @@ class Circuit:
         """End the circuit against its client's will. The proxy may miss that and resume it, so nothing is forgotten."""
         if self.pop_receipt:  # An acknowledged one stays held: the client has that job.
             self._circuits.pop_receipts.orphan(self.id, self.pop_receipt)
-        self._has_ended = self.may_resume = True
+        self.is_live, self.may_resume = False, True
         self._circuits.detach(self, is_closed=False)
 
     def close(self, answered: int) -> None:
@@ -257,7 +254,7 @@ class Circuit:
                 self._circuits.pop_receipts.hold(self.id, self.pop_receipt)
             elif self.pop_receipt:
                 self._circuits.pop_receipts.give_back(self.pop_receipt)
-            self._has_ended = True
+            self.is_live = False
             self._circuits.detach(self, is_closed=True)
 
 

@@ -13,13 +13,14 @@ import msgspec
 
 from retinue.core.events import Result
 from retinue.node.tasks import Pause
+from retinue.resp.commands.table import PUBLIC
 from retinue.resp.connections.connection import OUTPUT_LIMIT_BYTES, RespConnection
-from retinue.resp.connections.fast_path import whole_requests
 from retinue.resp.connections.leader_end import ENDED, Fill, LeaderEnd, PortableState
 from retinue.resp.connections.requests import RequestBuffer
 from retinue.resp.connections.slots import Slot
 from retinue.resp.connections.states import QUEUED
 from retinue.resp.protocol import frames
+from retinue.resp.protocol.parser import whole_requests
 from retinue.resp.protocol.replies import CommandError, error, refusal
 from retinue.resp.pubsub import Task
 from retinue.tokens import Role
@@ -100,7 +101,7 @@ class CircuitConnection(RespConnection):
         """Run the requests of a frame."""
         requests = self.requests
         is_at_start = not (requests.in_flight_bytes or requests.unparsed or self.closing or self.closed)
-        if is_at_start and self.role is not Role.PUBLIC and (whole := whole_requests(chunk)):
+        if is_at_start and self.role is not PUBLIC and (whole := whole_requests(chunk)):
             requests.backlog += whole
             requests.parsed += len(whole)
             requests.in_flight_bytes = len(chunk)
@@ -143,15 +144,23 @@ class CircuitConnection(RespConnection):
     @property
     def is_authenticated(self) -> bool:
         """Whether the client may do more than authenticate."""
-        return self.role is not Role.PUBLIC
+        return self.role is not PUBLIC
 
     def portable_state(self) -> PortableState:
         """What the next link needs of it."""
-        transaction = self.transaction
+        transaction, is_watching = self.transaction, self.transaction.is_watching
         queued = len(transaction.commands) if transaction.begun else -1
         return PortableState(
-            *(self.token, self.negotiated_protocol, self.view.database.number, self.name, dict(self.library)),
-            *(transaction.is_watching, len(self.subscriptions), queued, transaction.failed, transaction.portable_watch),
+            self.token,
+            self.negotiated_protocol,
+            self.view.database.number,
+            self.name,
+            self.library.copy(),
+            is_watching,
+            len(self.subscriptions),
+            queued,
+            transaction.failed,
+            transaction.portable_watch if is_watching else None,
         )
 
     def restore(self, state: PortableState) -> None:

@@ -36,13 +36,14 @@ from retinue.resp.connections import dispatch
 from retinue.resp.connections.slots import DeferredSlot, Slot
 from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
 from retinue.resp.execution.writes import KeySteps, StepsCommand
+from retinue.resp.protocol.parser import SHORT_INPUT_BYTES, whole_requests
 from retinue.resp.protocol.replies import ERROR_BYTE, NULLS, OK, CommandError, bulk
 from retinue.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
 
-SHORT_INPUT_BYTES, LONE_ARGUMENTS = 4096, 16
+LONE_ARGUMENTS = 16
 
 SETS_CHUNK_BYTES, SETS_ALONE_BYTES = 64 << 10, 256 << 10
 """How much of a pipeline of `SET`s is taken at once: while other connections wait, and while none does."""
@@ -224,8 +225,6 @@ def increment_of(connection: RespConnection, arguments: list[bytes]) -> Incremen
 # --- recognizers: they look header lines up, which is faster than parsing their numbers ---
 
 _SHORT_BYTES = 1000
-_SIZE_LINES = [b"$%d" % size for size in range(SHORT_INPUT_BYTES)]
-_LINES_OF_REQUEST = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
 
 # `SET key value` as text: the possible prefixes before a key of each size, and the header of a value of each size.
 SET_STARTS = (b"*3\r\n$3\r\nSET\r\n", b"*3\r\n$3\r\nset\r\n")
@@ -236,27 +235,7 @@ _SET_LINES = 7
 
 # `GET key`: the size of the key, by all lines before it.
 GET_STARTS = (b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n")
-_GET_KEY_SIZES = {start + _SIZE_LINES[size]: size for start in GET_STARTS for size in range(_SHORT_BYTES)}
-
-
-def whole_requests(data: bytes) -> list[list[bytes]] | None:
-    """The requests, if `data` is short, has only whole ones, and none of their arguments has a CRLF."""
-    if len(data) > SHORT_INPUT_BYTES:
-        return None
-    lines = data.split(b"\r\n")
-    requests, index, last = [], 0, len(lines) - 1
-    while index < last:
-        end = index + _LINES_OF_REQUEST.get(lines[index], 0)
-        if not index < end <= last:
-            return None
-        arguments = lines[index + 2 : end : 2]
-        index += 1
-        for argument in arguments:
-            if lines[index] != _SIZE_LINES[len(argument)]:
-                return None
-            index += 2
-        requests.append(arguments)
-    return None if lines[last] else requests
+_GET_KEY_SIZES = {start + b"$%d" % size: size for start in GET_STARTS for size in range(_SHORT_BYTES)}
 
 
 def lone_get(data: bytes) -> bytes | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+SHORT_INPUT_BYTES = 4096
 INLINE_LIMIT_BYTES = 64 * 1024
 ARGUMENTS_MAX = (1 << 31) - 1
 ARGUMENT_OVERHEAD_BYTES = 64
@@ -23,6 +24,8 @@ _ARRAY, _ZERO = b"*0"
 # The sizes of nearly all arguments, by their header lines: a lookup is faster than parsing a number.
 _SIZES = {b"$%d" % size: size for size in range(1000)}
 _COUNTS = {b"*%d" % count: count for count in range(1, UNAUTHENTICATED_ARGUMENTS_MAX + 1)}
+_SIZE_LINES = [b"$%d" % size for size in range(SHORT_INPUT_BYTES)]
+_LINES_OF_REQUEST = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
 
 # The first line of an HTTP request. Its method may be the name of a command.
 _HTTP = re.compile(rb"\S+ \S+ HTTP/[0-9.]+\r?")
@@ -191,6 +194,26 @@ class RequestParser:
     def _reject_foreign(self, protocol: str) -> None:
         self.foreign = protocol
         raise _Malformed("this is not the Redis protocol")
+
+
+def whole_requests(data: bytes) -> list[list[bytes]] | None:
+    """The requests, if `data` is short, has only whole ones, and none of their arguments has a CRLF."""
+    if len(data) > SHORT_INPUT_BYTES:
+        return None
+    lines = data.split(b"\r\n")
+    requests, index, last = [], 0, len(lines) - 1
+    while index < last:
+        end = index + _LINES_OF_REQUEST.get(lines[index], 0)
+        if not index < end <= last:
+            return None
+        arguments = lines[index + 2 : end : 2]
+        index += 1
+        for argument in arguments:
+            if lines[index] != _SIZE_LINES[len(argument)]:
+                return None
+            index += 2
+        requests.append(arguments)
+    return None if lines[last] else requests
 
 
 def first_chunk(data: memoryview, size_bytes: int, missing_bytes: int) -> bytes:
