@@ -37,15 +37,15 @@ WARM_UP_WRITES = 1200
 DIRECT, PROXY = "direct", "proxy"
 
 
-def _variables(parsed: argparse.Namespace, tools: Tools) -> dict[str, str]:
-    """The environment variables of `preload.c`, if it is needed."""
-    if not (parsed.sync_delay_ms or parsed.timeline):
+def preload_variables(folder: Path, *, sync_delay_ms: float, has_timeline: bool) -> dict[str, str]:
+    """Build `preload.c` in `folder` if it is needed, and return its environment variables."""
+    if not (sync_delay_ms or has_timeline):
         return {}
-    library = tools.data / "preload.so"
+    library = folder / "preload.so"
     compile_c(Path(timeline.__file__).with_name("preload.c"), library, ["-shared", "-fPIC", "-ldl"])
-    variables = {"LD_PRELOAD": str(library), "BENCH_SYNC_DELAY_US": str(round(parsed.sync_delay_ms * 1000))}
-    if parsed.timeline:
-        timeline.create(file := tools.data / "timeline")
+    variables = {"LD_PRELOAD": str(library), "BENCH_SYNC_DELAY_US": str(round(sync_delay_ms * 1000))}
+    if has_timeline:
+        timeline.create(file := folder / "timeline")
         variables["BENCH_TIMELINE"] = str(file)
     return variables
 
@@ -98,7 +98,7 @@ def _compare(title: str, workload: Workload, systems: Sequence[Running], parsed:
 
 
 def _run(parsed: argparse.Namespace, tools: Tools) -> int:
-    variables = _variables(parsed, tools)
+    variables = preload_variables(tools.data, sync_delay_ms=parsed.sync_delay_ms, has_timeline=parsed.timeline)
     with ExitStack() as stack:
         systems = _start(stack, parsed, tools.data, variables)
         if parsed.timeline:

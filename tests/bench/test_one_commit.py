@@ -1,0 +1,56 @@
+"""The benchmark of one commit: its timeline, its delay of syncs, and its tables."""
+
+import re
+import shutil
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+
+from bench.commit import timeline
+from bench.commit.systems import running_floor
+from bench.harness.running import CHECKOUT
+from bench.one_commit import preload_variables
+
+pytestmark = pytest.mark.skipif(
+    sys.platform != "linux" or not shutil.which("cc"), reason="preload.c needs Linux and a C compiler"
+)
+
+
+def test_the_floor_replies_after_the_delayed_syncs_of_its_leader_and_a_follower(tmp_path, monkeypatch):
+    monkeypatch.setattr(timeline, "COMMITS", 20)
+    with running_floor(tmp_path, preload_variables(tmp_path, sync_delay_ms=2, has_timeline=True)) as floor:
+        recorded = timeline.record(floor, tmp_path / "timeline")
+    syncs = [call for call in recorded.calls if call.kind == "sync"]
+    assert min(call.ended_ns - call.begun_ns for call in syncs) >= 2_000_000
+    for begun_ns, ended_ns in recorded.commits:
+        assert {call.role for call in syncs if begun_ns < call.begun_ns < call.ended_ns < ended_ns} > {"leader"}
+    counts = Counter(call.kind for call in recorded.calls if call.role == "leader")
+    assert counts["send"] in (59, 60)  # The client may have the last reply before its call has returned.
+
+
+def benchmark(*arguments):
+    command = [sys.executable, CHECKOUT / "bench" / "one_commit.py", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+
+@pytest.mark.slow
+def test_each_workload_has_a_row_for_each_system_that_can_run_it():
+    printed = benchmark("HEAD", "--rounds", "2", "--workloads", "hset", "rq", "get", "follower-read", "set-64")
+    assert Counter(re.findall(r"^ +(\S.*?) +\d+\.\d{3} ", printed, re.MULTILINE)) == {
+        "Valkey": 5,
+        "the floor": 1,
+        "HEAD, direct": 5,
+        "this checkout, direct": 5,
+        "HEAD, proxy": 3,
+        "this checkout, proxy": 3,
+    }
+
+
+@pytest.mark.slow
+def test_the_timeline_shows_a_sync_for_each_commit_on_the_leader_and_none_in_the_proxy():
+    _, ours = benchmark("--timeline", "--only", "proxy").split("this checkout, proxy")
+    syncs = dict(re.findall(r"^ +(proxy|leader) .* (\d+\.\d) *$", ours, re.MULTILINE))
+    assert float(syncs["leader"]) >= 1
+    assert float(syncs["proxy"]) == 0
