@@ -65,7 +65,7 @@ _SHIFT = PLACE_BITS - (SHARDS - 1).bit_length()
 _HEAD = struct.Struct("<qq")
 _HEAD_BYTES, _PUT = _HEAD.size, int(Kind.PUT)
 _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it exists.
-_OVERWRITE_KEYS = 6  # With fewer keys, `_overwrite` gains less than its exception may cost.
+_OVERWRITE_MIN_KEYS = 6  # With fewer keys, `_overwrite` gains less than its exception may cost.
 
 _Stored = Row | bytes
 _S = TypeVar("_S", bound=_Stored)
@@ -295,7 +295,7 @@ class Table(_Rows):
             if self._snapshots:
                 self._preserve(contents)
             writes = iter(contents.items())
-            if len(contents) < _OVERWRITE_KEYS:
+            if len(contents) < _OVERWRITE_MIN_KEYS:
                 self._write_each(writes, version, epoch)
             elif (unusual := self._overwrite(writes, _HEAD.pack(version, epoch))) is not None:
                 self._write_each(chain([unusual], writes), version, epoch)

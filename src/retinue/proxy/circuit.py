@@ -127,7 +127,7 @@ class Circuit:
 
     @property
     def _is_settling(self) -> bool:
-        return self._is_round_empty and self.round[0].name == _SETTLEMENT
+        return bool(self.round) and self.round[0].name == _SETTLEMENT and self._is_round_empty
 
     # --- the client ---
 
@@ -174,7 +174,7 @@ class Circuit:
         arrival = self.round[0].arrival
         held_since = arrival.cursor if arrival.outages < self._outages else None
         header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty, self._round_may_mix)
-        if header.is_empty and self._is_settling:
+        if self._is_settling:
             header.delivered = self._delivered
         self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
 
@@ -226,7 +226,8 @@ class Circuit:
                 continue
             chunks, self._chunks = self._chunks, []
             if isinstance(header, Replies):
-                if self.is_stopping and self._is_false_timeout(chunks):
+                if self.is_stopping and self.is_blocking and b"".join(chunks) in NO_LIST.values():
+                    # The command has not timed out. Its client is closed without a reply, as by a node that stops.
                     self.waiting = self.rounds_class()
                     self._note(header)
                     self._ports.close("")
@@ -242,10 +243,6 @@ class Circuit:
                 return
             elif self.round:
                 self._ports.send_to_client(*chunks)
-
-    def _is_false_timeout(self, chunks: list[bytes]) -> bool:
-        """A client that has waited until the stop is closed without a reply, as by a node that stops."""
-        return self.is_blocking and b"".join(chunks) in NO_LIST.values()
 
     def _note(self, replies: Replies) -> None:
         self._cursor, self._may_mix, self.is_authenticated = replies.cursor, replies.may_mix, replies.is_authenticated

@@ -251,8 +251,7 @@ class Relay(asyncio.Protocol):
         circuit, parser = self._circuit, self._input.parser
         # Until the first link is open, it is not known whether the input has to be parsed.
         while (circuit.is_ready or circuit.has_begun) and self._input.parse(circuit):
-            limit_bytes = self._server.request_bytes
-            if parser.buffered_bytes and parser.buffered_bytes + parser.missing_bytes > limit_bytes:
+            if parser.buffered_bytes + parser.missing_bytes > (limit_bytes := self._server.request_bytes):
                 self.close(f"its request exceeds {limit_bytes >> 20} MiB: give the proxy more memory")
                 return
         if self._server.is_stopping and circuit.is_blocking:

@@ -24,6 +24,8 @@ def test_work_goes_on_in_order_after_an_error_and_a_stop_waits_for_it():
         may_continue.set()
         thread.stop()
         assert (last.is_done, reported) == (True, [])
+        with pytest.raises(RuntimeError, match="stopped"):
+            thread.submit(Work(print), print)
         await asyncio.sleep(0)
 
     asyncio.run(run())

@@ -48,14 +48,17 @@ class Work(Generic[_T_co]):
 
 
 class CommitThread:
-    """Runs work in order. The thread starts with the first."""
+    """Runs work in order, in a thread that starts on demand. To its work, an exit without `stop` is a crash."""
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[tuple[Work[object], Callable[[], None]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
+        self._is_stopped = False
 
     def submit(self, work: Work[object], then: Callable[[], None]) -> None:
-        """Run `work` in the thread, and afterwards `then` in the event loop."""
+        """Run `work` in the thread, and afterwards `then` in the event loop. Raises `RuntimeError` after `stop`."""
+        if self._is_stopped:
+            raise RuntimeError("the commit thread is stopped")
         if self._thread is None:
             self._loop = asyncio.get_running_loop()
             thread = threading.Thread(target=self._serve, name="commit", daemon=True)
@@ -65,10 +68,10 @@ class CommitThread:
 
     def stop(self) -> None:
         """Block until all work is done, and end the thread."""
+        self._is_stopped = True
         if self._thread is not None:
             self._queue.put(None)
             self._thread.join()
-            self._thread = None
 
     def _serve(self) -> None:
         while (submitted := self._queue.get()) is not None:

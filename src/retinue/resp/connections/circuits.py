@@ -148,7 +148,7 @@ class CircuitConnection(RespConnection):
 
     def portable_state(self) -> PortableState:
         """What the next link needs of it."""
-        transaction, is_watching = self.transaction, self.transaction.is_watching
+        transaction = self.transaction
         queued = len(transaction.commands) if transaction.begun else -1
         return PortableState(
             self.token,
@@ -156,11 +156,11 @@ class CircuitConnection(RespConnection):
             self.view.database.number,
             self.name,
             self.library.copy(),
-            is_watching,
+            transaction.is_watching,
             len(self.subscriptions),
             queued,
             transaction.failed,
-            transaction.portable_watch if is_watching else None,
+            transaction.portable_watch,
         )
 
     def restore(self, state: PortableState) -> None:
