@@ -17,6 +17,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
 if __name__ == "__main__":
@@ -29,7 +30,7 @@ from bench.harness.running import at_least, console, new_table, run_command
 from bench.harness.sources import WORKING_TREE, source_of
 from bench.load.generator import compile_c
 from bench.systems.contract import Tools
-from retinue.errors import EXIT_DONE
+from retinue.errors import EXIT_DONE, ClusterError
 
 WARM_UP_WRITES = 1200
 """So many writes fill SQLite's write-ahead log. Until then the file grows, which makes each sync slower."""
@@ -60,6 +61,8 @@ def _start(stack: ExitStack, parsed: argparse.Namespace, data: Path, variables: 
             starts.append(running_retinue(f"{commit}, {route}", source, folder, variables, has_proxy=route == PROXY))
     systems = [stack.enter_context(start) for start in starts]
     for system in systems:
+        if variables:
+            system.check_preloaded(Path(variables["LD_PRELOAD"]))
         for _ in range(WARM_UP_WRITES):
             hset(system)
     return systems
@@ -75,6 +78,8 @@ def _format_ratio(baseline_s: Sequence[float], own_s: Sequence[float]) -> str:
 def _compare(title: str, workload: Workload, systems: Sequence[Running], parsed: argparse.Namespace) -> None:
     """Run the rounds of a workload, and print its table."""
     systems = [system for system in systems if workload.suits(system)]
+    if len(systems) == 1:
+        raise ClusterError(f"The workload {title} does not run through the proxy: leave out --only proxy.")
     times_s: dict[str, list[float]] = {system.name: [] for system in systems}
     cpu_times_s: dict[str, list[float]] = {system.name: [] for system in systems}
     for system in systems:
@@ -120,7 +125,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--rounds", type=at_least(2), default=21, help="of each workload on each system (21)")
     parser.add_argument("--sync-delay-ms", type=at_least(0.0), default=0.0, help="added to each sync of all systems")
     parser.add_argument("--timeline", action="store_true", help="print the system calls of an HSET instead")
-    return run_command(partial(_run, parser.parse_args(arguments)))
+    parsed = parser.parse_args(arguments)
+    if "rq" in parsed.workloads and not parsed.timeline and find_spec("rq") is None:
+        parser.error("RQ is not installed: install the package's extra dev, or choose other workloads")
+    return run_command(partial(_run, parsed))
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -26,6 +27,7 @@ from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
 
 VALKEY, FLOOR = "Valkey", "the floor"
 NODES = ("leader", "follower 1", "follower 2")
+REPLY_TIMEOUT_S = 30
 
 # This runs on the source of other commits too.
 _HOLDER = """
@@ -39,12 +41,11 @@ with retinue.LocalCluster(nodes=3, directory=sys.argv[1]) as cluster:
 
 @dataclass
 class Running:
-    """A system that runs, and a client's connection to it."""
+    """A system that runs: the port and the process of each role, and a client's connection."""
 
     name: str
     ports: dict[str, int]
     pids: dict[str, int]
-    """These two are by role."""
     client: socket.socket
 
     @property
@@ -53,14 +54,24 @@ class Running:
         return int(self.client.getpeername()[1])
 
     def cpu_s(self) -> float:
-        """The CPU time of its threads. The counters that psutil reads are too coarse for a short round."""
-        files = [file for pid in self.pids.values() for file in Path(f"/proc/{pid}/task").glob("*/schedstat")]
-        return sum(int(file.read_text().split()[0]) for file in files) / 1e9
+        """The CPU time of its processes. The counters that psutil reads are too coarse for a short round."""
+        clocks = [~pid << 3 | 2 for pid in self.pids.values()]  # The results of `clock_getcpuclockid` on Linux.
+        return sum(map(time.clock_gettime, clocks))
+
+    def check_preloaded(self, library: Path) -> None:
+        """Raise `ClusterError` unless all its processes have loaded this library. The loader only warns."""
+        for role, pid in self.pids.items():
+            if str(library.resolve()) not in Path(f"/proc/{pid}/maps").read_text():
+                raise ClusterError(
+                    f"The {role} of {self.name} has not loaded {library}: use a dynamically linked program, and a"
+                    " checkout without a space or a colon in its path."
+                )
 
 
 def connect(port: int) -> socket.socket:
-    """A connection that sends at once."""
+    """A connection that sends at once. Python's own timeout would add a system call to each read and write."""
     connection = socket.create_connection((HOST, port))
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("2l", REPLY_TIMEOUT_S, 0))
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return connection
 
@@ -90,15 +101,18 @@ def running_retinue(
     """A `LocalCluster` of the package in `source`. Raises `ClusterError`."""
     command = [sys.executable, "-Pc", _HOLDER, str(folder), "proxy" if has_proxy else "direct"]
     environment = {**own_environment(), **variables, "PYTHONPATH": str(source)}
-    with subprocess.Popen(
+    holder = subprocess.Popen(
         command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
-    ) as holder:
+    )
+    try:
         assert holder.stdout is not None
         ports = [urlsplit(url).port or 0 for url in holder.stdout.readline().split()]
         if not ports:
             raise ClusterError(f"The cluster of {name} has not started: see above. An old commit may lack the proxy.")
         with _connected(name, ports, [_await_listener(port) for port in ports]) as system:
             yield system
+    finally:
+        holder.communicate()  # After Ctrl-C, `with Popen` would not wait for the nodes.
 
 
 @contextmanager

@@ -18,6 +18,7 @@ from rich.table import Table
 from bench.commit.systems import Running
 from bench.commit.workloads import hset
 from bench.harness.running import new_table
+from retinue.errors import ClusterError
 
 COMMITS, CAPACITY = 500, 200_000
 
@@ -27,7 +28,7 @@ _COLUMNS = {
     "receive": "socket reads",
     "send": "socket writes",
     "write": "file writes",
-    "fcntl": "locks",
+    "fcntl": "fcntl calls",
     "sync": "syncs",
 }
 
@@ -49,7 +50,7 @@ class Timeline(NamedTuple):
     commits: list[tuple[int, int]]
     """When the client sent each request, and when it had the reply."""
     wake_ups: dict[str, int]
-    """How often the main thread of each process has slept, also for the disk."""
+    """How often the threads of each process have slept, also for the disk."""
 
 
 def create(file: Path) -> None:
@@ -58,9 +59,9 @@ def create(file: Path) -> None:
 
 
 def record(system: Running, file: Path) -> Timeline:
-    """Write `COMMITS` times."""
+    """Write `COMMITS` times. Raises `ClusterError`."""
     members = {role: psutil.Process(pid) for role, pid in system.pids.items()}
-    before = {role: process.num_ctx_switches().voluntary for role, process in members.items()}
+    before = {role: _wake_ups(process) for role, process in members.items()}
     commits = []
     with file.open("r+b") as opened, mmap.mmap(opened.fileno(), 0) as shared:
         _HEAD.pack_into(shared, 0, CAPACITY, 0)
@@ -71,7 +72,9 @@ def record(system: Running, file: Path) -> Timeline:
         _, count = _HEAD.unpack_from(shared)
         recorded = shared[_HEAD.size : _HEAD.size + count * _CALL.size]
         _HEAD.pack_into(shared, 0, 0, 0)
-    wake_ups = {role: process.num_ctx_switches().voluntary - before[role] for role, process in members.items()}
+    if count > CAPACITY:
+        raise ClusterError(f"The timeline holds only {CAPACITY} calls: use a shorter delay, or fewer systems.")
+    wake_ups = {role: _wake_ups(process) - before[role] for role, process in members.items()}
     roles = {thread.id: role for role, process in members.items() for thread in process.threads()}
     calls = [
         Call(begun_ns, ended_ns, roles[thread], _kind(name.rstrip(b"\0").decode(), thread, descriptor), result)
@@ -79,6 +82,10 @@ def record(system: Running, file: Path) -> Timeline:
         if thread in roles
     ]
     return Timeline(calls, commits, wake_ups)
+
+
+def _wake_ups(process: psutil.Process) -> int:
+    return sum(psutil.Process(thread.id).num_ctx_switches().voluntary for thread in process.threads())
 
 
 def _kind(name: str, thread: int, descriptor: int) -> str:

@@ -39,12 +39,15 @@ class Workload(NamedTuple):
 
 
 def _exchange(connection: socket.socket, request: bytes, lines: int) -> bytes:
-    connection.sendall(request)
     reply = b""
-    while reply.count(b"\n") < lines:
-        reply += (chunk := connection.recv(4096))
-        if not chunk or reply.startswith(b"-") or b"\n-" in reply:
-            raise ClusterError(f"The request {request[:40]!r} has failed, with the reply {reply!r}.")
+    try:
+        connection.sendall(request)
+        while reply.count(b"\n") < lines:
+            reply += (chunk := connection.recv(4096))
+            if not chunk or reply.startswith(b"-") or b"\n-" in reply:
+                raise ClusterError(f"The request {request[:40]!r} has failed, with the reply {reply!r}.")
+    except OSError as error:
+        raise ClusterError(f"The request {request[:40]!r} has got no reply: {error.strerror}.") from None
     return reply
 
 

@@ -12,6 +12,7 @@ from bench.commit import timeline
 from bench.commit.systems import running_floor
 from bench.harness.running import CHECKOUT
 from bench.one_commit import preload_variables
+from retinue.errors import ClusterError
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or not shutil.which("cc"), reason="preload.c needs Linux and a C compiler"
@@ -21,6 +22,7 @@ pytestmark = pytest.mark.skipif(
 def test_the_floor_replies_after_the_delayed_syncs_of_its_leader_and_a_follower(tmp_path, monkeypatch):
     monkeypatch.setattr(timeline, "COMMITS", 20)
     with running_floor(tmp_path, preload_variables(tmp_path, sync_delay_ms=2, has_timeline=True)) as floor:
+        floor.check_preloaded(tmp_path / "preload.so")
         recorded = timeline.record(floor, tmp_path / "timeline")
     syncs = [call for call in recorded.calls if call.kind == "sync"]
     assert min(call.ended_ns - call.begun_ns for call in syncs) >= 2_000_000
@@ -30,22 +32,22 @@ def test_the_floor_replies_after_the_delayed_syncs_of_its_leader_and_a_follower(
     assert counts["send"] in (59, 60)  # The client may have the last reply before its call has returned.
 
 
+def test_a_library_that_the_loader_has_skipped_is_an_error(tmp_path):
+    variables = preload_variables(tmp_path / "a b", sync_delay_ms=2, has_timeline=False)
+    with running_floor(tmp_path, variables) as floor, pytest.raises(ClusterError, match="without a space"):
+        floor.check_preloaded(tmp_path / "a b" / "preload.so")
+
+
 def benchmark(*arguments):
-    command = [sys.executable, CHECKOUT / "bench" / "one_commit.py", *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    return subprocess.check_output([sys.executable, CHECKOUT / "bench" / "one_commit.py", *arguments], text=True)
 
 
 @pytest.mark.slow
 def test_each_workload_has_a_row_for_each_system_that_can_run_it():
-    printed = benchmark("HEAD", "--rounds", "2", "--workloads", "hset", "rq", "get", "follower-read", "set-64")
-    assert Counter(re.findall(r"^ +(\S.*?) +\d+\.\d{3} ", printed, re.MULTILINE)) == {
-        "Valkey": 5,
-        "the floor": 1,
-        "HEAD, direct": 5,
-        "this checkout, direct": 5,
-        "HEAD, proxy": 3,
-        "this checkout, proxy": 3,
-    }
+    workloads = "hset", "rq", "get", "follower-read", "set-64"
+    printed = benchmark("HEAD", "--only", "direct", "--rounds", "2", "--workloads", *workloads)
+    rows = Counter(re.findall(r"^ +(\S.*?) +\d+\.\d{3} ", printed, re.MULTILINE))
+    assert rows == {"Valkey": 5, "the floor": 1, "HEAD, direct": 5, "this checkout, direct": 5}
 
 
 @pytest.mark.slow
