@@ -17,7 +17,7 @@ from bench.systems.contract import HOST
 from bench.workloads.commands import command
 from retinue.errors import ClusterError
 
-REQUESTS, JOBS, LOAD_S = 200, 10, 0.5
+REQUESTS, JOBS, LOAD_S = 200, 10, 1.5
 """The size of a round."""
 
 _WAIT = command("WAIT", 1, 0)
@@ -111,7 +111,7 @@ def _rq_jobs(system: Running) -> Sample:
 
 def _sets(program: Path, connections: int, system: Running) -> Sample:
     mode = "resp-set-wait" if system.name == VALKEY else "resp-set"
-    load = generator.Load(mode=mode, port=system.port, connections=connections, seconds=LOAD_S, replicas=1, warm_up=0.2)
+    load = generator.Load(mode=mode, port=system.port, connections=connections, seconds=LOAD_S, replicas=1)
     result = generator.run(program, load)
     if result.errors or not result.count:
         raise ClusterError(f"Writes to {system.name} have failed: {result.errors or 'none has a reply'}.")
