@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.collection import HASH, LIST, encode_patch
-from retinue.core.entries import Change, Kind, Row, encode_batch, merge_changes
+from retinue.core.entries import Change, Kind, RichValue, Row, encode_batch, merge_changes
 from retinue.core.table import KEY_OVERHEAD_BYTES, PAGE_KEYS, SHARDS, SMALL_KEYS, Table, TableReplaced, place_of
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)
@@ -58,6 +58,23 @@ def test_a_table_has_what_was_written_and_its_snapshots_stay_as_they_were(entrie
         assert table.size_bytes == sum(len(key) + len(row.value) for key, row in expected.items())
     for snapshot, was in snapshots:
         assert (snapshot, len(snapshot), in_order(snapshot)) == (was, len(was), sorted(was.items()))
+
+
+@pytest.mark.parametrize(
+    "old", ["old", "x" * 300, RichValue("old", expires_ms=1), None], ids=lambda each: str(each)[:9]
+)
+@pytest.mark.parametrize(
+    "new", ["new", "längeres", "y" * 300, RichValue("new", expires_ms=2), None], ids=lambda each: str(each)[:9]
+)
+def test_a_large_batch_has_the_outcome_of_its_single_writes(old, new):
+    together, singly = filled(20), filled(20)
+    for table in together, singly:
+        write(table, {"k10": old})
+    contents = {f"k{number}": "v" * number for number in range(20)} | {"k10": new}
+    write(together, contents, 2)
+    for key, content in contents.items():
+        write(singly, {key: content}, 2)
+    assert (together, together.data_bytes) == (singly, singly.data_bytes)
 
 
 def test_reading_a_long_text_does_not_copy_it():
