@@ -16,7 +16,6 @@ from retinue.node.driver.announcer import WORK_S
 from tests.serving import lone_leader
 
 ENDLESS = "redis.call('PING') while true do end"
-BRIEF = "for i = 1, 3000000 do end"
 
 
 @pytest.fixture(params=[True, False], ids=["tls", "plain"])
@@ -116,17 +115,18 @@ def test_requests_that_arrive_with_a_long_step_or_during_it_run_once(way):
 
 def test_only_a_client_that_skips_pushes_gets_them(fast_forward):
     """Just after another long step, the first keepalive may take until the two seconds that the manual states."""
-    served = lone_leader(fast_forward, step_limit_ms=2000)
 
-    def gets_push(protocol, name, version, script=ENDLESS):
+    def gets_push(protocol, name, version):
         with socket.create_connection(("127.0.0.1", served.resp.port)) as raw, raw.makefile("rb") as replies:
             raw.sendall(
                 f"HELLO {protocol}\r\nCLIENT SETINFO LIB-NAME {name}\r\nCLIENT SETINFO LIB-VER {version}\r\n"
-                f'EVAL "{script}" 0\r\nQUIT\r\n'.encode()
+                f'EVAL "{ENDLESS}" 0\r\nQUIT\r\n'.encode()
             )
             return b"invalidate" in replies.read()
 
-    assert not gets_push(3, "redis-py", "8.1.0", BRIEF)
+    served = lone_leader(fast_forward, step_limit_ms=300)  # This step is brief however slow the machine is.
+    assert not gets_push(3, "redis-py", "8.1.0")
+    served = lone_leader(fast_forward, step_limit_ms=2000)
     fast_forward.speed_up(20)
     assert gets_push(3, "redis-py(django-redis_v7)", "10.0.0")
     assert not gets_push(3, "redis-py", "5.2.1")
