@@ -126,7 +126,7 @@ class Rounds:
     def take(self, *, may_mix: bool) -> list[Request]:
         """Remove the next round."""
         requests, left_bytes = self.requests, self.size_bytes - ROUND_BYTES
-        if len(requests) == 1:
+        if len(requests) == 1:  # Most clients wait for each reply, and the loop below would take just this request.
             self.size_bytes = 0
             return [requests.pop()]
         taken: list[Request] = []

@@ -181,9 +181,7 @@ class LeaderEnd:
             self._connection.add_input(chunk)
 
     def _begin(self, header: frames.ToLeader) -> None:
-        if type(header) is Round and not self._connection.is_busy and self.resume is None:
-            self._begin_round(header)
-        elif isinstance(header, frames.End):
+        if isinstance(header, frames.End):
             self.circuit.close(header.answered)
             self._connection.cut()
         elif isinstance(header, frames.EndOfInput):
@@ -192,8 +190,10 @@ class LeaderEnd:
             self.is_paused = self._has_unrecorded_reply = False
             self.circuit.begin_round(header.answered)
             self._connection.go_on()
-        elif isinstance(header, Round) or self._connection.is_busy or self.resume is not None:
+        elif self._connection.is_busy or self.resume is not None:
             raise ValueError("the previous round has not ended")
+        elif isinstance(header, Round):
+            self._begin_round(header)
         elif isinstance(header, Acknowledge):
             self.circuit.acknowledge(self.lane, header.answered)
         else:
