@@ -100,6 +100,7 @@ def _rq_jobs(system: Running) -> Sample:
         queue = rq.Queue(connection=connection)
         worker = rq.SimpleWorker([queue], connection=connection)
         worker.subscribe = worker.unsubscribe = lambda: None  # Else the wait for their thread would be measured.
+        worker._install_signal_handlers = lambda: None  # RQ would keep Ctrl-C for itself, even after this round.
         begun_s = time.perf_counter()
         jobs = [queue.enqueue(abs, -number) for number in range(JOBS)]
         worker.work(burst=True, logging_level="ERROR")

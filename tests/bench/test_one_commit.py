@@ -1,18 +1,25 @@
 """The benchmark of one commit: its timeline, its delay of syncs, and its tables."""
 
+import os
 import re
 import shutil
+import signal
 import subprocess
 import sys
 from collections import Counter
 
+import psutil
 import pytest
 
 from bench.commit import timeline
 from bench.commit.systems import running_floor
 from bench.harness.running import CHECKOUT
 from bench.one_commit import preload_variables
-from retinue.errors import ClusterError
+from retinue.cluster.processes import alive
+from retinue.errors import EXIT_FAILED, ClusterError
+from tests.waiting import wait_until
+
+COMMAND = sys.executable, CHECKOUT / "bench" / "one_commit.py"
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or not shutil.which("cc"), reason="preload.c needs Linux and a C compiler"
@@ -39,7 +46,7 @@ def test_a_library_that_the_loader_has_skipped_is_an_error(tmp_path):
 
 
 def benchmark(*arguments):
-    return subprocess.check_output([sys.executable, CHECKOUT / "bench" / "one_commit.py", *arguments], text=True)
+    return subprocess.check_output([*COMMAND, *arguments], text=True)
 
 
 @pytest.mark.slow
@@ -56,3 +63,19 @@ def test_the_timeline_shows_a_sync_for_each_commit_on_the_leader_and_none_in_the
     syncs = dict(re.findall(r"^ +(proxy|leader) .* (\d+\.\d) *$", ours, re.MULTILINE))
     assert float(syncs["leader"]) >= 1
     assert float(syncs["proxy"]) == 0
+
+
+@pytest.mark.slow
+def test_ctrl_c_after_the_first_jobs_stops_all_processes():
+    command = [*COMMAND, "--only", "proxy", "--workloads", "rq", "--rounds", "2"]
+    with psutil.Popen(command, stderr=subprocess.PIPE, text=True, process_group=0) as running:
+        try:
+            assert "start 2 of 5\n" in running.stderr
+            wait_until(lambda: len(running.children(recursive=True)) > 12, "retinue's nodes start", timeout_s=60)
+            started = running.children(recursive=True)
+        finally:
+            os.killpg(running.pid, signal.SIGINT)
+        _, printed = running.communicate(timeout=60)
+    assert running.returncode == EXIT_FAILED
+    assert printed.endswith("Interrupted; all processes were stopped.\n")
+    wait_until(lambda: not any(map(alive, started)), "all processes have ended")
