@@ -50,11 +50,19 @@ def benchmark(*arguments):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_each_workload_has_a_row_for_each_system_that_can_run_it():
     workloads = "hset", "rq", "get", "follower-read", "set-64"
-    printed = benchmark("HEAD", "--only", "direct", "--starts", "1", "--rounds", "2", "--workloads", *workloads)
+    printed = benchmark("HEAD", "--starts", "1", "--rounds", "2", "--workloads", *workloads)
     rows = Counter(re.findall(r"^ +(\S.*?) +\d+\.\d{3} ", printed, re.MULTILINE))
-    assert rows == {"Valkey": 5, "the floor": 1, "HEAD, direct": 5, "this checkout, direct": 5}
+    assert rows == {
+        "Valkey": 5,
+        "the floor": 1,
+        "HEAD, direct": 5,
+        "this checkout, direct": 5,
+        "HEAD, proxy": 3,
+        "this checkout, proxy": 3,
+    }
 
 
 @pytest.mark.slow

@@ -23,7 +23,7 @@ LARGE = SMALL_KEYS + 1000
 
 
 def write(table, contents, version=1):
-    table.apply(encode_batch(contents).at(version, 1))
+    table.apply(encode_batch(contents).at(version, epoch=version))
 
 
 def filled(count, value="old"):
@@ -75,6 +75,12 @@ def test_a_large_batch_has_the_outcome_of_its_single_writes(old, new):
     for key, content in contents.items():
         write(singly, {key: content}, 2)
     assert (together, together.data_bytes) == (singly, singly.data_bytes)
+
+
+def test_a_long_text_of_a_large_batch_is_read_without_a_copy():
+    table = filled(20)
+    write(table, dict.fromkeys(table, "x" * 300), 2)
+    assert table["k0"].value is table["k0"].value
 
 
 def test_reading_a_long_text_does_not_copy_it():
