@@ -2,7 +2,7 @@
 # To end them: docker compose down
 #
 # Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5,
-# DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/reference/containers.md.
+# DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/reference/deployment.md.
 name: retinue
 
 x-node: &node

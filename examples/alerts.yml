@@ -1,4 +1,4 @@
-# Prometheus alert rules. Scrape each cluster as one job whose name begins with "retinue": see docs/reference/doctor.md.
+# Prometheus alert rules. Scrape each cluster as one job whose name begins with "retinue": see docs/reference/repair.md.
 groups:
   - name: retinue
     rules:

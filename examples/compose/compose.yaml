@@ -1,4 +1,4 @@
-# Three nodes with TLS and tokens, the proxy, and a Celery worker. See docs/reference/containers.md.
+# Three nodes with TLS and tokens, the proxy, and a Celery worker. See docs/reference/deployment.md.
 #
 #   docker compose run --rm secrets
 #   docker compose up -d --wait

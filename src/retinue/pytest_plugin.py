@@ -1,4 +1,4 @@
-"""The pytest fixtures `retinue_node` and `retinue_cluster`, and those of session scope; see docs/reference/testing.md.
+"""The pytest fixtures `retinue_node` and `retinue_cluster`, and those of session scope; see docs/reference/python.md.
 
 pytest imports this module in every run of every project that has retinue installed, so it imports nothing else of it.
 """

@@ -68,7 +68,7 @@ class Example:
         assert ended.returncode == 0, f"{line} ended with {ended.returncode}:\n{ended.stdout}{ended.stderr}"
         return ended.stdout.strip()
 
-    def follow(self, marker: str, page: str = "docs/reference/containers.md") -> str:
+    def follow(self, marker: str, page: str = "docs/reference/deployment.md") -> str:
         """Run the commands in a marked part of the manual."""
         (commands,) = code_blocks(marked_part(page, marker), "sh")
         return self.shell(commands.removeprefix("cd examples/compose\n"))

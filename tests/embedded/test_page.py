@@ -50,4 +50,4 @@ def test_every_program_of_the_python_guide_has_a_marker():
 
 
 def test_the_excerpt_is_from_its_example():
-    assert program("docs/reference/testing.md", "stale-read") in read_page("examples/test_stale_read.py")
+    assert program("docs/reference/python.md", "stale-read") in read_page("examples/test_stale_read.py")

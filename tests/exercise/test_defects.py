@@ -16,7 +16,7 @@ def test_each_fail_quotes_a_whole_sentence_of_the_exercise():
 
 def test_each_fault_is_documented_with_its_severity_and_cure():
     for marker, is_demanded in (("failures", True), ("notes", False)):
-        rows = table_rows(marked_part("docs/reference/check-probes.md", marker))
+        rows = table_rows(marked_part("docs/reference/check.md", marker))
         cures = {name: fault.cure for name, fault in DEFECTS.items() if fault.is_demanded == is_demanded}
         assert {name: cure for name, _, cure in rows} == cures
 

@@ -19,7 +19,7 @@ import pytest
 from tests.manual import ROOT, code_blocks, marked_part
 from tests.waiting import wait_until
 
-OPERATE, TROUBLESHOOTING, MACHINES = "docs/operate.md", "docs/troubleshooting.md", "docs/reference/machines.md"
+OPERATE, TROUBLESHOOTING, MACHINES = "docs/operate.md", "docs/troubleshooting.md", "docs/reference/deployment.md"
 HOSTS = {"a": "10.0.0.1", "b": "10.0.0.2", "c": "10.0.0.3", "d": "10.0.0.4", "app": "10.0.0.9"}
 GATEWAY = "10.0.0.254"
 NOBODY = 65534

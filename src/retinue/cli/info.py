@@ -60,7 +60,7 @@ describe the cluster:
 ## The data directory
 
 A node keeps its data in one SQLite file, `retinue.db`. Beside it are SQLite's write-ahead log and the file `watermark`,
-with which the node detects lost commits. [Copy, move](disks.md#copies-and-rollbacks) or delete only the whole
+with which the node detects lost commits. [Copy, move](repair.md#copies-and-rollbacks) or delete only the whole
 directory.
 
 Use a local disk or a network-attached block device. SQLite's write-ahead log does not work on a network file system

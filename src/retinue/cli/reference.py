@@ -20,7 +20,7 @@ _INTRODUCTION = """\
 <!-- Generated: .venv/bin/python -m retinue.cli.reference > docs/reference/subcommands.md -->
 
 In a checkout, type `./run.sh retinue` for `retinue`. `retinue SUBCOMMAND --help` explains each option. For an
-[experiment](lab-experiments.md) of the lab, the help also lists options that this page leaves out.
+[experiment](lab.md#lab-experiments) of the lab, the help also lists options that this page leaves out.
 `retinue --completion SHELL` prints a completion script for `bash`, `zsh` or `fish`.
 
 `--url` names the nodes to contact, separated by commas. [Run a cluster](../operate.md#choose-how-to-run-it) explains
@@ -29,7 +29,7 @@ their help describes. If the default node on port 8000 is down and no token is s
 keys use the members of its cluster on the next five ports.
 
 If `DATA_DIR` is set, a subcommand looks only for nodes that run in that directory, and fails if there are none. It
-finds a local cluster, a `retinue serve` without TLS, or the node of a [home](machines.md#the-home). Only if `DATA_DIR`
+finds a local cluster, a `retinue serve` without TLS, or the node of a [home](deployment.md#the-home). Only if `DATA_DIR`
 holds no node's data does the subcommand fall back on `RETINUE_HOME`. It falls back on the default home only if, in
 addition, the directory `DATA_DIR` exists.
 

@@ -1,0 +1,29 @@
+"""Update the generated parts of the reference: `python -m docs.tools.generate [PAGE ...]`.
+
+A part lies between the lines `<!-- generated: NAME -->` and `<!-- end of generated -->`. The module of that name in
+`tables` renders it.
+"""
+
+import importlib
+import re
+import sys
+from pathlib import Path
+
+PAGES = sorted((Path(__file__).resolve().parents[1] / "reference").glob("*.md"))
+PART = re.compile(r"^(<!-- generated: (\w+) -->)$.*?^(<!-- end of generated -->)$", re.DOTALL | re.MULTILINE)
+
+
+def regenerate(text: str) -> str:
+    """The text of a page, with each generated part rendered from the code."""
+    return PART.sub(_render, text)
+
+
+def _render(part: re.Match[str]) -> str:
+    start, name, end = part.groups()
+    module = importlib.import_module(f"docs.tools.tables.{name}")
+    return f"{start}\n\n{module.render().strip()}\n\n{end}"
+
+
+if __name__ == "__main__":
+    for page in [Path(name) for name in sys.argv[1:]] or PAGES:
+        page.write_text(regenerate(page.read_text(encoding="utf-8")), encoding="utf-8")
