@@ -24,12 +24,9 @@ COLOURS = 96
 
 RUNS = {
     "quorum --preset classic --min-delay-ms 0 --max-delay-ms 1000": ("latency", "replicas"),
-    "quorum --simulated --preset tail": ("cumulative",),
-    "consistency --simulated --rounds 20": ("consistency-grid", "consistency-over-time"),
     "staleness --simulated": ("staleness-over-time",),
     "faults --simulated --schedule leader-killed": ("outcomes",),
     "ordering --simulated": ("ordering-latency-over-rate",),
-    "throughput --simulated": ("throughput-over-clients",),
 }
 """The arguments of `retinue lab`, and the plots that the docs take from that run."""
 
@@ -50,10 +47,11 @@ def main(folders: list[Path]) -> int:
 
 def _plots_of(record: RunRecord) -> tuple[str, ...]:
     """The plots to take from a run. A simulated run never stands in for real processes."""
-    return next(
-        plots
+    return tuple(
+        plot
         for command, plots in RUNS.items()
         if command.startswith(record.experiment) and ("--simulated" in command or "--simulated" not in record.command)
+        for plot in plots
     )
 
 

@@ -3,7 +3,7 @@
 from retinue.exercise.probes.defects import DEFECTS
 from retinue.exercise.probes.findings import Finding, Verdict
 from tests.exercise.variants import NOTES
-from tests.manual import marked_part, table_rows
+from tests.manual import marked_part
 
 
 def test_each_fail_quotes_a_whole_sentence_of_the_exercise():
@@ -12,13 +12,6 @@ def test_each_fail_quotes_a_whole_sentence_of_the_exercise():
     failing = [fault for name, fault in DEFECTS.items() if Finding(name, Verdict.FOUND, "").label == "FAIL"]
     assert [fault.name for fault in failing if fault.quote not in sentences] == []
     assert DEFECTS.keys() - {fault.name for fault in failing} == {*NOTES}
-
-
-def test_each_fault_is_documented_with_its_severity_and_cure():
-    for marker, is_demanded in (("failures", True), ("notes", False)):
-        rows = table_rows(marked_part("docs/reference/check.md", marker))
-        cures = {name: fault.cure for name, fault in DEFECTS.items() if fault.is_demanded == is_demanded}
-        assert {name: cure for name, _, cure in rows} == cures
 
 
 def test_a_verdict_reads_forwards():

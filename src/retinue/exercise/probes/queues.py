@@ -36,6 +36,7 @@ ARRIVAL_GRACE_MS = 1000.0
 """A leader that was blocked may have sent its copies just before they count as overdue."""
 EXERCISE_CONCURRENCY = 10
 FEWEST_LATE = 8
+"""So many copies of a burst must be late. With five followers, a pool of more than 112 workers goes unnoticed."""
 
 QUEUE_DEFECTS = (defects.POOL, defects.REQUESTS_QUEUE)
 READ_THE_CODE = f"look in the leader for a thread pool, semaphore or lock around its sends, or {RUN_AGAIN}"
