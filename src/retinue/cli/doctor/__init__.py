@@ -11,6 +11,7 @@ import msgspec
 
 from retinue import parsing
 from retinue.cli import destination, output, precedence
+from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
 from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary, unknown_commands, worker_refusals
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
@@ -64,7 +65,7 @@ def _doctor(parsed: argparse.Namespace) -> int:
             if "data_dir" not in error.fields:
                 raise
             start = Cure([Step(HERE, action=f"start the node or the cluster in {error.fields['data_dir']}")])
-            survey, findings = Survey(None, [], {}, {}), [Finding("wrong", "address", None, error.detail, [start])]
+            survey, findings = Survey(None, [], {}, {}), [Finding("wrong", Check.ADDRESS, None, error.detail, [start])]
         wrong = [finding for finding in findings if finding.level == "wrong"]
         if not wrong or time.monotonic() >= deadline_s:
             break
@@ -120,7 +121,7 @@ def _show(survey: Survey, findings: list[Finding]) -> None:
         print(output.safe(f"{'WRONG' if finding.level == 'wrong' else 'warn':<7}{finding.problem}"))
         for line in (line for cure in finding.cures for line in cure.lines):
             print(output.safe(f"{'':<9}{line}"))
-    if (count := worker_refusals(survey)) and all(finding.check != "workers" for finding in findings):
+    if (count := worker_refusals(survey)) and all(finding.check != Check.WORKERS for finding in findings):
         print(f"note   Jobs or results may be lost: the store was full, and refused workers' writes ({count}).")
     if names := unknown_commands(survey):
         print(output.safe(f"note   Clients have sent Redis commands that retinue lacks: {', '.join(names)}."))

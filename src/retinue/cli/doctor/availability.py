@@ -8,6 +8,7 @@ from typing import Literal
 from urllib.parse import urlsplit
 
 from retinue.cli.doctor import survivors
+from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.damage import check_damage, salvage_beyond
 from retinue.cli.doctor.gathering import Survey
@@ -37,7 +38,8 @@ def _lost_data(survey: Survey) -> Iterator[Finding]:
     if all_respond or not survey.members:
         restore = Step(HERE, action="run `retinue leave --force` everywhere, then `retinue restore FILE --home`")
         problem = "No member that responds has data." + ("" if all_respond else " Bring back the others if you can.")
-        yield Finding("wrong", "node", None, problem, [Cure([restore], "always" if all_respond else "machine_lost")])
+        cures = [Cure([restore], "always" if all_respond else "machine_lost")]
+        yield Finding("wrong", Check.NODE, None, problem, cures)
 
 
 def _followers(survey: Survey) -> dict[str, FollowerStatus]:
@@ -51,7 +53,7 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
         return
     member = next((each.name for each in survey.members if each.label == own.label), None)
     if found := _own_process(survey, own, member) or _own_membership(survey, own, member):
-        yield Finding("wrong", "machine", member, *found)
+        yield Finding("wrong", Check.MACHINE, member, *found)
 
 
 def _own_process(survey: Survey, own: Machine, member: str | None) -> tuple[str, list[Cure]] | None:
@@ -126,7 +128,7 @@ def _moved_members(survey: Survey) -> Iterator[Finding]:
         listed = {each.url for other in survey.nodes.values() for each in other.status.members if each.name == name}
         if old := sorted(listed - {report.status.own_url}):
             problem = f"{survey.label(name)} runs at {report.status.own_url}, and others look for it at {old[0]}."
-            yield Finding("wrong", "address", name, problem, [Cure(_move(survey, name))])
+            yield Finding("wrong", Check.ADDRESS, name, problem, [Cure(_move(survey, name))])
 
 
 def _absent_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
@@ -140,7 +142,7 @@ def _absent_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
         what, cures = (
             _failed(survey, member, found) if isinstance(found, Failure) else _wrong_node(survey, member, found)
         )
-        yield Finding("wrong", "node", member.name, f"{survey.label(member.name)} at {member.url} {what}", cures)
+        yield Finding("wrong", Check.NODE, member.name, f"{survey.label(member.name)} at {member.url} {what}", cures)
 
 
 def _failed(survey: Survey, member: MemberStatus, failure: Failure) -> tuple[str, list[Cure]]:
@@ -230,12 +232,12 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
             if survey.has_homes and not survey.members:  # See `_lost_data`.
                 continue
             cures = [Cure([steps.leave(machine), correct] if found.status.is_shut_out else [correct])]
-            yield Finding(level, "address", None, f"The node at {url} {_misplaced(survey, found.status)}", cures)
+            yield Finding(level, Check.ADDRESS, None, f"The node at {url} {_misplaced(survey, found.status)}", cures)
         else:
             start = steps.run(machine, "restart") if survey.has_homes else Step(machine, action="start that node")
             cures = [Cure([start], "machine_up"), *([] if survey.machine else [Cure([correct], "still_wrong")])]
             cures = [Cure([Step(HERE, action=found.cure)])] if found.cure else cures
-            yield Finding(level, "address", None, f"{url} cannot be checked. {found.reason}", cures)
+            yield Finding(level, Check.ADDRESS, None, f"{url} cannot be checked. {found.reason}", cures)
 
 
 def _leadership(survey: Survey) -> Iterator[Finding]:
@@ -253,11 +255,10 @@ def _leadership(survey: Survey) -> Iterator[Finding]:
         cures = wait if not can_go_on else [promotion] if is_manual else [*wait, promotion]
         if followed is None:
             why = next((status.no_leader for status in statuses if status.no_leader), "")
-            yield Finding("wrong", "leader", None, f"There is no leader. {why}".rstrip(), cures)
+            yield Finding("wrong", Check.LEADER, None, f"There is no leader. {why}".rstrip(), cures)
         else:
-            yield Finding(
-                "wrong", "leader", followed, f"The last known leader, {survey.label(followed)}, gave no report.", cures
-            )
+            problem = f"The last known leader, {survey.label(followed)}, gave no report."
+            yield Finding("wrong", Check.LEADER, followed, problem, cures)
         return
     reached = sum(follower.state not in ("unreachable", "quarantined") for follower in leader.status.followers)
     if reached < leader.status.write_quorum:
@@ -265,7 +266,7 @@ def _leadership(survey: Survey) -> Iterator[Finding]:
             f"Writes are refused: {survey.label(leader.status.node)} leads and reaches {reached} of the "
             f"{leader.status.write_quorum} followers that a write needs. Bring the others back."
         )
-        yield Finding("wrong", "leader", leader.status.node, problem, wait)
+        yield Finding("wrong", Check.LEADER, leader.status.node, problem, wait)
 
 
 def _lost_majority(survey: Survey) -> Finding:
@@ -281,7 +282,7 @@ def _lost_majority(survey: Survey) -> Finding:
     if salvage := salvage_beyond(survey, best):
         problem += " Damaged files may have some of those."
     cure = [*salvage, *_accept_loss(survey, best)]
-    return Finding("wrong", "majority", None, problem, [Cure(cure, "machine_lost" if absent else "always")])
+    return Finding("wrong", Check.MAJORITY, None, problem, [Cure(cure, "machine_lost" if absent else "always")])
 
 
 def _accept_loss(survey: Survey, survivor: str) -> list[Step]:
@@ -316,7 +317,7 @@ def _links(survey: Survey) -> Iterator[Finding]:
                     cures = [
                         Cure([steps.do(other, "install the newest release"), *steps.restart(other), *steps.wait()])
                     ]
-                yield Finding("wrong", "link", name, f"{link}. {reason}", cures)
+                yield Finding("wrong", Check.LINK, name, f"{link}. {reason}", cures)
 
 
 def _is_too_old(report: Report | None, peer: Report) -> bool:
@@ -333,23 +334,23 @@ def _replicas(survey: Survey) -> Iterator[Finding]:
         wait, resync = Cure(steps.wait()), steps.resync(name)
         if status.quarantined or (follower is not None and follower.state == "quarantined"):
             yield Finding(
-                "wrong", "quarantine", name, f"{label} is in quarantine: its history differs.", [Cure(resync)]
+                "wrong", Check.QUARANTINE, name, f"{label} is in quarantine: its history differs.", [Cure(resync)]
             )
         elif status.damage is not None and status.damage.state == "catching_up":
             continue  # See `check_damage`.
         elif status.why_not_serving:
             cures = [wait, Cure(steps.restart(name), "still_wrong")]
-            yield Finding("wrong", "health", name, f"{label} does not serve. {status.why_not_serving}", cures)
+            yield Finding("wrong", Check.HEALTH, name, f"{label} does not serve. {status.why_not_serving}", cures)
         elif not status.voter or (leader is not None and name in leader.status.without_vote):
             problem = (
                 f"{label} has no vote, because its disk is new or lost writes. It gets one when it has caught up with "
                 "a leader: keep the other nodes running until then."
             )
-            yield Finding("wrong", "vote", name, problem, [wait])
+            yield Finding("wrong", Check.VOTE, name, problem, [wait])
         elif follower is not None and follower.state != "unreachable" and _is_behind(status, follower):
             check = Cure([steps.do(name, "check its disk and its network")], "still_wrong")
             problem = f"{label} is catching up, {follower.lag_versions} versions behind."
-            yield Finding("wrong", "lag", name, problem, [wait, check])
+            yield Finding("wrong", Check.LAG, name, problem, [wait, check])
 
 
 def _is_behind(status: Status, follower: FollowerStatus) -> bool:

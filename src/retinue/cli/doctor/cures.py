@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from retinue.cli.doctor import survivors
+from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.gathering import Survey
 from retinue.home.addresses import DEFAULT_PORT
 
@@ -71,7 +72,7 @@ class Finding(msgspec.Struct, frozen=True):
 
     level: Literal["wrong", "warning"]
     """`wrong`: a part of the cluster does not work now. `warning`: a risk."""
-    check: str
+    check: Check
     member: str | None
     problem: str
     cures: list[Cure]

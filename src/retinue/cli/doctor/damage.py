@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Iterator
 
 from retinue.cli.doctor import survivors
+from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Report
@@ -29,10 +30,10 @@ def check_damage(survey: Survey) -> Iterator[Finding]:
             needs_restart = not damage.copy or damage.copy_deleted is None  # Earlier releases do not report it.
             end, restart = ("A restart", steps.restart(name)) if needs_restart else ("Deleting the copy", [])
             problem = f"{label} {what}. {damage.message} {end} ends this warning."
-            yield Finding("warning", "damage", member, problem, [Cure([check, *restart, *steps.wait()])])
+            yield Finding("warning", Check.DAMAGE, member, problem, [Cure([check, *restart, *steps.wait()])])
         else:
             problem = f"{label} has damaged files. {damage.message}"
-            yield Finding("wrong", "damage", member, problem, _cures(survey, name, damage))
+            yield Finding("wrong", Check.DAMAGE, member, problem, _cures(survey, name, damage))
     if survey.waiting and not (survey.nodes or survivors.healing(survey)):
         yield _no_intact_copy(survey)
 
@@ -86,7 +87,7 @@ def _no_intact_copy(survey: Survey) -> Finding:
     else:
         steps = _attempts(salvages, "compare their versions, keys and doubts, and take the steps of the best salvage")
     cure = Cure(steps, "always" if is_last else "machine_lost")
-    return Finding("wrong", "last_copy", None, problem, [cure])
+    return Finding("wrong", Check.LAST_COPY, None, problem, [cure])
 
 
 def _damage(survey: Survey, name: str) -> Damage:

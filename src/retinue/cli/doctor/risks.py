@@ -6,6 +6,7 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 
+from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Report
@@ -59,7 +60,7 @@ def _tolerance(survey: Survey) -> Iterator[Finding]:
         cure = steps.wait()
     else:
         cure = steps.add() if size < 3 else [steps.to_cluster("config write_quorum=majority")]
-    yield Finding("warning", "tolerance", None, warning, [Cure(cure)])
+    yield Finding("warning", Check.TOLERANCE, None, warning, [Cure(cure)])
 
 
 def _rotation(survey: Survey) -> Iterator[Finding]:
@@ -69,7 +70,7 @@ def _rotation(survey: Survey) -> Iterator[Finding]:
         finish = [steps.to_cluster("rotate --finish")]
         usual, other = (finish, begin) if "signing" in stages else (begin + finish, finish)
         problem = "A change of the peer secret is unfinished, so the old secret still works."
-        yield Finding("warning", "rotation", None, problem, [Cure(usual), Cure(other, "still_wrong")])
+        yield Finding("warning", Check.ROTATION, None, problem, [Cure(usual), Cure(other, "still_wrong")])
 
 
 def _refused_peers(survey: Survey) -> Iterator[Finding]:
@@ -82,7 +83,7 @@ def _refused_peers(survey: Survey) -> Iterator[Finding]:
         problem = f"A peer at {peer.host} keeps calling, and is refused by {', '.join(labels)}. {peer.reason}"
         # No command, because a member may run at the same address, and would be the one to leave.
         stop = Step(peer.host, action="stop the node that calls, unless it is a member")
-        yield Finding("warning", "refused_peer", None, problem, [Cure([stop])])
+        yield Finding("warning", Check.REFUSED_PEER, None, problem, [Cure([stop])])
 
 
 def _clocks(survey: Survey) -> Iterator[Finding]:
@@ -101,7 +102,7 @@ def _clocks(survey: Survey) -> Iterator[Finding]:
                     f"{survey.label(median)}, so keys would expire early or late."
                 )
                 cures = _on(survey, (name, median), "run NTP, such as by `timedatectl set-ntp true`")
-                yield Finding("warning", "clock", name, problem, cures)
+                yield Finding("warning", Check.CLOCK, name, problem, cures)
 
 
 def _differences(survey: Survey, values: Mapping[str, str]) -> str:
@@ -123,7 +124,7 @@ def _releases(survey: Survey) -> Iterator[Finding]:
         ages = {name: age(each.status) for name, each in survey.nodes.items()}
         older = [name for name in ages if ages[name] < max(ages.values())] or ages
         cures = _then_restart(survey, older, "install the newest release")
-        yield Finding("warning", "release", None, f"The releases differ: {differences}.", cures)
+        yield Finding("warning", Check.RELEASE, None, f"The releases differ: {differences}.", cures)
 
 
 def _settings(survey: Survey) -> Iterator[Finding]:
@@ -134,7 +135,8 @@ def _settings(survey: Survey) -> Iterator[Finding]:
             wanted, why = _intended_value(survey, texts)
             others = [name for name in texts if texts[name] != wanted]
             cures = _then_restart(survey, others, f"set {setting} = {wanted}")
-            yield Finding("warning", "settings", None, f"The setting {setting} differs: {differences}. {why}", cures)
+            problem = f"The setting {setting} differs: {differences}. {why}"
+            yield Finding("warning", Check.SETTINGS, None, problem, cures)
 
 
 def _intended_value(survey: Survey, values: Mapping[str, str]) -> tuple[str, str]:
@@ -156,11 +158,13 @@ def _exposure(survey: Survey) -> Iterator[Finding]:
     }
     if plain := [label for label, settings in exposed.items() if not settings.get("tls")]:
         problem = f"Traffic beyond loopback is not encrypted on {', '.join(plain)}."
-        yield Finding("warning", "encryption", None, problem, _on(survey, survey.nodes, "set tls=true, and restart"))
+        cures = _on(survey, survey.nodes, "set tls=true, and restart")
+        yield Finding("warning", Check.ENCRYPTION, None, problem, cures)
     public = [label for label, each in exposed.items() if not (each.get("token_file") or each.get("require_token"))]
     if public:
         cures = _then_restart(survey, survey.nodes, "set token_file to a file from `retinue token create`")
-        yield Finding("warning", "tokens", None, f"Anyone who reaches {', '.join(public)} can read and write.", cures)
+        problem = f"Anyone who reaches {', '.join(public)} can read and write."
+        yield Finding("warning", Check.TOKENS, None, problem, cures)
 
 
 def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
@@ -169,15 +173,15 @@ def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
     left = "" if free is None else f" ({free / _MIB:.0f} MiB free)"
     if status.disk_low:
         cures = _on(survey, [name], "free some space, or lower min_free_bytes")
-        yield Finding("wrong", "disk", name, f"The disk of {label} is too full for writes{left}.", cures)
+        yield Finding("wrong", Check.DISK, name, f"The disk of {label} is too full for writes{left}.", cures)
     elif free is not None and isinstance(reserve, int) and free < DISK_RESERVES * reserve:
         cures = _on(survey, [name], "free some space")
-        yield Finding("warning", "disk", name, f"The disk of {label} is nearly full{left}.", cures)
+        yield Finding("warning", Check.DISK, name, f"The disk of {label} is nearly full{left}.", cures)
     if (share := status.data_share) >= DATA_LIMIT_SHARE:
         if status.worker_refusal_s is not None and status.worker_refusal_s < RECENT_REFUSAL_S:
             problem = f"Jobs or results may be lost: {label} has refused workers' writes ({status.worker_refusals})."
             cures = _on(survey, [name], "stop all job workers until you have deleted keys or raised the limit")
-            yield Finding("warning", "workers", name, problem, cures)
+            yield Finding("warning", Check.WORKERS, name, problem, cures)
         problem = f"The data on {label} is at {share:.0%} of max_data_bytes"
         if not status.is_full:
             problem += ", where a leader refuses writes that add to it."
@@ -186,7 +190,8 @@ def _space(survey: Survey, name: str, report: Report) -> Iterator[Finding]:
         else:
             problem += f", and it refused a write {status.data_limit_refusal_s:.0f} s ago."
         # Never "wrong": raising the limit takes a restart of each node, with `doctor --wait` in between.
-        yield Finding("warning", "data_limit", name, problem, _on(survey, [name], "delete keys, or raise the limit"))
+        cures = _on(survey, [name], "delete keys, or raise the limit")
+        yield Finding("warning", Check.DATA_LIMIT, name, problem, cures)
 
 
 def _certificate(survey: Survey, name: str, status: Status) -> Iterator[Finding]:
@@ -195,4 +200,4 @@ def _certificate(survey: Survey, name: str, status: Status) -> Iterator[Finding]
         when = f"expires in {left_s / _DAY_S:.1f} days" if left_s > 0 else "has expired"
         problem = f"The certificate of {survey.label(name)} {when}."
         cures = _on(survey, [name], "renew its tls_cert_file, which the node then reloads")
-        yield Finding("warning" if left_s > 0 else "wrong", "certificate", name, problem, cures)
+        yield Finding("warning" if left_s > 0 else "wrong", Check.CERTIFICATE, name, problem, cures)
