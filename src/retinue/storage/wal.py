@@ -24,7 +24,10 @@ _NEAR_GENERATIONS = 1 << 12
 
 
 class WalIndex(msgspec.Struct, frozen=True):
-    """The state of the WAL according to its index, the `-shm` file. That is never synced, so it may be stale."""
+    """The state of the WAL according to its index, the `-shm` file. That is never synced, so it may be stale.
+
+    SQLite maps the index into memory, so truncating it kills a running node. A restart then loses no data.
+    """
 
     salts: str
     """Identifies the generation of the log."""
