@@ -1,7 +1,7 @@
 """Gives a write its priority in the reserve.
 
 Workers do not identify themselves, and use several connections. So a write is judged by its effect, and by its relation
-to the jobs that were taken (`taken.py`). docs/reference/queues.md has the rules.
+to the jobs that were taken (`taken.py`). `Priority` in `reserve.py` describes each kind of write.
 """
 
 from __future__ import annotations
