@@ -2,6 +2,8 @@
 
 `outcome` is what a client may conclude about its write. `not_written` is definite, so a retry is safe. `unknown` means
 that the write may have been applied, or may still be. `None` means that the error is not about a write.
+
+The docstrings of the classes are published in docs/reference/errors.md.
 """
 
 from __future__ import annotations
@@ -115,7 +117,7 @@ class Forbidden(RetinueError):
 
 
 class NotLeader(RetinueError):
-    """A follower received a write, or a read that needs the leader. `fields["leader"]` is its address, if known."""
+    """A follower received a request that needs the leader. `fields["leader"]` is the leader's address, if known."""
 
     status = 403
     title = "Not the leader"
@@ -221,7 +223,7 @@ class UnsupportedMediaType(RetinueError):
 
 
 class Misdirected(RetinueError):
-    """The `Host` header does not name this node."""
+    """The `Host` header does not name this node. Add the name to `allowed_hosts`."""
 
     status = 421
     title = "Wrong host"
@@ -317,7 +319,7 @@ class DiskLowError(RetinueError):
 
 
 class DataLimitReached(RetinueError):
-    """The write would take the data above `max_data_bytes`. It can succeed only after keys are deleted."""
+    """The write would take the data above `max_data_bytes`. Delete keys, or raise the limit on every node."""
 
     status = 507
     title = "Data limit reached"
@@ -347,7 +349,7 @@ class LockError(RetinueError):
 
 
 class LockTimeout(LockError):
-    """Another holder had the lock until the timeout."""
+    """Another client held the lock until the timeout, or the lock's key has a value without a TTL."""
 
     title = "Lock not acquired"
 

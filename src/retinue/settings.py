@@ -5,7 +5,7 @@ equivalent; conflicting values are refused. Defaults that depend on other settin
 created.
 
 To add a setting, add a field to `Settings` and regenerate docs/reference/settings.md:
-`./run.sh retinue settings --markdown > docs/reference/settings.md`.
+`python -m docs.tools.generate`.
 """
 
 from __future__ import annotations

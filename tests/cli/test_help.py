@@ -4,14 +4,14 @@ import argparse
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
+from docs.tools.generate import regenerate
 from retinue import cli
-from retinue.cli.reference import reference_page
+from tests.manual import ROOT
 
-PAGE = Path(__file__).parents[2] / "docs/reference/subcommands.md"
+PAGE = ROOT / "docs/reference/subcommands.md"
 
 
 def test_every_subcommand_is_under_one_heading():
@@ -28,14 +28,15 @@ def test_the_help_follows_the_table(monkeypatch):
     assert listed == [("options", ()), *cli.HEADINGS.items()]
 
 
-def test_the_help_imports_neither_the_laboratory_nor_the_reference():
+def test_the_help_does_not_import_the_laboratory():
     program = "import sys; from retinue import cli; cli.build_parser().format_help(); print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", program], text=True, capture_output=True, check=True).stdout
-    assert {"retinue.cli.reference", *(module for module, _ in cli.LABORATORY.values())} & {*imported.split()} == set()
+    assert {module for module, _ in cli.LABORATORY.values()} & {*imported.split()} == set()
 
 
 @pytest.mark.parametrize("columns", ["30", "300"])
 def test_the_reference_is_up_to_date_at_any_width(monkeypatch, columns):
     monkeypatch.setenv("COLUMNS", columns)
-    hint = "run: .venv/bin/python -m retinue.cli.reference > docs/reference/subcommands.md"
-    assert PAGE.read_text(encoding="utf-8") == reference_page(), hint
+    page = PAGE.read_text(encoding="utf-8")
+    assert "<!-- generated: subcommands -->" in page
+    assert page == regenerate(PAGE), "run: .venv/bin/python -m docs.tools.generate"

@@ -15,6 +15,9 @@ from retinue.settings import DEFINITIONS, Setting
 _INTRODUCTION = """\
 # Settings
 
+This page lists [all settings](#all-settings) of a node, and describes its [data directory](#the-data-directory). Only
+the write quorum and the simulated network can [change while a node runs](http.md#changing-settings).
+
 A node takes each setting from the first of these places that has it:
 
 1. A flag of `retinue serve`, such as `--write-quorum`.
@@ -23,9 +26,7 @@ A node takes each setting from the first of these places that has it:
 3. The file that `--config FILE` names. This is a TOML file, or an env file with one `name = value` on each line.
 4. The default.
 
-If two variables give one setting different values, the node does not start. An empty variable counts as unset. The node
-reports a misspelled `RETINUE_` variable, and suggests the closest name. It ignores the variables that Kubernetes and
-Docker set for a service called retinue.
+If two variables give one setting different values, the node does not start. An empty variable counts as unset.
 
 ## Values
 
@@ -39,8 +40,7 @@ Docker set for a service called retinue.
 | word | `warning`, `WARN`; `follower`, `replica` | case-insensitive |
 | list | `a,b`, `a; b`, `a b`, `["a", "b"]` | |
 
-Quotes around a value are removed. A trailing `# comment` is removed too, unless the value is a path. An ambiguous
-number, such as the duration `1,500`, is refused.
+Quotes around a value are removed. A trailing `# comment` is removed too, unless the value is a path.
 
 ## All settings
 """
@@ -64,13 +64,13 @@ with which the node detects lost commits. [Copy, move](repair.md#copies-and-roll
 directory.
 
 Use a local disk or a network-attached block device. SQLite's write-ahead log does not work on a network file system
-such as NFS, SMB, CephFS or sshfs. A node warns when it starts on such a file system.
+such as NFS, SMB, CephFS or sshfs.
 
 ### Reading the file
 
 > **Warning:** While the node runs, other programs may only read the file. SQLite 3.7.0 to 3.51.2 can lose commits when
 > a second connection writes or runs a checkpoint (the WAL-reset bug). Litestream does both, and the `sqlite3` shell may
-> do so without `-readonly`. The node itself writes through only one connection.
+> do so without `-readonly`.
 
 ```sh
 sqlite3 -readonly retinue.db 'select * from kvstore'
@@ -90,11 +90,6 @@ When the disk is full or a quota is exhausted, the node keeps running, but takes
 the node.
 
 The file shrinks after at least half of the data is deleted, unless the disk has less than `min_free_bytes` free.
-
-A very old file cannot shrink until SQLite's `VACUUM` has rebuilt it once. This applies to files created by the first
-two of the [three releases numbered 0.1.0](upgrading.md). A node runs the `VACUUM` by itself at startup, if the file is
-more than half empty or holds at most 16 MiB. The `VACUUM` needs room for a copy of the data, both beside the file and
-in `TMPDIR`. Without that room, the node warns and starts anyway. Earlier releases can still open the file afterwards.
 """
 
 

@@ -90,7 +90,7 @@ async def list_members(request: NodeRequest) -> Response:
 
 
 async def add_member(request: NodeRequest) -> Response:
-    """Add a member. 202 while it catches up: repeat the request."""
+    """Add a member. The status is 202 while it catches up: repeat the request."""
     body = validate(await read_document(request), NewMember)
     return await add_response(request.node, body)
 
@@ -115,7 +115,7 @@ def _not_applied(node: Node, name: str | None, label: str, write_quorum: WriteQu
 
 
 async def replace_member(request: NodeRequest) -> Response:
-    """Move a member to a new machine. 202 while that catches up: repeat the request."""
+    """Move a member to a new machine. The status is 202 while that machine catches up: repeat the request."""
     node, body = request.node, validate(await read_document(request), NewLocation)
     url = checked_url(body.url)
     name = await node.member_requests.replace(request.tail, url, label=checked_label(body.label))

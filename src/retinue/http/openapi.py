@@ -115,7 +115,7 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
                     "token": {
                         "type": "http",
                         "scheme": "bearer",
-                        "description": "Required if the node has a token file.",
+                        "description": "Required if the node has `require_token` or a `token_file`.",
                     }
                 },
             },
