@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import struct
 import time
 from pathlib import Path
@@ -11,7 +10,6 @@ import pytest
 
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS, CommandSpec
 from retinue.resp.server import NO_TOKENS
-from tests.manual import marked_part
 from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Served, StartLeader
@@ -362,9 +360,6 @@ def test_every_command_is_described(conn: Raw) -> None:
     get = b"*10\r\n$3\r\nget\r\n:2\r\n*2\r\n+readonly\r\n+fast\r\n:1\r\n:1\r\n:1\r\n*1\r\n+@read\r\n*0\r\n*0\r\n*0"
     assert conn("COMMAND", "INFO", "get") == b"*1\r\n" + get
     assert conn("COMMAND").startswith(b"*%d\r\n" % len(COMMANDS))
-    page = marked_part("docs/reference/redis.md", "commands")
-    names = [command.name.upper() for command in COMMANDS.values()]
-    assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
 
 
 EVERY_COMMAND = [known for table in (COMMANDS, *SUBCOMMANDS.values()) for known in table.values()]

@@ -42,6 +42,9 @@ class AsyncClient:
 
     At most `max_in_flight` writes and as many reads are in flight at a time, each on its own connection; the others are
     queued. Several event loops may share a client, concurrently or in sequence. Each has its own connections and limit.
+
+    The `timeout_s` of a queued call starts only when the call runs. A call raises `Unreachable` without being sent if
+    it has waited for `timeout_s`, and the calls ahead of it have all failed in that time.
     """
 
     def __init__(
@@ -118,7 +121,11 @@ class AsyncClient:
         since: int | None = None,
         timeout: Duration | None = None,
     ) -> AsyncGenerator[KeyChange, None]:
-        """Yield the current keys that start with `prefix`, then each change. See `Client.watch`."""
+        """Yield the current keys that start with `prefix`, then each change. See `Client.watch`.
+
+        Cancelling the wait for the next change ends the watch. A watch may move to another thread or event loop, but
+        can have only one reader at a time.
+        """
         return _Watch(self._loops, partial(Watching, self._router, prefix, since, timeout))
 
     def lock(

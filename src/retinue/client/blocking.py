@@ -55,7 +55,7 @@ class Client:
     `db`: the database of all keys, locks and watches, from 0 to 15.
 
     Errors are those of `retinue.errors`. After `QuorumTimeout` the write may have been applied; after any other error
-    it has not.
+    it has not. Every error has the attributes `detail`, `status`, `outcome`, `fields` and `retry_after_s`.
     """
 
     def __init__(
@@ -89,11 +89,17 @@ class Client:
 
         `if_version`: write only if the key has this version (compare-and-set), else raise `ConditionFailed`. Raises
         `WrongType` if that would replace a collection by a `dict` or a `list`.
+
         `if_absent`: write only if the key does not exist, else raise `ConditionFailed`.
+
         `ttl`: the value expires after this time, in seconds or as a `timedelta`. Without it, an earlier TTL is removed.
+
         `w`: followers that must acknowledge, instead of the write quorum: a number, "majority" or "all".
+
         `timeout_ms`: how long the node waits for these acknowledgements.
-        `request_id`: an idempotency key. Writes with the same id are applied once, even from different programs.
+
+        `request_id`: an idempotency key, as a string or a UUID. Writes with the same id are applied once, even from
+        different programs.
         """
         return self._run(self._router.put(key, value, if_version=if_version, if_absent=if_absent, ttl=ttl, **options))
 
@@ -101,6 +107,7 @@ class Client:
         """Return the value and version of a key, or `None` if it does not exist.
 
         `read`: "committed" and "strong" read from the leader; "local" returns whatever any node has.
+
         `min_version`: a version, or another client's session token. The result is at least that recent.
 
         A collection has its `type`, and its elements as the value. A large one raises `CollectionTooLarge`.
@@ -108,7 +115,10 @@ class Client:
         return self._run(self._router.get(key, read=read, min_version=min_version))
 
     def delete(self, key: str, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]) -> WriteReceipt:
-        """Delete a key. Raises `KeyNotFound` if it does not exist. Takes the options of `put`, except `ttl`."""
+        """Delete a key. Raises `KeyNotFound` if it does not exist.
+
+        Takes `if_version`, `w`, `timeout_ms` and `request_id`, as `put` does.
+        """
         return self._run(self._router.delete(key, if_version=if_version, **options))
 
     def renew(
@@ -116,7 +126,8 @@ class Client:
     ) -> WriteReceipt:
         """Let a key expire `ttl` from now, or never if that is `None`. It keeps its value, and gets a new version.
 
-        Raises `KeyNotFound` if it does not exist, or with `if_version` `ConditionFailed`. Takes the options of `put`.
+        Raises `KeyNotFound` if it does not exist, or `ConditionFailed` if `if_version` is given and does not match.
+        Takes `w`, `timeout_ms` and `request_id`, as `put` does.
         """
         return self._run(self._router.renew(key, ttl, if_version=if_version, **options))
 
@@ -175,7 +186,9 @@ class Client:
 
         `ttl`: how long the lock outlives a holder that has died. A thread renews it after each third of that time,
         until the lock is released or lost.
+
         `timeout`: how long to wait for other holders; by default for ever. `with` then raises `LockTimeout`.
+
         `on_lost`: called with the lock, in that thread, if the lock is lost before its release.
         """
         connections = self._connections
@@ -184,21 +197,23 @@ class Client:
         )
 
     def status(self) -> dict[str, Any]:
-        """Return `GET /status` of the first node that responds. `retinue.status.Status` describes the fields."""
+        """Return `GET /status` of the first node that responds."""
         return self.request("GET", "/status")
 
     def request(
         self, method: str, path: str, body: object = None, *, timeout_s: float | None = None, at_leader: bool = False
     ) -> dict[str, Any]:
-        """Send any other request of docs/reference/http.md, and return the JSON object of the response.
+        """Send any other request of the HTTP API, and return the JSON object of the response.
 
         A GET goes to the first node that responds. Other methods concern one node, so they go only to the first of
         `nodes`, without a retry. With `at_leader`, the request follows the leader and is retried like a write.
+
+        `body` is sent as JSON. `timeout_s` is how long to wait for the response.
         """
         return self._run(self._router.request(method, path, body, timeout_s, at_leader))
 
     def close(self) -> None:
-        """Close the connections and end the watches."""
+        """Close the connections and end the watches. Held locks are lost. A `with` block calls this at its end."""
         self._connections.close()
 
     def __enter__(self) -> Self:

@@ -67,6 +67,7 @@ class _LockState:
         if on_lost is not None and not callable(on_lost):
             raise BadRequest(f"on_lost must be a function that takes the lock, not {type(on_lost).__name__}.")
         self.name = arguments.key_text(name, "The name of a lock")
+        """The key of the lock."""
         self._ttl_s = arguments.ttl_seconds(ttl)
         self._timeout_s = arguments.timeout_seconds(timeout)
         self._on_lost = on_lost
@@ -200,7 +201,11 @@ class _LockState:
 
 
 class Lock(_LockState):
-    """A distributed lock, as `Client.lock` returns it. Threads may share it; it is not reentrant."""
+    """A distributed lock, as `Client.lock` returns it. Threads may share it; it is not reentrant.
+
+    Entering `with lock:` waits for the lock, and raises `LockTimeout` after the `timeout` of `Client.lock`. Leaving the
+    block releases the lock. That raises `LockLost` if the lock was lost, unless the block raised its own error.
+    """
 
     def __init__(self, router: Router, run: _Run, is_closed: Callable[[], bool], name: str, **options: Any) -> None:
         super().__init__(router, is_closed, name, **options)
@@ -270,7 +275,12 @@ class Lock(_LockState):
 
 
 class AsyncLock(_LockState):
-    """A distributed lock, as `AsyncClient.lock` returns it. Tasks of any event loops may share it."""
+    """A distributed lock, as `AsyncClient.lock` returns it. Tasks of any event loops may share it.
+
+    It works like `Lock`, with `async with` and `await`. If `asyncio.run` ends while the lock is held, a thread takes
+    over the renewals. In a task that starts inside an `async with` block, `lost` and `fencing_token` never refer to a
+    later acquisition.
+    """
 
     def __init__(
         self, router: Router, run: _AsyncRun, is_closed: Callable[[], bool], name: str, **options: Any

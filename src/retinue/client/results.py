@@ -16,11 +16,16 @@ class KeyValue:
     """A key with its value and version."""
 
     key: str
+    """The key, as text."""
     value: Any
-    """The decoded JSON value, or bytes. Of a collection, its elements; `None` from `scan` and `watch`."""
+    """The decoded JSON value, or bytes. For a collection, `get` gives its elements, and `scan` and `watch` give `None`.
+
+    A string in a collection is a `str` if it is valid UTF-8, and `bytes` otherwise.
+    """
     version: int
+    """The version of the key's last write. Pass it as `if_version` for a compare-and-set."""
     answer: Mapping[str, Any] = field(repr=False)
-    """All fields of the node's response, as in docs/reference/http.md."""
+    """All fields of the node's HTTP response."""
     etag: str = field(default="", repr=False, compare=False)
     """Set by `get` only. As `if_version` it identifies exactly this value, even if it is not committed."""
     expires_ms: int | None = None
@@ -34,6 +39,7 @@ class Listing:
     """The result of `scan`. Iterate over it for the keys, in order."""
 
     items: list[KeyValue]
+    """The keys with their values, in order."""
     next: str | None
     """Pass it as `after` to continue; `None` after the last key."""
     version: int
@@ -51,6 +57,7 @@ class WriteReceipt:
     """The result of an acknowledged write."""
 
     version: int
+    """The version that the write gave to its keys."""
     committed: bool
     """False only if the write required fewer acknowledgements than the write quorum."""
     acks: int
@@ -60,7 +67,7 @@ class WriteReceipt:
     session: str
     """A session token. Pass it as `min_version` to read this write from another client."""
     answer: Mapping[str, Any] = field(repr=False)
-    """All fields of the node's response, as in docs/reference/http.md."""
+    """All fields of the node's HTTP response."""
     etag: str = field(default="", repr=False, compare=False)
     """As `if_version` it identifies exactly this write, even if it is not committed."""
     expires_ms: int | None = None

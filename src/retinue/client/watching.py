@@ -36,7 +36,7 @@ class ClientClosed(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class KeyChange(KeyValue):
-    """A change yielded by `watch`: a put or a delete. That of a collection has its `type`, and no `value`."""
+    """A change yielded by `watch`: a put or a delete. For a collection, `value` is `None`."""
 
     deleted: bool
     """Whether the key was deleted. If so, `value` is `None`."""

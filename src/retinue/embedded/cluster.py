@@ -33,8 +33,10 @@ class LocalCluster:
     first starts the nodes, on the ports of the last run, and they end after the last program. A node that dies is
     started again. Without it, the nodes are this program's alone, and the data is temporary and not synced.
 
-    `settings`: any setting of a node. The defaults differ in `write_quorum="majority"` and `leader_returns=False`.
-    `port` is the first of consecutive HTTP ports; without it, free ones are chosen. The environment is ignored.
+    `settings`: any setting that all nodes share. The defaults differ in `write_quorum="majority"` and
+    `leader_returns=False`. `port` is the first of consecutive HTTP ports; without it, free ones are chosen.
+
+    It reads no setting from the environment, and leaves the program's signal handlers, logging and umask unchanged.
 
     Bad arguments raise `SettingsError`. A node that does not start, or a wait that times out, raises `ClusterError`
     with the nodes' logs.
@@ -107,8 +109,8 @@ class LocalCluster:
     def reset(self, *, keep_clients: bool = False) -> None:
         """Replace a temporary cluster by an empty one on the same ports: quickly, unless its members changed.
 
-        Idle Redis connections stay open. The clients that `client` has made end, unless `keep_clients`. That also
-        starts the proxy again if it was killed, for the clients that have its URL.
+        Idle Redis connections stay open. The clients from `client` are closed, unless `keep_clients` is true. That
+        option also starts the proxy again if it was killed, for the clients that have its URL.
         """
         if self._options.directory is not None:
             raise ClusterError(f"reset would delete the data in {self._options.directory}: leave out directory.")
@@ -153,7 +155,7 @@ class LocalCluster:
 
     @property
     def nodes(self) -> list[LocalNode]:
-        """All nodes, running or not, the first leader first."""
+        """All nodes, running or not. The list begins with the node that led first."""
         return [self._node(name) for name in self._running().nodes.names]
 
     @property
@@ -163,7 +165,7 @@ class LocalCluster:
 
     @property
     def followers(self) -> list[LocalNode]:
-        """All nodes but `leader`, running or not. The first leader comes last."""
+        """All nodes but `leader`, running or not. The node that led first comes last."""
         leader, (first, *others) = self.leader, self.nodes
         return [node for node in (*others, first) if node is not leader]
 
@@ -182,12 +184,16 @@ class LocalCluster:
 
     @property
     def proxy_url(self) -> str:
-        """The Redis URL of a proxy that hides failovers. Reading it starts the proxy unless it runs, on one port."""
+        """The Redis URL of a proxy that hides failovers. Reading it starts the proxy unless it runs.
+
+        A proxy that has died starts again on the same port. In a temporary cluster, a forked child can use the proxy,
+        but cannot start it.
+        """
         with self._lock:
             return self._running().proxy_url()
 
     def proxy_log(self, lines: int = 1000) -> str:
-        """The last lines of the proxy's log."""
+        """The end of the proxy's log, with at most `lines` lines."""
         return self._running().proxy_log(lines)
 
     @property
@@ -237,11 +243,17 @@ class LocalCluster:
     # --- faults and waits ---
 
     def wait_for_leader(self, timeout_s: float = START_TIMEOUT_S) -> LocalNode:
-        """Wait until a leader takes writes and every node that can reach it follows it, and return that leader."""
+        """Wait until a leader takes writes and every node that can reach it follows it, and return that leader.
+
+        Raises `ClusterError` after `timeout_s`, which is 30 s by default.
+        """
         return self._node(self._running().wait_for_leader(timeout_s).node)
 
     def wait_for_replication(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until the followers have all that is committed, except those down, paused, isolated or held back."""
+        """Wait until the followers have all that is committed, except those down, paused, isolated or held back.
+
+        Raises `ClusterError` after `timeout_s`, which is 30 s by default.
+        """
         self._running().wait_for_replication(timeout_s)
 
     def isolate(self, *nodes: LocalNode) -> None:

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 class LocalNode:
     """One node of a `LocalCluster`. It keeps its name, ports and data, whatever its role and however often it starts.
 
-    Each fault has taken effect when its method returns. Each cure returns when the nodes have caught up, or at once
-    if no leader has a quorum yet.
+    Each fault has taken effect when its method returns. A method that undoes a fault returns when the nodes have caught
+    up, or at once if no leader has a quorum yet.
     """
 
     def __init__(self, name: str, running: Callable[[], ControlledCluster]) -> None:
@@ -67,7 +67,7 @@ class LocalNode:
         return self._running().client([self.name], options)
 
     def log(self, lines: int = 1000) -> str:
-        """The last lines of its log."""
+        """The end of its log, with at most `lines` lines."""
         return self._running().log(self.name, lines)
 
     def kill(self) -> None:
@@ -96,7 +96,8 @@ class LocalNode:
     def hold_back(self) -> None:
         """Let this follower serve reads of all that is committed now, and of nothing newer, until `release`.
 
-        It stays healthy and Sentinel lists it, but it acknowledges no write. A restart ends this too.
+        It stays healthy and Sentinel lists it, but it acknowledges no write. A restart ends this too. It can still
+        win an election, and then fetches the writes that it lacks.
         """
         self._running().hold_back(self.name)
 

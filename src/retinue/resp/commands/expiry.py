@@ -1,4 +1,4 @@
-"""Commands that read and set TTLs, and the parsing of expiry times."""
+"""Commands that read and set TTLs. This module also parses expiry times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that read and write values."""
+"""Commands that read and write strings."""
 
 from __future__ import annotations
 
