@@ -28,7 +28,11 @@ class Kind(enum.IntEnum):
     FLUSH = 5
     """Deletes all keys. For watches, the value lists them like a batch of deletes; it is empty if they are many."""
     SPARING_FLUSH = 6
-    """Deletes all keys but the internal strings, and lists none. The value is a batch that writes internal strings."""
+    """Deletes all keys but the internal strings, and lists none. The value is a batch that writes internal strings.
+
+    A node that replayed it as a `FLUSH` would lose the records of a proxy's circuits but apply their later horizons,
+    and so could run a write twice.
+    """
 
 
 FLUSH_KINDS = frozenset({int(Kind.FLUSH), int(Kind.SPARING_FLUSH)})
