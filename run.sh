@@ -59,6 +59,7 @@ usage() {
   check DIR...              find what is wrong with solutions of the exercise (needs Docker; a few minutes each)
   retinue ARGUMENT...       the retinue command itself, such as: ./run.sh retinue get color
                             more experiments: ./run.sh retinue lab --help, ./run.sh retinue lab throughput --quick
+  docs [build]              serve the manual with search on http://127.0.0.1:7800, or build that site in build/site
   help                      this text
 
 start, restart and restore read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near
@@ -175,6 +176,11 @@ run_for_cluster() {
     run_retinue "$@"
 }
 
+run_docs() {
+    ensure_installed requirements/docs.txt
+    PYTHONPATH=$checkout PATH=$venv/bin:$PATH exec "$venv/bin/python" -Pm docs.tools.website "${@:-serve}"
+}
+
 # These tests need no cluster of processes, no browser and no download.
 quick_tests=(
     tests/{core,scenarios,checking,storage,links,pinned}
@@ -228,6 +234,7 @@ status) run_for_cluster nodes "$@" ;;
 check) run_retinue check "$@" ;;
 perf | analyze) run_retinue lab quorum --preset classic "$@" ;;
 retinue) run_retinue "$@" ;;
+docs) run_docs "$@" ;;
 test) run_tests "$@" ;;
 help | -h | --help) usage ;;
 *)

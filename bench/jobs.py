@@ -4,7 +4,7 @@
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
 
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
---partitions alone 50 kills. docs/reference/queues.md describes the method. Each fault follows a job of 3 MiB. The
+--partitions alone 50 kills. docs/reference/performance.md has the method. Each fault follows a job of 3 MiB. The
 systems run at the same time, on loopback, and those with the same faults get each fault together. It needs Linux.
 The exit code is 0 if retinue ran every acknowledged job.
 """

@@ -1,4 +1,4 @@
-"""The documentation: links and paths resolve, the index is complete, and prose is wrapped."""
+"""The documentation: links and paths resolve, the index and generated parts are current, and prose is wrapped."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from urllib.parse import unquote
 
 import pytest
 
+import retinue
+from docs.tools import generate
 from tests.manual import FENCE, ROOT, read_page
+from tests.releases.recorded import RELEASES
 
 MAX_COLUMNS = 120
 
@@ -152,3 +155,20 @@ def test_the_index_has_every_page(pages: dict[str, str]) -> None:
     linked = {os.path.normpath(f"docs/{link}").removesuffix("/README.md") for link in links}
     wanted = {decisions if name.startswith(decisions) else name for name in pages if name.startswith("docs/")}
     assert wanted - linked - {index} == set()
+    assert [name for name in wanted if name not in read_page("mkdocs.yml")] == []
+
+
+@pytest.mark.parametrize("page", generate.PAGES, ids=lambda page: page.name)
+def test_generated_parts_are_current(page):
+    assert read_page(page) == generate.regenerate(page), "run: .venv/bin/python -m docs.tools.generate"
+
+
+def test_each_generated_part_stands_on_one_page():
+    used = [name for page in generate.PAGES for _, name, _ in generate.PART.findall(read_page(page))]
+    assert sorted(used) == sorted(module.stem for module in ROOT.glob("docs/tools/tables/[a-z]*.py"))
+
+
+def test_the_changelog_has_a_section_for_each_release_and_for_the_coming_one(pages):
+    coming, *released = re.findall(r"(?m)^## (.*)", pages["CHANGELOG.md"])
+    assert coming == retinue.__version__
+    assert len(released) == len(RELEASES)

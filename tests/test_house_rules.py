@@ -9,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from retinue.cli.info import settings_page
-
 ROOT = Path(__file__).parents[1]
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
 
@@ -119,12 +117,7 @@ def test_files_are_written_durably() -> None:
     assert allowed - needed == set(), "remove these from MAY_WRITE_PLAINLY"
 
 
-def test_the_page_of_settings_is_up_to_date() -> None:
-    page = (ROOT / "docs/reference/settings.md").read_text(encoding="utf-8")
-    assert page == settings_page(), "run: ./run.sh retinue settings --markdown > docs/reference/settings.md"
-
-
-@pytest.mark.parametrize("name", ["runtime.txt", "lab.txt", "engines.txt", "dev.txt"])
+@pytest.mark.parametrize("name", ["runtime.txt", "lab.txt", "engines.txt", "dev.txt", "docs.txt"])
 def test_requirements_are_pinned_and_name_no_address(name: str) -> None:
     text = (ROOT / "requirements" / name).read_text(encoding="utf-8")
     assert "://" not in text

@@ -1,7 +1,7 @@
 """Update the generated parts of the reference: `python -m docs.tools.generate [PAGE ...]`.
 
 A part lies between the lines `<!-- generated: NAME -->` and `<!-- end of generated -->`. The module of that name in
-`tables` renders it.
+`tables` renders it. The page of settings is generated as a whole, because `retinue settings --markdown` prints it too.
 """
 
 import importlib
@@ -9,13 +9,17 @@ import re
 import sys
 from pathlib import Path
 
+from retinue.cli.info import settings_page
+
 PAGES = sorted((Path(__file__).resolve().parents[1] / "reference").glob("*.md"))
 PART = re.compile(r"^(<!-- generated: (\w+) -->)$.*?^(<!-- end of generated -->)$", re.DOTALL | re.MULTILINE)
 
 
-def regenerate(text: str) -> str:
+def regenerate(page: Path) -> str:
     """The text of a page, with each generated part rendered from the code."""
-    return PART.sub(_render, text)
+    if page.name == "settings.md":
+        return settings_page()
+    return PART.sub(_render, page.read_text(encoding="utf-8"))
 
 
 def _render(part: re.Match[str]) -> str:
@@ -26,4 +30,4 @@ def _render(part: re.Match[str]) -> str:
 
 if __name__ == "__main__":
     for page in [Path(name) for name in sys.argv[1:]] or PAGES:
-        page.write_text(regenerate(page.read_text(encoding="utf-8")), encoding="utf-8")
+        page.write_text(regenerate(page), encoding="utf-8")

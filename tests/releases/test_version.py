@@ -1,14 +1,17 @@
 """pip replaces an installed release only by a package with another version."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 from hatchling.metadata.core import ProjectMetadata
 from hatchling.plugin.manager import PluginManager
+from markdown import markdown
 from packaging.version import Version
 
 from retinue import __version__
+from tests.manual import ROOT, read_page
 from tests.releases.recorded import HERE, RELEASES, unpack
 
 
@@ -22,6 +25,9 @@ def test_the_package_is_built_with_that_version() -> None:
     assert ProjectMetadata(str(HERE.parents[1]), PluginManager()).version == __version__
 
 
-def test_the_package_has_the_readme_as_its_description() -> None:
-    root = HERE.parents[1]
-    assert ProjectMetadata(str(root), PluginManager()).core.readme == (root / "README.md").read_text(encoding="utf-8")
+def test_the_description_of_the_package_is_the_readme_without_relative_links(monkeypatch) -> None:
+    monkeypatch.chdir(ROOT)
+    description = ProjectMetadata(str(ROOT), PluginManager()).core.readme
+    assert [line for line in read_page("README.md").splitlines() if "[" not in line and line not in description] == []
+    assert "Tutorial (`docs/tutorial.md`)" in description
+    assert re.findall(r'(?:href|src)="(?!https://)[^"]*', markdown(description, extensions=["extra"])) == []

@@ -99,7 +99,7 @@ def remaining(data_dir: Path) -> list[int]:
             raise ClusterError(
                 f"{data_dir} is in use by a program in another container, whose nodes this one cannot reach: give each "
                 "container a directory of its own, or let them share nodes that run as a service "
-                "(docs/reference/deployment.md)."
+                "(docs/reference/deployment.md#containers)."
             )
     return sorted(pids)
 

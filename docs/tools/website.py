@@ -1,0 +1,60 @@
+"""The manual as a site: `python -m docs.tools.website serve`, or `build`. The arguments are those of Zensical.
+
+Zensical reads a single folder, but the pages link to files all over the repository. So the README, and everything that
+its links lead to, is first copied to such a folder. Each file keeps its path, so a relative link works in both places.
+"""
+
+import os
+import posixpath
+import re
+import shutil
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PICTURES = (".png", ".svg")
+LANGUAGES = {".py": "python", ".yaml": "yaml", ".yml": "yaml"}
+RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
+
+
+def collect(folder: Path) -> None:
+    """Fill a new folder with the pages and pictures of the site."""
+    pending = ["README.md"]
+    while pending:
+        path = pending.pop()
+        source, target = ROOT / path, folder / _site_path(path)
+        # Zensical reports a link to a missing file.
+        if target.exists() or not source.exists():
+            continue
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if source.suffix == ".md":
+            text = source.read_text(encoding="utf-8")
+            target.write_text(RELATIVE_LINK.sub(lambda link: _site_path(link[0]), text), encoding="utf-8")
+            parent = posixpath.dirname(path)
+            pending += [posixpath.normpath(posixpath.join(parent, link)) for link in RELATIVE_LINK.findall(text)]
+        elif source.suffix in PICTURES:
+            shutil.copyfile(source, target)
+        else:
+            target.write_text(_code_page(source), encoding="utf-8")
+
+
+def _site_path(path: str) -> str:
+    return path if path.endswith((".md", *PICTURES)) else f"{path.rstrip('/')}.md"
+
+
+def _code_page(source: Path) -> str:
+    """A page that shows a file, or the source files of a folder. The search leaves it out."""
+    files = [file for file in sorted(source.iterdir()) if file.suffix in LANGUAGES] if source.is_dir() else [source]
+    page = f"---\nsearch:\n  exclude: true\n---\n\n# {source.relative_to(ROOT)}\n"
+    for file in files:
+        language = LANGUAGES.get(file.suffix, "text")
+        page += f'\n````{language} title="{file.name}"\n{file.read_text(encoding="utf-8")}````\n'
+    return page
+
+
+if __name__ == "__main__":
+    pages = ROOT / "build" / "pages"
+    shutil.rmtree(pages, ignore_errors=True)
+    collect(pages)
+    os.chdir(ROOT)
+    os.execv(sys.executable, [sys.executable, "-m", "zensical", *sys.argv[1:]])  # noqa: S606
