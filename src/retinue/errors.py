@@ -178,7 +178,7 @@ class SettingsConflict(Conflict):
 
 
 class WrongType(Conflict):
-    """The key is a collection, and the request applies only to a string."""
+    """The request does not apply to the type of the key, as when it expects a string and finds a collection."""
 
     title = "Wrong type"
     resp_code = "WRONGTYPE"
