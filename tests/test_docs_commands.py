@@ -52,6 +52,7 @@ SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
 TESTED_ELSEWHERE = {
     "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
     "./run.sh test tests/test_integration.py": "tests/test_integration.py",
+    "./run.sh docs": "tests/browser/test_manual_site.py",
     "docker compose down": "tests/containers/test_tutorial.py",
     "docker compose logs dashboard": "tests/containers/test_compose.py",
     "pip install .": "tests/platforms/test_dependencies.py",

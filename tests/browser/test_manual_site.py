@@ -12,7 +12,9 @@ from playwright.sync_api import expect
 
 import retinue
 from docs.tools.website import collect
+from retinue.cluster.ports import free_ports
 from tests.manual import ROOT
+from tests.waiting import wait_until
 
 
 def build(folder):
@@ -46,17 +48,28 @@ def test_a_reader_finds_a_docstring_by_search(tmp_path, browser):
         page.wait_for_url(re.compile(r"api\.html"))
         summary = retinue.LocalCluster.wait_for_replication.__doc__.splitlines()[0]
         expect(page.locator("article")).to_contain_text(summary)
-        assert [name for name in retinue.__all__ if not page.locator(f'[id="retinue.{name}"]').count()] == [
-            "__version__"
-        ]
+        missing = [name for name in retinue.__all__ if not page.locator(f'[id="retinue.{name}"]').count()]
+        assert missing == ["__version__"]
     assert hosts == {"localhost"}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("link", ["gone.md", "docs/python.md#gone"])
+@pytest.mark.parametrize("link", ["gone.md", "ARCHITECTURE.md#gone"])
 def test_a_broken_link_fails_the_build(tmp_path, link):
     collect(tmp_path / "build/pages")
     (tmp_path / "build/pages/README.md").write_text(f"# retinue\n\n[A link]({link})\n")
     done = build(tmp_path)
     assert done.returncode != 0
     assert "does not exist" in done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+def test_run_sh_serves_the_site(tmp_path):
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    fetch = ["curl", "--silent", f"http://{address}/docs/tutorial.html"]
+    with subprocess.Popen([ROOT / "run.sh", "docs", "serve", "--dev-addr", address], cwd=tmp_path) as server:
+        try:
+            wait_until(lambda: b"<title>Tutorial" in subprocess.run(fetch, capture_output=True).stdout, "the site", 100)
+        finally:
+            server.terminate()

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import zipfile
+from contextlib import chdir
 from pathlib import Path
 
 import psutil
@@ -23,7 +24,8 @@ ROOT = Path(__file__).parents[2]
 def installed(tmp_path_factory):
     """The wheel's metadata. The code stays that of the checkout, which is compiled already; `whole` has both."""
     folder = tmp_path_factory.mktemp("installed")
-    (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
+    with chdir(ROOT):
+        (wheel,) = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=["standard"])
     with zipfile.ZipFile(wheel) as opened:
         assert "retinue/pytest_plugin.py" in opened.namelist()
         opened.extractall(folder, [name for name in opened.namelist() if name.endswith(("METADATA", "points.txt"))])

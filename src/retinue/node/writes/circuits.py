@@ -1,4 +1,4 @@
-"""Circuits: the connections of a proxy's clients, which go on under the next leader (docs/reference/queues.md).
+"""Circuits: the connections of a proxy's clients, which go on under the next leader.
 
 A circuit has one *link* to a leader at a time, and numbers its requests by *position*. The proxy sends them in rounds,
 and sends again what has no reply. The rules here, each with a mutant in `simulator/circuit_mutants.py`:

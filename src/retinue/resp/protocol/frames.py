@@ -1,4 +1,4 @@
-"""The frames on the link of a circuit, between `retinue proxy` and the leader (docs/reference/queues.md).
+"""The frames on the link of a circuit, between `retinue proxy` and the leader.
 
 A link begins as a Redis connection, with `PROXY OPEN`. After `+OK`, both sides send frames: the sizes of a header and
 of a payload, the header in MessagePack, and the payload in the Redis protocol. So the proxy parses no reply.
