@@ -115,6 +115,12 @@ def test_replicas_that_stay_different_are_a_violation() -> None:
     assert (rows_of(diverged)[0]["cells behind"], rows_of(diverged)[0]["different for good"]) == (3, 2)
 
 
+def test_replicas_that_differ_at_every_quorum_are_one_violation():
+    samples = [sample for k in range(1, 6) for sample in (write(k, 100.0), replica(k, SETTLED, differing=2))]
+    [violation] = Quorum().report(QuorumSettings(), samples).summary.violations
+    assert "10 cells" in violation
+
+
 def test_failures_are_counted_by_outcome_and_do_not_count_as_latency() -> None:
     settings = QuorumSettings(quorums=(1, 2), max_delay_ms=100.0)
     lost = {"outcome": "unknown", "detail": "No response in time."}

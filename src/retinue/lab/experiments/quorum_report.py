@@ -89,13 +89,14 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
         ],
         conclusion=_conclusion(rows, verdicts["replicas_equal"]),
         verdicts=verdicts,
-        violations=[
-            f"{counted(row[DIVERGED], 'cell')} still differed from the leader's after settling at write quorum "
-            f"{row['quorum']}: replicas must end up equal."
-            for row in rows
-            if row[DIVERGED]
-        ],
+        violations=_violations(rows),
     )
+
+
+def _violations(rows: Sequence[Row]) -> list[str]:
+    """Replicas that stay different are one violation, however many quorums show it."""
+    diverged = sum(row[DIVERGED] or 0 for row in rows)
+    return [f"{counted(diverged, 'cell')} still differed from the leader's after settling."] if diverged else []
 
 
 def _plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
