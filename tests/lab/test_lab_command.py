@@ -58,7 +58,7 @@ def test_a_run_ends_with_its_table_and_the_path_of_its_report(
     assert (unfolded.count("<img"), folded.count("<img")) == (2, 1)
     for name, analysis in zip(("latency", "replicas"), record["summary"]["analyses"], strict=True):
         assert base64.b64encode((folder / f"{name}.png").read_bytes()).decode() in unfolded
-        assert analysis["text"] in html.unescape(unfolded)
+        assert all(part in html.unescape(unfolded) for part in analysis["text"].split(". ", 1))
         assert name in printed.out.splitlines()[-2]
 
 

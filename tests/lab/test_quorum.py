@@ -149,8 +149,8 @@ def test_plots_show_the_means_the_cumulative_distribution_and_the_replicas(class
     latency, cumulative, replicas = Quorum().report(CLASSIC, classic).plots
     rows = rows_of(Quorum().report(CLASSIC, classic).summary)
     assert drawn(latency, "mean") == [row["mean (ms)"] for row in rows]
-    assert drawn(replicas, "right after the last write") == [row["cells behind"] for row in rows]
-    assert drawn(replicas, "after settling") == [0] * 5
+    bars = {each.get_label(): list(each.datavalues) for each in replicas.figure.axes[0].containers}
+    assert bars == {"right after the last write": [row["cells behind"] for row in rows], "after settling": [0] * 5}
     assert len(cumulative.figure.axes[0].lines) == 2 * 5, "points and theory for each quorum"
 
 

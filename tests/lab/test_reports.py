@@ -15,7 +15,7 @@ import pytest
 from retinue.errors import SettingsError
 from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
-from retinue.lab.reports import folder, page, text
+from retinue.lab.reports import folder, overview, page, text
 from retinue.lab.reports.figures import Panel, Series, new_figure, plot
 from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, Summary, Verdict
 
@@ -255,3 +255,16 @@ def test_a_long_title_wraps() -> None:
     subject, setup = "Write latency by write quorum:", "5 followers, random delay 0 to 200 ms, links in order"
     table = ResultTable(title=f"{subject} {setup}", columns=["quorum"], rows=[[1]])
     assert text.lines_of(table, 80)[:2] == [subject, setup]
+
+
+def test_a_long_heading_and_a_large_legend_stay_inside_the_plot() -> None:
+    heading = "Write latency by write quorum, lognormal delay from 0 ms, about twice the median 1000 ms, links in order"
+    series = [Series(f"quorum {quorum}", [(quorum, 1000)]) for quorum in range(1, 13)]
+    figure = plot("latency", "", Panel(heading, "quorum", "ms", series)).figure
+    figure.draw_without_rendering()
+    assert all(figure.bbox_inches.contains(*corner) for corner in figure.get_tightbbox().corners())
+
+
+def test_the_workload_names_no_more_keys_or_clients_than_writes() -> None:
+    settings = msgspec.to_builtins(QuorumSettings(writes=3, readers=2))
+    assert "3 writes to 3 keys, 3 at a time, with 2 clients reading" in overview.workload_of(settings)

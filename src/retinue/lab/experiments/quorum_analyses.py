@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from retinue.checking.diagnosis import counted, slower_than_all
+from retinue.lab.experiments.quorum_answers import latency_answer, replicas_answer
 from retinue.lab.experiments.quorum_samples import BEHIND, DIVERGED, QuorumSettings
 from retinue.lab.options import Delivery
 from retinue.lab.results import Row, Verdict
@@ -16,11 +17,11 @@ from retinue.lab.results import Row, Verdict
 
 def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Verdict | None) -> Iterator[str]:
     """What the writes took, why, and how that compares with theory."""
+    yield latency_answer(rows)
     known = [row for row in rows if row["writes"] > row["failed"]]
     if not known:
-        yield "No write was acknowledged; see the table of failed writes."
+        yield "See the table of writes that were not acknowledged."
         return
-    yield f"On average, a write took {_first_and_last(known, 'mean (ms)')}."
     waiting = "A leader that sends to all followers at once waits for the k-th fastest of them at quorum k"
     if settings.delivery is Delivery.IN_ORDER and settings.has_spread:
         waiting += ", and a late write blocks all later ones on its link"
@@ -28,7 +29,7 @@ def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Ve
     if settings.delay_known:
         yield from _effect_of_delays(settings, known)
     if known[0]["expected (ms)"] is not None:
-        yield f"Theory predicts {_first_and_last(known, 'expected (ms)')}."
+        yield f"Theory predicts {_expected_at_ends(known)}."
     if as_theory is not None:
         yield as_theory.why
     if failed := sum(row["failed"] for row in rows):
@@ -36,9 +37,9 @@ def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Ve
     yield from _likely_cause(settings, known)
 
 
-def _first_and_last(rows: Sequence[Row], column: str) -> str:
+def _expected_at_ends(rows: Sequence[Row]) -> str:
     ends = [rows[0], *rows[1:][-1:]]
-    return " and ".join(f"{row[column]:,.1f} ms at quorum {row['quorum']}" for row in ends)
+    return " and ".join(f"{row['expected (ms)']:,.1f} ms at quorum {row['quorum']}" for row in ends)
 
 
 def _effect_of_delays(settings: QuorumSettings, rows: Sequence[Row]) -> Iterator[str]:
@@ -73,6 +74,7 @@ def _likely_cause(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
 
 def explain_replicas(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Iterator[str]:
     """How many of the `cells` differed from the leader's, at once and after settling, and why."""
+    yield replicas_answer(rows)
     behind = _by_quorum(rows, BEHIND)
     if not behind:
         yield (

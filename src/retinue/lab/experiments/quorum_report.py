@@ -107,23 +107,22 @@ def _plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequ
 
 def _replicas_plot(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Plot:
     series = [
-        Series("right after the last write", points(rows, "quorum", BEHIND), joined=True),
-        Series("after settling", points(rows, "quorum", DIVERGED), joined=True),
+        Series("right after the last write", points(rows, "quorum", BEHIND)),
+        Series("after settling", points(rows, "quorum", DIVERGED)),
     ]
-    drawn = plot(
+    return plot(
         "replicas",
-        "How far the replicas differ from the leader. At 0, they all match it.",
+        "How many cells differ from the leader's. A cell is one key on one follower.",
         Panel(
             f"Replicas against the leader, {settings.delays}",
             f"write quorum (of {settings.followers} followers)",
-            f"keys on followers that differ (of {cells:,})",
+            f"cells that differ (of {cells:,})",
             series,
             ticks=[row["quorum"] for row in rows],
-            top=1.05 * max(1, *(count for each in series for _, count in each.points)),
+            bars=True,
+            top=1.15 * max(1, *(count for each in series for _, count in each.points)),
         ),
     )
-    drawn.figure.axes[0].locator_params(axis="y", integer=True)
-    return drawn
 
 
 def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
@@ -155,7 +154,7 @@ def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], ro
         Panel(
             f"Cumulative distribution of write latency, {settings.delays}",
             "latency (ms)",
-            "writes acknowledged by then (%)",
+            "acknowledged by then (%)",
             [
                 Series(
                     f"quorum {quorum}",

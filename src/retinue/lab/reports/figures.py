@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import math
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -89,6 +90,11 @@ def png(figure: Figure) -> bytes:
 
 Points = Sequence[tuple[float, float]]
 
+PANEL_INCHES = 5.2
+"""The width of a panel. At this width, the labels of one panel stay legible on a phone."""
+HEADING_CHARACTERS = 40
+MAX_LEGEND_COLUMNS = 6
+
 WIDE_RANGE = 500
 """A logarithmic axis that spans a larger factor has ticks only at powers of ten; others also at 2 and 5."""
 
@@ -127,29 +133,62 @@ class Panel(NamedTuple):
     log: str = ""
     """The logarithmic axes, such as "x" or "xy"."""
     top: float | None = None
+    bars: bool = False
+    """Draw the points as bars with their values; for counts."""
 
 
 def plot(name: str, caption: str, *panels: Panel) -> Plot:
     """Plot one panel, or several side by side. `name` is the file name without extension."""
-    figure = new_figure(8.4 if len(panels) == 1 else 5.2 * len(panels), 4.8)
+    figure = new_figure(PANEL_INCHES * len(panels), 3.8)
     for number, panel in enumerate(panels, 1):
         axes = new_axes(figure, panel.x_label, panel.y_label, (1, len(panels), number))
-        for index, series in enumerate(panel.series):
-            _draw(axes, series, index)
+        if panel.bars:
+            _draw_bars(axes, panel.series)
+        else:
+            for index, series in enumerate(panel.series):
+                _draw(axes, series, index)
         _scale(axes, panel)
-        title(axes, panel.heading)
+        title(axes, _wrapped(panel.heading))
     _legend(figure, "points: measured; lines: theory" if any(s.theory for p in panels for s in p.series) else None)
     return Plot(name, caption, figure)
 
 
+def _wrapped(heading: str) -> str:
+    """A heading that is too long for its panel is broken at its first comma, and then between words."""
+    parts = heading.split(", ", 1) if len(heading) > HEADING_CHARACTERS else [heading]
+    return ",\n".join(textwrap.fill(part, HEADING_CHARACTERS) for part in parts)
+
+
 def _legend(figure: Any, heading: str | None) -> None:
-    """One legend for all panels, below them: each series once."""
+    """Extend the figure by one legend below all panels: each series once, in as many columns as fit."""
     handles: dict[str, Any] = {}
     for axes in figure.axes:
         for handle, name in zip(*axes.get_legend_handles_labels(), strict=True):
             handles.setdefault(name, handle)
-    columns = min(len(handles), 6)
-    figure.legend(handles.values(), handles, loc="outside lower center", ncols=columns, frameon=False, title=heading)
+    style = {"frameon": False, "handlelength": 1.2, "handletextpad": 0.4, "columnspacing": 0.8}
+    for columns in range(min(len(handles), MAX_LEGEND_COLUMNS), 0, -1):
+        legend = figure.legend(
+            handles.values(), handles, loc="outside lower center", ncols=columns, title=heading, **style
+        )
+        extent = legend.get_window_extent()
+        if columns == 1 or extent.width <= figure.bbox.width:
+            figure.set_figheight(figure.get_figheight() + extent.height / DPI)
+            return
+        legend.remove()
+
+
+def _draw_bars(axes: Any, series: Sequence[Series]) -> None:
+    """Draw the series side by side. Each bar has an edge and a label, so that 0 differs from a missing count."""
+    width = 0.8 / len(series)
+    for index, each in enumerate(series):
+        if each.points:
+            x, y = np.transpose(each.points)
+            offset = (index - (len(series) - 1) / 2) * width
+            colour = series_style(index).colour
+            edge = {"edgecolor": colour, "linewidth": 2, "clip_on": False, "zorder": 3}
+            bars = axes.bar(x + offset, y, 0.85 * width, color=colour, label=each.name, **edge)
+            axes.bar_label(bars, fmt="{:,.0f}", color=INK, padding=2)
+    axes.locator_params(axis="y", integer=True)
 
 
 def _draw(axes: Any, series: Series, index: int) -> None:

@@ -14,6 +14,7 @@ import jinja2
 from retinue.errors import SettingsError
 from retinue.lab.reports.figures import Panel, Series, plot, png
 from retinue.lab.reports.folder import COMPLETE, RunRecord, write_file
+from retinue.lab.reports.overview import short_table, workload_of
 from retinue.lab.reports.text import format_cells, numeric, verdict_line
 from retinue.lab.results import NO, YES, Analysis, Plot, ResultTable, TableCell, name_and_unit, table
 
@@ -44,7 +45,9 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         title=record.title,
         question=record.question,
         alerts=alerts,
+        workload=workload_of(record.settings) if summary.analyses else "",
         analyses=summary.analyses,
+        open_tables=[short_table(first) for first in summary.tables[:1] if summary.analyses],
         reading=[*reading, summary.conclusion],
         tables=[
             ResultTable(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
@@ -79,18 +82,24 @@ def write_page(
     question: str,
     tables: Sequence[ResultTable],
     alerts: Sequence[tuple[str, str]] = (),
+    workload: str = "",
     analyses: Sequence[Analysis] = (),
+    open_tables: Sequence[ResultTable] = (),
     reading: Sequence[str] = (),
     command: str = "",
     files: Sequence[str] = (),
 ) -> None:
-    """Write the plots, and a page that embeds them. `alerts` are (kind, text) pairs, shown at the top."""
+    """Write the plots, and a page that embeds them. `alerts` are (kind, text) pairs, shown at the top.
+
+    The first sentence of an analysis is its answer, and stands above its plot. `tables` are folded.
+    """
     rendered = []
     for item in plots:
         image = png(item.figure)
         write_file(folder, f"{item.name}.png", image)
         rendered.append({"name": item.name, "caption": item.caption, "base64": base64.b64encode(image).decode("ascii")})
     context = {"title": title, "question": question, "tables": tables, "alerts": alerts, "reading": reading}
+    context |= {"workload": workload, "open_tables": open_tables}
     page = _template().render(plots=rendered, analyses=analyses, command=command, files=files, **context)
     write_file(folder, REPORT, page.encode())
 
