@@ -211,7 +211,10 @@ def _config(parsed: argparse.Namespace) -> int:
         config = client.request("PATCH", "/config", changes) if changes else client.request("GET", "/config")
         has_members = not parsed.json and "members" in config
         labels = member_labels(client.status()) if has_members else {}
-    return output.result(parsed, config, lambda: output.show_mapping(_labelled(config, labels)))
+    shown = _labelled(config, labels)
+    if changes and sys.stdout.isatty():
+        shown = {name: value for name, value in shown.items() if name in changes}
+    return output.result(parsed, config, lambda: output.show_mapping(shown))
 
 
 def _labelled(config: Mapping[str, Any], labels: Mapping[str, str]) -> Mapping[str, Any]:
