@@ -6,7 +6,12 @@ dev_addr: 127.0.0.1:7800
 use_directory_urls: false
 strict: true
 
+extra_css: [docs/tools/website.css]
+
 theme:
+  logo: docs/pictures/logo.svg
+  favicon: docs/pictures/logo.svg
+  palette: {primary: custom, accent: custom}
   font: false # The site loads nothing from other hosts.
   features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
 

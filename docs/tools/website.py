@@ -12,14 +12,15 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PICTURES = (".png", ".svg")
+ASSETS = (".png", ".svg", ".css")
+THEME = ("docs/pictures/logo.svg", "docs/tools/website.css")
 LANGUAGES = {".py": "python", ".yaml": "yaml", ".yml": "yaml"}
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 
 
 def collect(folder: Path) -> None:
-    """Fill a new folder with the pages and pictures of the site."""
-    pending = ["README.md"]
+    """Fill a new folder with the pages, pictures and theme of the site."""
+    pending = ["README.md", *THEME]
     while pending:
         path = pending.pop()
         source, target = ROOT / path, folder / _site_path(path)
@@ -32,14 +33,14 @@ def collect(folder: Path) -> None:
             target.write_text(RELATIVE_LINK.sub(lambda link: _site_path(link[0]), text), encoding="utf-8")
             parent = posixpath.dirname(path)
             pending += [posixpath.normpath(posixpath.join(parent, link)) for link in RELATIVE_LINK.findall(text)]
-        elif source.suffix in PICTURES:
+        elif source.suffix in ASSETS:
             shutil.copyfile(source, target)
         else:
             target.write_text(_code_page(source), encoding="utf-8")
 
 
 def _site_path(path: str) -> str:
-    return path if path.endswith((".md", *PICTURES)) else f"{path.rstrip('/')}.md"
+    return path if path.endswith((".md", *ASSETS)) else f"{path.rstrip('/')}.md"
 
 
 def _code_page(source: Path) -> str:

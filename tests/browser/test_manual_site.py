@@ -41,6 +41,8 @@ def test_a_reader_finds_a_docstring_by_search(tmp_path, browser):
         page.goto("http://localhost/docs/internals/theory.html")
         expect(page.locator("math[display=block] mfrac").first).to_be_visible()
         assert "\\" not in page.locator("article").inner_text()
+        assert page.locator("header img").evaluate("logo => logo.naturalWidth") > 0
+        expect(page.locator("article p a").first).to_have_css("color", "rgb(0, 114, 178)")
 
         page.get_by_role("button", name="Search").first.click()
         page.get_by_role("combobox", name="Search").fill("wait_for_replication")
