@@ -51,6 +51,10 @@ def values(page):
     return expect(page.locator("#replicas .value"))
 
 
+def crowned(page):
+    return page.locator("#replicas li", has=page.get_by_role("img", name="leader"))
+
+
 def listed(page):
     return expect(page.locator("#key-rows th"))
 
@@ -65,6 +69,9 @@ def test_the_first_write_appears_on_every_node_and_a_cut_off_follower_is_marked(
     values(page).to_have_text(["blue"] * 3)
     listed(page).to_have_text(["color"])
     expect(page.locator("#replicas .address").first).to_have_text(cluster.leader.http.url)
+    expect(page.locator("#replicas .who")).to_have_text(["leader", "follower 1", "follower 2"])
+    expect(crowned(page).locator("h3")).to_have_text(["leader"])
+    expect(page.get_by_text("Longest lists")).to_be_hidden()
 
     cluster.leader("PATCH", "/config", {"cut": ["follower2"]}).checked()
     expect(page.locator("#replicas .lag")).to_have_text(["takes the writes", "no lag", "nothing missed yet"])
@@ -171,6 +178,7 @@ def test_keys_stay_text_and_a_queue_grows_and_drains_on_a_phone(cluster, client,
         client.execute_command(*change.split())
         expect(page.locator("#lists b")).to_have_text(shown)
     expect(page.locator("#lists li")).to_contain_text("jobsdrained")
+    expect(page.get_by_text("Longest lists")).to_be_visible()
     expect(page.locator("#commands-by")).to_have_text(re.compile(r"\(0 HTTP, \d+ Redis\)"))
 
 
@@ -221,7 +229,7 @@ def test_with_tls_and_a_read_token_the_view_follows_a_failover(browser):
             store.put("color", "green")
             values(page).to_have_text(["unknown", "green", "green"])
             expect(page.locator("#replicas .role").first).to_have_text("down")
-            expect(page.locator("#replicas .role", has_text="leader")).to_have_count(1)
+            expect(crowned(page).locator(".value")).to_have_text(["green"])
             expect(page.locator("#key-rows .value")).to_have_text("green")
             nodes.leader.kill()
             expect(page.locator("#replicas .lag")).to_have_text(["lag unknown"] * 3)
@@ -238,7 +246,7 @@ def test_a_page_whose_token_is_revoked_shows_nothing_of_the_data(browser):
             values(page).to_have_text(["first"] * 2)
             call(nodes.leader.url, "DELETE", "/tokens/viewer", token=nodes.token, ca=nodes.ca_file).checked()
             expect(page.locator("#data-text")).to_contain_text("needs a token")
-            gone = re.compile("jobs|first|would be here")
+            gone = re.compile("jobs|first|Longest lists")
             expect(page.locator("#data")).not_to_contain_text(gone, use_inner_text=True)
             expect(page.locator(".summary dd")).to_have_text(["\N{EN DASH}"] * 3)
 

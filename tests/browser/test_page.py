@@ -19,7 +19,7 @@ COVERED = """() => {
     const all = (selector) => [...document.querySelectorAll(selector)];
     const meet = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
     const under = (texts, others) => all(texts).filter((a) => all(others).some((b) => meet(box(a), box(b))));
-    const outside = all("#stories button").filter((one) => box(one).right > innerWidth);
+    const outside = all("nav button").filter((one) => box(one).right > innerWidth);
     const covered = [...under(".when h2", ".legend, .tally dd"), ...under("#followers h2", "#race"), ...outside];
     return covered.map((one) => one.textContent);
 }"""
@@ -58,6 +58,7 @@ def test_works_by_keyboard_only(files: str, open_page: OpenPage) -> None:
     press = reader.page.keyboard.press
     reader.reads("Six questions")
     expect(reader.page.locator("[aria-current=step]")).to_have_text("The fastest")
+    expect(reader.page.get_by_role("list", name="Stories").get_by_role("button")).to_have_count(6)
     press("n")
     reader.reads("Drag the flag")
     for _ in range(20):

@@ -29,7 +29,8 @@ export class Guide {
     this.buttons = [...STORIES.map((story) => story.title), "Free play"].map((title, i) => {
       const button = element("button", { type: "button" }, title);
       button.addEventListener("click", () => this.begin(i));
-      $("stories").append(element("li", {}, button));
+      if (i < STORIES.length) $("stories").append(element("li", {}, button));
+      else $("data-open").before(button);
       return button;
     });
   }

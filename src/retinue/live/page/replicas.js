@@ -11,7 +11,7 @@ import { grouped, spoken } from "./words.js";
 /**
  * @typedef {object} Card
  * @property {Member} member
- * @property {string} role
+ * @property {boolean} isLeader
  * @property {string} lag
  * @property {string} fault what is wrong with the node; empty if nothing is
  * @property {Preview | null | undefined} item undefined if the page cannot know it
@@ -140,7 +140,7 @@ function cardOf(member, status, reports, newest) {
   const fault = FAULTS[report?.state ?? ""] ?? seen ?? "";
   const leads = fault ? "was the leader" : writesOf(member, status);
   const lag = isLeader ? leads : lagOf(member, status, fault);
-  const node = { member, role: isLeader ? "leader" : "follower", lag, fault };
+  const node = { member, isLeader, lag, fault };
   if (report?.problem !== undefined) return { ...node, item: undefined, isOld: false, note: report.problem };
   if (report && newest) {
     const old = isOld(report, newest);
@@ -179,16 +179,18 @@ function lagOf({ name }, status, fault) {
 
 function makeCard() {
   const name = element("h3");
+  const crown = element("i", { className: "crown", role: "img", title: "leader" });
   const value = element("bdi");
   const [role, note, lag, address] = ["role", "note", "lag", "address"].map((className) => element("p", { className }));
   const held = element("div", { className: "held" }, element("p", { className: "value" }, value), note);
-  const root = element("li", {}, element("div", { className: "who" }, name, role), held, lag, address);
+  const root = element("li", {}, element("div", { className: "who" }, crown, name, role), held, lag, address);
   /** @param {Card} card */
   const show = (card) => {
     const { member, item, fault } = card;
     root.className = [item ? "has" : "", card.isOld ? "old" : "", fault ? "fault" : ""].join(" ");
     setText(name, member.label || spoken(member.name));
-    setText(role, fault || card.role);
+    crown.hidden = !card.isLeader || Boolean(fault);
+    setText(role, fault);
     setText(value, item ? valueText(item) : item === null ? "no value" : "unknown");
     value.parentElement.classList.toggle("long", value.textContent.length > 14);
     setText(note, card.note);

@@ -69,7 +69,6 @@ export class Usage {
   showKeyspace(keyspace) {
     if (!keyspace) {
       setText(byId("key-count"), UNKNOWN);
-      byId("no-lists").hidden = true;
       return this.rows.show([]);
     }
     const { keys, lists } = keyspace;
@@ -89,7 +88,6 @@ export class Usage {
     this.#lists = new Map(shown.map((list) => [idOf(list), list]));
     this.#longest = shown.length ? Math.max(this.#longest, ...shown.map((list) => list.length)) : 1;
     this.rows.show(shown);
-    byId("no-lists").hidden = shown.length > 0;
   }
 
   /**
