@@ -34,7 +34,7 @@ export PIP_USER=0 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 usage() {
     cat <<'TEXT'
-./run.sh SUBCOMMAND. Needs only Python 3.11 to 3.14. The first call sets up .venv.
+./run.sh SUBCOMMAND. Needs only Python 3.11 to 3.15. The first call sets up .venv.
 
   start [NODE]              start the local cluster, its dashboard and its Redis proxy in the background, or those
                             of their processes that are stopped
@@ -52,7 +52,7 @@ usage() {
   test --quick              the linter and the tests of the protocol, the store and the main requests, within a minute
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
   test tests/test_integration.py [--url URL]
-                            the integration test, on a cluster of its own or on a running one
+                            the integration test, on a cluster of its own or on a running one; it needs only pytest
   perf (or analyze) [OPTION...]
                             measure write latency at write quorum 1 to 5, compare the replicas, and write a report (a
                             minute or two); it reads MIN_DELAY, MAX_DELAY and DISTANCES
@@ -75,12 +75,18 @@ fail() {
 
 # The locks have wheels for these versions. A later Python would compile numpy, scipy and lupa, so it is the last resort.
 has_wheels() { # PYTHON
-    "$1" -Pc 'import sys; sys.exit(sys.version_info >= (3, 15))' 2>/dev/null
+    "$1" -Pc 'import sys; sys.exit(sys.version_info >= (3, 16))' 2>/dev/null
 }
 
+other_ways='
+With uv, which needs no root, run this and try again: uv python install 3.13
+With Docker, you need no Python (see README.md): docker compose up -d --build --wait'
+
 find_python() {
-    local candidate old='' later=''
-    for candidate in ${PYTHON:+"$PYTHON"} python3 python3.14 python3.13 python3.12 python3.11; do
+    local candidate old='' later='' from_uv
+    # uv need not put its Pythons on PATH. This request downloads none.
+    from_uv=$(uv python find --no-project --system '>=3.11,<3.16' 2>/dev/null) || true
+    for candidate in ${PYTHON:+"$PYTHON"} python3 python3.{15,14,13,12,11} ${from_uv:+"$from_uv"}; do
         if ! "$candidate" -Pc 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             continue
         elif ! "$candidate" -Pc 'import ensurepip, venv' 2>/dev/null; then
@@ -95,9 +101,9 @@ find_python() {
     if [[ -n $later ]]; then
         printf '%s\n' "$later"
     elif [[ -n $old ]]; then
-        fail "$old has no venv module: install it (on Debian: apt install python3-venv)." 2
+        fail "$old has no venv module: install it (on Debian: apt install python3-venv).$other_ways" 2
     else
-        fail 'Python 3.11 to 3.14 is needed: install one, or set PYTHON to its path.' 2
+        fail "Python 3.11 to 3.15 is needed: install one, or set PYTHON to its path.$other_ways" 2
     fi
 }
 
@@ -152,7 +158,7 @@ install() { # REQUIREMENTS PYTHON
         has_wheels "$venv/bin/python" &&
             fail 'The packages could not be installed: see above. If it was the network, try again.'
         : >"$venv/place" # so that the next attempt chooses its Python again
-        fail 'Some packages have no wheel for this Python, and could not be compiled: install Python 3.11 to 3.14.' 2
+        fail 'Some packages have no wheel for this Python, and could not be compiled: install Python 3.11 to 3.15.' 2
     }
     problems=$("$venv/bin/python" -Pm pip check) || fail "$1 is not complete for this Python: $problems"
     site=$("$venv/bin/python" -Pc 'import sysconfig; print(sysconfig.get_path("purelib"))')
@@ -188,8 +194,36 @@ quick_tests=(
     tests/test_{docs,errors,house_rules,parsing,settings}.py
 )
 
+# Whether these arguments of pytest name the integration test, and no other file or folder.
+names_only_the_integration_test() { # ARGUMENT...
+    local argument is_named=false
+    for argument in "$@"; do
+        if [[ ${argument%%::*} -ef tests/test_integration.py ]]; then
+            is_named=true
+        elif [[ -e ${argument%%::*} ]]; then
+            return 1
+        fi
+    done
+    $is_named
+}
+
+# It needs only pytest and the packages of a node. This returns if an option needs more, such as a plugin of pytest.
+run_integration_test() { # ARGUMENT...
+    local command=("$venv/bin/python" -P tests/test_integration.py) exit_code=0 usage_error=4
+    ensure_installed requirements/runtime.txt
+    ensure_installed requirements/integration.txt
+    cd "$checkout"
+    "${command[@]}" --collect-only "$@" >/dev/null 2>&1 || exit_code=$?
+    if ((exit_code != usage_error)); then
+        exec "${command[@]}" "$@"
+    fi
+}
+
 run_tests() {
     local option quick='' selected=()
+    if (cd "$checkout" && names_only_the_integration_test "$@"); then
+        run_integration_test "$@"
+    fi
     for option in "$@"; do
         case $option in
         --quick) quick=1 ;;

@@ -42,7 +42,7 @@ collect_ignore = [] if os.environ.get("RETINUE_CONTAINERS") else ["containers"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--url", help="a node of a running cluster, which tests/test_integration.py then tests")
+    parser.addoption("--url", help="nodes of a running cluster, which tests/test_integration.py then tests")
     parser.addoption(
         "--share",
         type=Share.parse,

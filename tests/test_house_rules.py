@@ -117,7 +117,7 @@ def test_files_are_written_durably() -> None:
     assert allowed - needed == set(), "remove these from MAY_WRITE_PLAINLY"
 
 
-@pytest.mark.parametrize("name", ["runtime.txt", "lab.txt", "engines.txt", "dev.txt", "docs.txt"])
+@pytest.mark.parametrize("name", sorted(file.name for file in ROOT.glob("requirements/*.txt")))
 def test_requirements_are_pinned_and_name_no_address(name: str) -> None:
     text = (ROOT / "requirements" / name).read_text(encoding="utf-8")
     assert "://" not in text

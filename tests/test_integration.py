@@ -1,7 +1,10 @@
 """The integration test of the exercise: one leader and five followers, as real processes, over plain HTTP.
 
-    ./run.sh test tests/test_integration.py                                # starts a cluster of its own
-    ./run.sh test tests/test_integration.py --url http://127.0.0.1:8000    # tests a running one, such as Compose's
+On a cluster of its own, on the cluster of docker-compose.yml, or with any Python that has pytest on a running cluster:
+
+    ./run.sh test tests/test_integration.py
+    docker compose run --rm test
+    python -m tests.test_integration --url http://127.0.0.1:8000
 
 Replication is semi-synchronous: the leader responds once a quorum of followers has a write, and the others get it
 later. So the tests read from the leader at once, but wait for the followers.
@@ -10,31 +13,38 @@ A running cluster keeps its keys and settings. The test of the missed quorum sta
 """
 
 import json
+import os
+import signal
+import sys
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from http.client import HTTPException
+from pathlib import Path
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
-from retinue import LocalCluster
-from tests.waiting import wait_until
+WAIT_S = 20
+WITHOUT_PROXY = build_opener(ProxyHandler({}))
 
 
-def http(method, url, body=None):
+def http(method, url, body=None, timeout_s=60):
     """Send one request, and return the status and the JSON body of the response."""
     data = None if body is None else json.dumps(body).encode()
+    request = Request(url, data, {"Content-Type": "application/json"}, method=method)
     try:
-        response = urlopen(Request(url, data, {"Content-Type": "application/json"}, method=method), timeout=60)
+        response = WITHOUT_PROXY.open(request, timeout=timeout_s)
     except HTTPError as error:
         response = error
     with response:
         return response.status, json.load(response)
 
 
-def get(url):
-    status, body = http("GET", url)
+def get(url, timeout_s=60):
+    status, body = http("GET", url, timeout_s=timeout_s)
     assert status == 200, body
     return body
 
@@ -54,6 +64,15 @@ def read(node, key):
 def replica(node, prefix):
     """The value and the version of each key of this node that begins with the prefix."""
     return {key: row for key, row in get(f"{node}/dump").items() if key.startswith(prefix)}
+
+
+def wait_until(condition, what):
+    """Poll until the condition gives a true value, and return that value."""
+    deadline_s = time.monotonic() + WAIT_S
+    while not (value := condition()):
+        assert time.monotonic() < deadline_s, f"not within {WAIT_S} s: {what}"
+        time.sleep(0.02)
+    return value
 
 
 def wait_for_value(nodes, key, value):
@@ -102,6 +121,7 @@ def test_a_delete_reaches_every_node(leader, followers, key):
 
 
 def test_a_follower_refuses_writes_and_names_the_leader(leader, followers, key):
+    advertised = get(f"{leader}/status")["leader_url"]
     for method, path, body in (
         ("POST", "/set", {"key": key, "value": 1}),
         ("POST", "/write", {"key": key, "value": 1}),
@@ -113,7 +133,7 @@ def test_a_follower_refuses_writes_and_names_the_leader(leader, followers, key):
     ):
         status, problem = http(method, followers[0] + path, body)
         assert status == 403, (method, path)
-        assert (problem["leader"], problem["outcome"], problem["acks"]) == (leader, "not_written", 0)
+        assert (problem["leader"], problem["outcome"], problem["acks"]) == (advertised, "not_written", 0)
         assert read(followers[0], key) is None
 
 
@@ -158,34 +178,90 @@ def test_all_replicas_are_equal_in_the_end(leader, followers, key):
 
 
 @pytest.fixture(scope="module")
-def leader(pytestconfig):
-    """The URL of the leader. `--url` may name any node, because the leader changes at a failover."""
-    if url := pytestconfig.getoption("--url"):
-        yield find_leader(url.rstrip("/") if "://" in url else f"http://{url}")
+def urls(request):
+    """The URLs of one or more nodes. Any node will do, because the leader changes at a failover."""
+    if given := request.config.getoption("--url"):
+        with stopping_between_tests(request.session):
+            yield [url.rstrip("/") if "://" in url else f"http://{url}" for url in given.split(",")]
     else:
+        from retinue import LocalCluster
+
         with LocalCluster(6, write_quorum=3, min_delay_ms=0, max_delay_ms=50) as cluster:
-            yield cluster.url
+            yield [cluster.url]
 
 
-def find_leader(url):
-    try:
-        wait_until(lambda: get(f"{url}/status")["leader_url"], "it knows a leader that can write")
-        leader = get(f"{url}/status")["leader_url"]
-        wait_until(lambda: get(f"{leader}/status")["writable"], "the leader takes writes")
-    except (OSError, HTTPException, ValueError, KeyError, AssertionError) as error:
-        pytest.exit(
-            f"No usable cluster responds at --url {url} ({str(error).splitlines()[0]}). Start one with "
-            "`./run.sh start` or `docker compose up -d --wait`, or leave out --url."
-        )
-    return leader
+@contextmanager
+def stopping_between_tests(session):
+    """Let Ctrl-C end the run only after the current test, which first undoes its changes to the cluster."""
+
+    def stop(*_):
+        session.shouldstop = "the remaining tests did not run"
+
+    numbers = [number for number in signal.Signals if number.name in ("SIGINT", "SIGTERM", "SIGHUP")]
+    handlers = {number: signal.signal(number, stop) for number in numbers if signal.getsignal(number) != signal.SIG_IGN}
+    yield
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
+def reported_addresses(status):
+    """Pairs of a name and a URL. In Compose, each node has one URL for the host and one for other containers."""
+    pairs = [(status["leader"], status["leader_url"])]
+    pairs += [(each["name"], each["link"]["advertise_url"]) for each in status["followers"] if each["link"]]
+    pairs += [(each["name"], each["url"]) for each in status["members"]]
+    return [(name, url) for name, url in pairs if url]
+
+
+def find_nodes(urls):
+    """The status of each node by its name. Its field `url` is the first address at which the node has responded."""
+    nodes, errors = {}, []
+    candidates = [("", url) for url in urls]
+    for name, url in candidates:  # The list grows by the addresses that the nodes report.
+        if name in nodes:
+            continue
+        try:
+            status = get(f"{url}/status", timeout_s=5)
+            if all(node["cluster_id"] == status["cluster_id"] for node in nodes.values()):
+                candidates += [each for each in reported_addresses(status) if each not in candidates]
+                nodes.setdefault(status["node"], status | {"url": url})
+        except (OSError, HTTPException, ValueError, KeyError, AssertionError) as error:
+            errors.append(error)
+    assert nodes, str(errors[0])
+    return nodes
+
+
+def steady_nodes(urls):
+    """The URLs of the leader and then of the followers that it reaches; None while the leader is changing."""
+    nodes = find_nodes(urls)
+    leader = next((node for node in nodes.values() if node["writable"]), None)
+    if leader is None or any(node.get("will_return") for node in nodes.values()):
+        return None
+    reached = [each["name"] for each in leader["followers"] if each["state"] != "unreachable"]
+    if len(reached) < len(nodes) - 1 and leader["leader_since_s"] < 5:
+        return None
+    return [leader["url"], *(nodes[name]["url"] for name in reached if name in nodes)]
 
 
 @pytest.fixture(scope="module")
-def followers(leader):
+def cluster(urls):
+    try:
+        return wait_until(lambda: steady_nodes(urls), "a leader responds and takes writes")
+    except AssertionError as error:
+        pytest.exit(
+            f"No usable cluster responds at --url {','.join(urls)} ({str(error).splitlines()[0]}). Start one with "
+            "`./run.sh start` or `docker compose up -d --wait`, or leave out --url."
+        )
+
+
+@pytest.fixture
+def leader(cluster):
+    return cluster[0]
+
+
+@pytest.fixture
+def followers(cluster):
     """The URLs of the followers that the leader's writes reach."""
-    known = get(f"{leader}/status")["followers"]
-    urls = [each["link"]["advertise_url"] or each["url"] for each in known if each["state"] != "unreachable"]
-    return [url for url in urls if not get(f"{url}/config")["held_back"]]
+    return [url for url in cluster[1:] if not get(f"{url}/config")["held_back"]]
 
 
 @pytest.fixture
@@ -200,3 +276,19 @@ def key(leader):
     yield key
     if deletes := [{"key": each, "delete": True} for each in replica(leader, key)]:
         assert http("POST", f"{leader}/batch", {"writes": deletes})[0] == 200
+
+
+# --- running this file alone, without the packages and the settings of the other tests ---
+
+
+class UrlOption:
+    def pytest_addoption(self, parser):
+        parser.addoption("--url", help="one or more nodes of a running cluster, separated by commas")
+
+
+if __name__ == "__main__":
+    arguments, file = sys.argv[1:], Path(__file__)
+    if not any(file.name in argument for argument in arguments):
+        arguments.insert(0, str(file))
+    alone = ["--noconftest", f"--config-file={os.devnull}", f"--rootdir={file.parents[1]}"]
+    sys.exit(pytest.main([*alone, "--verbose", "--no-header", *arguments], plugins=[UrlOption()]))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import platform
 import re
 import secrets
 import shutil
@@ -24,6 +25,7 @@ from retinue import Client
 from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.dashboard.process import DashboardRecord, write
+from tests.programs import fetched
 from tests.serving import ports_in_a_row
 
 ROOT = Path(__file__).parents[1]
@@ -169,13 +171,17 @@ def test_a_missing_or_old_python_is_reported_clearly(tmp_path: Path) -> None:
     shell = Shell(checkout / "run.sh", tmp_path)
     refused = shell("status", PATH=tools)
     assert (refused.returncode, refused.stdout) == (2, "")
-    assert refused.stderr == "run.sh: Python 3.11 to 3.14 is needed: install one, or set PYTHON to its path.\n"
+    problem, with_uv, with_docker = refused.stderr.splitlines()
+    assert problem == "run.sh: Python 3.11 to 3.15 is needed: install one, or set PYTHON to its path."
+    assert "uv python install" in with_uv
+    assert f"`{with_docker.rpartition(': ')[2]}`" in (ROOT / "README.md").read_text()
     without_venv = tools / "python3"
     without_venv.write_text("#!/bin/bash\n[[ $2 != *venv* ]]\n")
     without_venv.chmod(0o755)
     refused = shell("status", PATH=tools)
     assert refused.returncode == 2
-    assert refused.stderr == "run.sh: python3 has no venv module: install it (on Debian: apt install python3-venv).\n"
+    problem = "run.sh: python3 has no venv module: install it (on Debian: apt install python3-venv)."
+    assert refused.stderr.splitlines() == [problem, with_uv, with_docker]
     assert not (checkout / ".venv").exists()
 
 
@@ -189,14 +195,14 @@ def test_a_python_without_wheels_is_the_last_resort(tmp_path: Path) -> None:
         (plain / name).symlink_to(shutil.which(name))
     for name, is_later in (("python3", 1), ("python3.12", 0)):
         (tools / name).write_text(f"""#!/bin/bash
-            [[ $2 == *'(3, 15)'* ]] && exit {is_later}
+            [[ $2 == *'(3, 16)'* ]] && exit {is_later}
             [[ $2 == venv ]] && mkdir "$3/bin" && cp "$0" "$3/bin/python"
             [[ $2 == pip ]] && echo no packages for {name} && exit 1
             exit 0""")
         (tools / name).chmod(0o755)
         refused = Shell(checkout / "run.sh", tmp_path)("status", PATH=f"{tools}:{plain}")
         assert f"no packages for {name}\n" in refused.stderr
-        assert ("install Python 3.11 to 3.14" in refused.stderr) == is_later
+        assert ("install Python 3.11 to 3.15" in refused.stderr) == is_later
 
 
 def small_checkout(place: Path) -> Path:
@@ -276,6 +282,37 @@ def test_a_lock_file_installs_even_if_its_packages_gained_dependencies(tmp_path:
     refused = Shell(checkout / "run.sh", tmp_path, **packages)("retinue")
     assert refused.returncode == 1
     assert "requirements/runtime.txt is not complete for this Python: hungry 1 requires forgotten" in refused.stderr
+
+
+@pytest.mark.slow
+def test_a_python_that_uv_has_installed_is_found(tmp_path: Path) -> None:
+    """The real uv finds this Python where `uv python install` would put it."""
+    checkout, tools = small_checkout(tmp_path / "copy"), tmp_path / "bin"
+    tools.mkdir()
+    tools_without_python(tools)
+    for program in shutil.which("mkdir"), shutil.which("mv"), fetched("uv", "uv", "0.12.21"):
+        (tools / Path(program).name).symlink_to(program)
+    shell = Shell(checkout / "run.sh", tmp_path, PATH=tools, UV_PYTHON_INSTALL_DIR=tmp_path / "pythons")
+    assert "uv python install" in shell("retinue").stderr
+    installed = tmp_path / f"pythons/cpython-{platform.python_version()}-linux-{platform.machine()}-gnu/bin"
+    installed.mkdir(parents=True)
+    (installed / f"python3.{sys.version_info.minor}").symlink_to(Path(sys.executable).resolve())
+    done = shell("retinue")
+    assert done.stdout == "hello\n", done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_the_integration_test_installs_only_pytest_and_prints_its_tests(tmp_path: Path) -> None:
+    checkout = tmp_path / "a copy"
+    (checkout / "tests").mkdir(parents=True)
+    for name in "run.sh", "pyproject.toml", "tests/test_integration.py", "tests/conftest.py":
+        shutil.copy(ROOT / name, checkout / name)
+    for name in "src", "requirements":
+        (checkout / name).symlink_to(ROOT / name)
+    done = Shell(checkout / "run.sh", tmp_path)("test", "-x", "./tests/test_integration.py")
+    assert len(re.findall(r"::test_\w+ PASSED", done.stdout)) == 8, done.stdout + done.stderr
+    assert re.findall(r"from requirements/(\w+)", done.stderr) == ["runtime", "integration"]
 
 
 def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:

@@ -135,6 +135,7 @@ class Status(Struct, frozen=True, kw_only=True):
     epoch: Annotated[int, _about("Epoch that this node has promised")]
     serving: Annotated[bool, _about("Whether this node leads and has finished its take-over")] = False
     caught_up: Annotated[bool, _about("Whether it has caught up far enough to serve reads")] = True
+    will_return: Annotated[bool, _about("Whether it is about to take the leadership back")] = False
     cluster_conflict: Annotated[str | None, _about("What to do about a member of another cluster")] = None
     voter: Annotated[bool, _about("Whether this node's promises and acknowledgements count")]
     quarantined: Annotated[bool, _about("Whether its history differs from the leader's")]

@@ -125,5 +125,16 @@ def test_the_locks_of_run_sh_are_complete_and_have_wheels(platform: str, name: s
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("python", ["3.11", "3.15"])
+def test_the_oldest_and_the_newest_python_need_no_compiler(python: str, tmp_path: Path) -> None:
+    """The lock of the tests has the pins of all others."""
+    pins = map(Requirement, re.findall(r"(?m)^(\w.*) \\$", (ROOT / "requirements/dev.txt").read_text()))
+    markers = {"python_version": python, "python_full_version": f"{python}.0"}
+    wanted = [f"{pin.name}{pin.specifier}" for pin in pins if pin.marker is None or pin.marker.evaluate(markers)]
+    options = ["--quiet", "--dry-run", "--no-deps", "--only-binary=:all:", f"--python-version={python}"]
+    run(sys.executable, "-m", "pip", "install", *options, "--target", tmp_path, *wanted)
+
+
+@pytest.mark.slow
 def test_the_source_uses_no_name_that_macos_lacks(tmp_path: Path) -> None:
     run(sys.executable, "-m", "mypy", "--platform=darwin", f"--cache-dir={tmp_path}", "src")

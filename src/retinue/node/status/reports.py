@@ -177,6 +177,7 @@ def cluster_status(node: Node) -> Status:
         epoch=replica.epoch,
         serving=replica.serving,
         caught_up=replica.readiness.ready,
+        will_return=replica.election.will_return,
         **_standing(node),
         trusted=log.trusted,
         last_version=log.last,
