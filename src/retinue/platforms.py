@@ -1,14 +1,17 @@
-"""What differs between operating systems. Nodes run on Linux and macOS; on Windows only the client does."""
+"""What differs between operating systems. Nodes run on Linux and macOS; on Windows only their clients do."""
 
 from __future__ import annotations
 
+import codecs
 import ctypes
+import json
 import os
 import platform
 import re
+import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import psutil
 
@@ -17,6 +20,19 @@ from retinue.errors import EXIT_USAGE, RetinueError
 IS_MACOS = platform.system() == "Darwin"
 IS_WINDOWS = platform.system() == "Windows"
 
+LIBC: Any = None if IS_WINDOWS else ctypes.CDLL(None, use_errno=True)
+"""The C library of a POSIX system. Check that it has a function before you call it."""
+
+MEASURE_BY_URL = (
+    "use WSL, or start the nodes with Docker (`docker compose up -d --build --wait` in the checkout) and measure them "
+    "with --url http://127.0.0.1:8000."
+)
+"""What to do on Windows instead of a measurement that starts its own nodes."""
+
+_RUN_NODES_ELSEWHERE = (
+    "use WSL, or Docker (`docker compose up -d --build --wait` in the checkout). The Python client works here, and so "
+    "do subcommands such as get, put, watch, status and verify, and lab and check with --url."
+)
 _SYSCTL_BYTES = 256
 
 
@@ -27,13 +43,17 @@ class UnsupportedPlatform(RetinueError):
     exit_code = EXIT_USAGE
 
 
-def require_posix(command: str) -> None:
-    """Raise `UnsupportedPlatform` on Windows."""
+def require_posix(command: str, remedy: str = _RUN_NODES_ELSEWHERE) -> None:
+    """Raise `UnsupportedPlatform` on Windows. `remedy` names a way that works there."""
     if IS_WINDOWS:
-        raise UnsupportedPlatform(
-            f"`{command}` does not run on Windows: use WSL, or Docker (`docker compose up -d --build --wait` in the "
-            "checkout). The Python client and subcommands such as get, put, watch and status work here."
-        )
+        raise UnsupportedPlatform(f"`{command}` does not run on Windows: {remedy}")
+
+
+def json_for_stdout(text: str) -> str:
+    """Escape all but ASCII in a JSON text, unless standard output is UTF-8. On Windows, a pipe or a file is not."""
+    if codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8":
+        return text
+    return re.sub(r"[^\x00-\x7f]+", lambda found: json.dumps(found[0])[1:-1], text)
 
 
 def sync_path(path: Path) -> None:
@@ -82,7 +102,7 @@ def cpu_model() -> str:
 
 def _sysctl(name: str) -> str:
     """A text variable of the macOS kernel; empty if there is none."""
-    read = getattr(ctypes.CDLL(None), "sysctlbyname", None)
+    read = getattr(LIBC, "sysctlbyname", None)
     value, size = ctypes.create_string_buffer(_SYSCTL_BYTES), ctypes.c_size_t(_SYSCTL_BYTES)
     if read is None or read(name.encode(), value, ctypes.byref(size), None, ctypes.c_size_t(0)):
         return ""

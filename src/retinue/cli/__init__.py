@@ -89,8 +89,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
         group.register(subcommands)
     for subcommand, (module_name, help_text) in LABORATORY.items():
         subparser = subcommands.add_parser(subcommand, help=help_text, description=help_text)
-        subparser.set_defaults(needs_posix=True)
-        if subcommand in laboratory and not IS_WINDOWS:
+        if subcommand in laboratory:
             module = importlib.import_module(module_name)
             module.add_arguments(subparser)
             subparser.set_defaults(run=module.run)
@@ -154,11 +153,9 @@ def _run(argv: list[str]) -> int:
     parsed = argparse.Namespace()
     try:
         parser = build_parser(laboratory=argv) if LABORATORY.keys() & argv else shared_parser()
-        if IS_WINDOWS:  # The laboratory has no options there, so refuse it before they are checked.
-            parsed, _ = parser.parse_known_args(argv, argparse.Namespace(json="--json" in argv))
-            if getattr(parsed, "needs_posix", False):
-                require_posix(f"retinue {parsed.subcommand}")
         parsed = parser.parse_args(argv)
+        if getattr(parsed, "needs_posix", False):
+            require_posix(f"retinue {parsed.subcommand}")
         if parsed.completion:
             print(_completion(parsed.completion))
             return EXIT_DONE

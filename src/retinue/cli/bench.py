@@ -20,6 +20,7 @@ from retinue import tokens
 from retinue.client.blocking import call
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.parsing import node_url
+from retinue.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
 from retinue.redaction import redacted_errors
 from retinue.settings import DEFAULT_WRITE_QUORUM, MIB
 
@@ -94,6 +95,8 @@ def run(arguments: argparse.Namespace) -> int:
     """Measure and print the results; returns the exit code."""
     from retinue.lab.experiments import packages_missing
 
+    if arguments.url is None:
+        require_posix("retinue bench", MEASURE_BY_URL)
     try:
         with redacted_errors(arguments):
             grid = _grid(arguments)
@@ -230,7 +233,7 @@ def _run_quick(arguments: argparse.Namespace, grid: _Grid) -> None:
         | {"writes": point["requests"], "writes_per_second": round(point["per_second"], 1)}
         for point in points
     ]
-    print(msgspec.json.encode(rows).decode())
+    print(json_for_stdout(msgspec.json.encode(rows).decode()))
 
 
 def _run_grid(arguments: argparse.Namespace, grid: _Grid) -> None:
@@ -267,7 +270,7 @@ def _run_grid(arguments: argparse.Namespace, grid: _Grid) -> None:
     elif isinstance(stopped_by, RetinueError):
         stopped_by.fields |= document
     else:
-        print(msgspec.json.encode(document).decode())
+        print(json_for_stdout(msgspec.json.encode(document).decode()))
     if stopped_by is not None:
         raise stopped_by
 

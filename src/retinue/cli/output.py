@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import codecs
 import json
 import os
 import sys
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from retinue.errors import EXIT_DONE, RetinueError, SettingsError
+from retinue.platforms import json_for_stdout
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -49,12 +49,8 @@ def safe(text: object, keep: str = "") -> str:
 
 
 def safe_json(value: object, indent: int | None = 2) -> str:
-    """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept.
-
-    Unless standard output is UTF-8 (on Windows a pipe is not), those are escaped too, so that the text stays JSON.
-    """
-    is_utf8 = codecs.lookup(sys.stdout.encoding or "utf-8").name == "utf-8"
-    text = json.dumps(value, ensure_ascii=not is_utf8, indent=indent)
+    """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept in UTF-8."""
+    text = json_for_stdout(json.dumps(value, ensure_ascii=False, indent=indent))
     return "".join(char if char == "\n" or not _is_control(char) else json.dumps(char)[1:-1] for char in text)
 
 

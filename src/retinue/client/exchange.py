@@ -37,6 +37,7 @@ CHUNK_BYTES = 65_536
 JSON = "application/json"
 EVENTS = "text/event-stream"
 JSON_LINES = "application/jsonl"
+_FIRST_WINSOCK_ERROR = 10_000
 _STREAMS = (EVENTS, JSON_LINES)
 _QUOTED_ASCII = [quote(chr(code), safe="") for code in range(128)]
 
@@ -243,5 +244,9 @@ def reason_of(error: BaseException | None) -> str:
     if isinstance(error, OSError) and getattr(error, "winerror", None) and error.strerror:
         return error.strerror.rstrip(".")  # `os.strerror` does not know the socket errors of Windows
     if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.errno and error.errno > 0:
+        if os.name == "nt" and error.errno >= _FIRST_WINSOCK_ERROR:  # A selector loop reports these without `winerror`.
+            import ctypes
+
+            return str(ctypes.FormatError(error.errno)).rstrip(".")  # type: ignore[attr-defined, unused-ignore]
         return os.strerror(error.errno)
     return str(error) or type(error).__name__

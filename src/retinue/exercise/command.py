@@ -28,6 +28,7 @@ from retinue.lab.targets.dialects import named_dialect
 from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.links.network import Delay
+from retinue.platforms import require_posix
 from retinue.redaction import redacted_errors
 
 if TYPE_CHECKING:
@@ -95,6 +96,12 @@ def _run(arguments: argparse.Namespace) -> int:
     if arguments.plot:
         import retinue.lab.experiments.quorum  # noqa: F401 - likewise
     server = _running(arguments)
+    if server is None:
+        require_posix(
+            "retinue check DIR",
+            "use WSL, or start the project with `docker compose up -d` and check it with `retinue check --url URL "
+            "--followers URL,URL,...`.",
+        )
     grading = grading_of(arguments.fail, arguments.ignore, arguments.strict)
     for option, name in (("--json", arguments.json_file), ("--junit", arguments.junit), ("--csv", arguments.csv)):
         if name not in (None, STDOUT) and (Path(name).is_dir() or not Path(name).parent.is_dir()):
@@ -230,6 +237,8 @@ def _show(arguments: argparse.Namespace, results: Sequence[Checked]) -> None:
         ("--csv", arguments.csv, graders.as_csv(results)),
     ):
         if name == STDOUT:
+            if hasattr(sys.stdout, "reconfigure"):  # The bytes must be those of the file, whatever the system.
+                sys.stdout.reconfigure(encoding="utf-8", errors=sys.stdout.errors, newline="")
             sys.stdout.write(text)
         elif name is not None:
             try:

@@ -7,7 +7,6 @@ An experiment's options are built from its settings only when it is named on the
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import shlex
 import sys
@@ -39,8 +38,9 @@ from retinue.lab.options import (
 from retinue.lab.reports import folder as folders
 from retinue.lab.reports.text import WIDTH, brief, lines_of, print_lines, print_table, verdict_line
 from retinue.lab.results import ResultTable, Summary
-from retinue.lab.tasks import run_here
+from retinue.lab.tasks import run_client, run_here
 from retinue.lab.urls import http_url, http_urls, refusal
+from retinue.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
 from retinue.redaction import redacted_errors
 
 if TYPE_CHECKING:
@@ -150,7 +150,8 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
         "--restart",
         default="",
         metavar="COMMAND",
-        help="a command that restarts the server at --url in the background with the write quorum {quorum}",
+        help="a command that restarts the server at --url in the background with the write quorum {quorum}; "
+        "sh runs it, or cmd.exe on Windows",
     )
     group.add_argument("--simulated", action="store_true", help="run in the simulator, on virtual time: takes seconds")
     group.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="output folder (default results)")
@@ -160,10 +161,13 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
 def _experiment(arguments: argparse.Namespace) -> int:
     from retinue.lab.measuring import measure
 
+    if arguments.url is None:
+        own_nodes = " --simulated" if arguments.simulated else f" --on {arguments.on}" if arguments.on else ""
+        require_posix(f"retinue lab {arguments.lab_subcommand}{own_nodes}", MEASURE_BY_URL)
     measured = measure(_plan(arguments))
     summary, stopped_by = measured.record.summary, measured.stopped_by
     if arguments.json:
-        _print_json(measured)
+        _print_summary(measured)
     else:
         last = [ENGINES[arguments.on]] if arguments.on and arguments.lab_subcommand == "quorum" else []
         last += textwrap.wrap(measured.record.delay_note, WIDTH, break_on_hyphens=False)
@@ -187,7 +191,7 @@ def _experiment(arguments: argparse.Namespace) -> int:
     return EXIT_VIOLATION if summary.violations else EXIT_DONE
 
 
-def _print_json(measured: Measured) -> None:
+def _print_summary(measured: Measured) -> None:
     """Print the summary, or attach it to the error that ended the run, so that stdout has one JSON document."""
     record = measured.record
     output: dict[str, Any] = {"folder": str(measured.folder), "state": record.state, "note": record.note}
@@ -197,7 +201,11 @@ def _print_json(measured: Measured) -> None:
     if isinstance(measured.stopped_by, RetinueError):
         measured.stopped_by.fields |= output
     else:
-        print(msgspec.json.encode(output).decode())
+        _print_json(output)
+
+
+def _print_json(document: object) -> None:
+    print(json_for_stdout(msgspec.json.encode(document).decode()))
 
 
 def _plan(arguments: argparse.Namespace) -> Plan:
@@ -315,7 +323,7 @@ def _run_row(folder: Path) -> dict[str, Any]:
 def _show(arguments: argparse.Namespace, name: str, rows: Iterable[Mapping[str, Any]]) -> int:
     output = list(rows)
     if arguments.json:
-        print(msgspec.json.encode({name: output}).decode())
+        _print_json({name: output})
     else:
         columns = list(output[0])
         print_table(ResultTable(title=name.capitalize(), columns=columns, rows=[[*row.values()] for row in output]))
@@ -334,7 +342,7 @@ def _compare(arguments: argparse.Namespace) -> int:
     folder = folders.create(arguments.out, "compare")
     write_page(folder, draw_comparison(a, b), title="Two runs compared", question=a.record.question, tables=tables)
     if arguments.json:
-        print(msgspec.json.encode({"folder": str(folder), "tables": tables}).decode())
+        _print_json({"folder": str(folder), "tables": tables})
     else:
         print_lines(*brief(Summary(tables=tables, reading=[]), [f"Report: {folder / REPORT}"]))
     return EXIT_DONE
@@ -349,13 +357,13 @@ def _advice(arguments: argparse.Namespace) -> int:
     if not arguments.json:
         print(f"Probing {counted(probes, 'time')}; this takes at most about a minute ...", file=sys.stderr)
     try:
-        advice = asyncio.run(advise(arguments.url, probes, quorum))
+        advice = run_client(advise(arguments.url, probes, quorum))
     except BaseException:
         folder.rmdir()
         raise
     if arguments.json:
         write_report(folder, advice)
-        print(msgspec.json.encode({"folder": str(folder), **msgspec.to_builtins(advice)}).decode())
+        _print_json({"folder": str(folder), **msgspec.to_builtins(advice)})
     else:
         print_lines(*summary_of(advice))  # first, so that the result is not lost if the report cannot be written
         print_lines(f"Report: {write_report(folder, advice)}")
@@ -363,13 +371,14 @@ def _advice(arguments: argparse.Namespace) -> int:
 
 
 def _loss(arguments: argparse.Namespace) -> int:
+    require_posix("retinue lab loss", "use WSL, because it starts and kills servers of its own.")
     from retinue.lab.loss import Fate, lesson_of, lose, table_of
 
     if not arguments.json:
         print("Starting two clusters and killing their primaries; this takes about 15 seconds ...", file=sys.stderr)
     losses = run_here(lose(arguments.on, Path(tempfile.gettempdir())))
     if arguments.json:
-        print(msgspec.json.encode(losses).decode())
+        _print_json(losses)
     else:
         print_lines(*lines_of(table_of(losses)), *lesson_of(losses))
     return EXIT_VIOLATION if Fate.LOST in losses.on_retinue.values() else EXIT_DONE
@@ -386,7 +395,7 @@ def _report(arguments: argparse.Namespace) -> int:
         raise SettingsError(f"{arguments.folder} holds no samples: measure again.")
     report(arguments.folder, record, experiment, settings, samples)
     if arguments.json:
-        print(msgspec.json.encode({"folder": str(arguments.folder), "summary": record.summary}).decode())
+        _print_json({"folder": str(arguments.folder), "summary": record.summary})
     else:
         print_lines(f"Report: {arguments.folder / REPORT}")
     return EXIT_VIOLATION if record.summary.violations else EXIT_DONE

@@ -11,20 +11,32 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from retinue.cluster import processes
+from retinue.lab.windows_loop import new_proactor_loop, new_selector_loop
+from retinue.platforms import IS_WINDOWS
 
 T = TypeVar("T")
 
 
 def run_here(experiment: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that starts nodes or servers. Ctrl-C, SIGTERM and SIGHUP cancel it, so that it stops them."""
+    """Run a coroutine that starts or changes servers. Each termination signal cancels it, so that it cleans up."""
+    for number in processes.TERMINATION_SIGNALS:
+        if number != signal.SIGINT and signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
+    with asyncio.Runner(loop_factory=new_proactor_loop if IS_WINDOWS else _new_posix_loop) as runner:
+        return runner.run(_interrupted_between_callbacks(experiment))
+
+
+def run_client(client: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that opens only a few connections, and has nothing to clean up."""
+    with asyncio.Runner(loop_factory=new_selector_loop if IS_WINDOWS else None) as runner:
+        return runner.run(client)
+
+
+def _new_posix_loop() -> asyncio.AbstractEventLoop:
     import uvloop  # Windows has none
 
     processes.raise_open_file_limit()
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(_interrupted_between_callbacks(experiment))
+    return uvloop.new_event_loop()
 
 
 async def _interrupted_between_callbacks(experiment: Coroutine[Any, Any, T]) -> T:

@@ -9,7 +9,6 @@ linearizability search gave up on a key. 7: the nodes differ, or the history has
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import os
 import sys
@@ -33,7 +32,9 @@ from retinue.lab.results import UNDECIDED, YES, ResultTable
 from retinue.lab.settling import EQUAL, KEPT, Watch, settle, verdicts_on
 from retinue.lab.targets.foreign.target import ForeignServer
 from retinue.lab.targets.opening import Where, open_target
+from retinue.lab.tasks import run_client
 from retinue.lab.urls import http_urls
+from retinue.platforms import json_for_stdout
 from retinue.redaction import redact, redacted_errors
 
 SHOWN_DIFFERENCES = 20
@@ -118,10 +119,10 @@ def _run(arguments: argparse.Namespace) -> int:
     where = Where(url=named[0], followers=followers, named=named, dialect=arguments.dialect)
     status = Console(stderr=True).status("waiting until all nodes agree")
     with status if sys.stderr.isatty() else nullcontext():
-        findings = asyncio.run(verify(where, history, arguments.timeout, arguments.quiet))
+        findings = run_client(verify(where, history, arguments.timeout, arguments.quiet))
     violations = findings.violations()
     if arguments.json:
-        print(json.dumps(_as_json(findings, violations), ensure_ascii=False, indent=2))
+        print(json_for_stdout(json.dumps(_as_json(findings, violations), ensure_ascii=False, indent=2)))
     else:
         _show(findings, violations)
     silent = findings.settled.silent

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from typing import Protocol
 
 from retinue import clock
+from retinue.platforms import LIBC
 
-_LIBRARY = ctypes.CDLL(None, use_errno=True)
 _TIMER_SPEC = struct.Struct("4l")  # struct itimerspec: interval and value, each in seconds and nanoseconds
 
 
@@ -30,7 +30,7 @@ class Alarm(Protocol):
 
 def new_alarm(loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> Alarm:
     """The most precise alarm that this system has."""
-    return _TimerfdAlarm(loop, wake) if hasattr(_LIBRARY, "timerfd_create") else _LoopAlarm(loop, wake)
+    return _TimerfdAlarm(loop, wake) if hasattr(LIBC, "timerfd_create") else _LoopAlarm(loop, wake)
 
 
 class _TimerfdAlarm:
@@ -39,7 +39,7 @@ class _TimerfdAlarm:
     def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
         self._loop = loop
         self._wake = wake
-        self._fd: int = _LIBRARY.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+        self._fd: int = LIBC.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
         if self._fd < 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
         loop.add_reader(self._fd, self._expired)
@@ -47,7 +47,7 @@ class _TimerfdAlarm:
     def set(self, at_s: float) -> None:
         # The delay is rounded up to a nanosecond, because a delay of 0 would disarm the timer.
         seconds, nanoseconds = divmod(max(0, int((at_s - clock.node_s()) * 1e9)) + 1, 10**9)
-        _LIBRARY.timerfd_settime(self._fd, 0, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
+        LIBC.timerfd_settime(self._fd, 0, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
 
     def close(self) -> None:
         self._loop.remove_reader(self._fd)

@@ -1,6 +1,8 @@
 """`retinue simulate`: run seeds, and print how to replay failures.
 
 Exit code 0: no violation; 2: unknown mutant; 7: a violation was found.
+
+The simulator is imported only when the subcommand runs, because its nodes cannot be imported on Windows.
 """
 
 from __future__ import annotations
@@ -9,27 +11,21 @@ import argparse
 import json
 import multiprocessing
 import os
-from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from rich.console import Console
 from rich.progress import track
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_USAGE, EXIT_VIOLATION
-from retinue.simulator.circuit_plans import draw_circuits
-from retinue.simulator.faults import draw_collections, draw_elected, plan_of
-from retinue.simulator.member_faults import draw_members
-from retinue.simulator.mutants import MUTANTS
-from retinue.simulator.simulation import SeedReport, Simulation
+from retinue.platforms import require_posix
+
+if TYPE_CHECKING:
+    from retinue.simulator.faults import SeedPlan
+    from retinue.simulator.simulation import SeedReport
 
 SEEDS = 100
-_PROFILES = {
-    "elected": draw_elected,
-    "members": draw_members,
-    "collections": draw_collections,
-    "circuits": draw_circuits,
-}
 _SHOWN_SEEDS = 5
 _SHOWN_VIOLATIONS = 4
 
@@ -52,6 +48,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     """Run the subcommand and return the exit code."""
+    require_posix("retinue simulate", "use WSL, or `docker compose exec leader retinue simulate` in the checkout.")
+    from retinue.simulator.mutants import MUTANTS
+
     console = Console(highlight=False, soft_wrap=True)  # a wrapped command line cannot be pasted
     mutant = arguments.mutant
     if arguments.list_mutants:
@@ -60,7 +59,7 @@ def run(arguments: argparse.Namespace) -> int:
     if mutant is not None and mutant not in MUTANTS:
         console.print(f"Unknown mutant {mutant!r}. `retinue simulate --list-mutants` lists them.")
         return EXIT_USAGE
-    profile = next((name for name in reversed(_PROFILES) if getattr(arguments, name, False)), "")
+    profile = next((name for name in reversed(_profiles()) if getattr(arguments, name, False)), "")
     first = arguments.seed or 0
     count = 1 if arguments.trace else arguments.seeds or (SEEDS if arguments.seed is None else 1)
     tasks = [_Task(seed, mutant, profile, arguments.trace) for seed in range(first, first + count)]
@@ -95,10 +94,27 @@ class _Task(NamedTuple):
     tracing: bool
 
 
+def _profiles() -> dict[str, Callable[..., SeedPlan]]:
+    from retinue.simulator.circuit_plans import draw_circuits
+    from retinue.simulator.faults import draw_collections, draw_elected
+    from retinue.simulator.member_faults import draw_members
+
+    return {
+        "elected": draw_elected,
+        "members": draw_members,
+        "collections": draw_collections,
+        "circuits": draw_circuits,
+    }
+
+
 def _run_seed(task: _Task) -> SeedReport:
+    from retinue.simulator.faults import plan_of
+    from retinue.simulator.mutants import MUTANTS
+    from retinue.simulator.simulation import Simulation
+
     if task.mutant is not None:
         return MUTANTS[task.mutant].simulation(task.seed, task.tracing).run()
-    plan = plan_of(task.seed, _PROFILES[task.profile]) if task.profile else None
+    plan = plan_of(task.seed, _profiles()[task.profile]) if task.profile else None
     return Simulation(task.seed, tracing=task.tracing, plan=plan).run()
 
 
@@ -119,6 +135,8 @@ def _show_failing(console: Console, failing: Sequence[SeedReport], options: str)
 
 
 def _list_mutants(console: Console, as_json: bool) -> None:
+    from retinue.simulator.mutants import MUTANTS
+
     if as_json:
         print(json.dumps({name: mutant.breaks for name, mutant in MUTANTS.items()}))
         return

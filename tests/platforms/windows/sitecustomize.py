@@ -10,9 +10,14 @@ import signal
 import socket
 import sys
 import time
+from types import SimpleNamespace
 
 import psutil  # noqa: F401 - its code for Linux needs what is removed below
 
+TICK_S = 1 / 64  # the step of `time.monotonic` before Python 3.13
+REFUSAL_S = 2  # Windows retries a refused connection for so long.
+
+os.environ["NUMPY_MADVISE_HUGEPAGE"] = "0"  # Otherwise numpy for Linux calls `os.uname`.
 platform.system = lambda: "Windows"
 selectors.DefaultSelector = selectors.SelectSelector
 for name in ("fcntl", "grp", "pty", "pwd", "readline", "resource", "termios", "tty", "uvloop"):
@@ -34,12 +39,45 @@ for module, names in POSIX_ONLY.items():
         vars(module).pop(name, None)
 
 
-def not_implemented(*arguments):
+def not_implemented(*arguments, **options):
     raise NotImplementedError
 
 
-for name in ("add_reader", "add_signal_handler", "add_writer", "remove_reader", "remove_signal_handler"):
-    setattr(asyncio.SelectorEventLoop, name, not_implemented)
+class Loop(asyncio.SelectorEventLoop):
+    add_signal_handler = remove_signal_handler = not_implemented
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self._clock_resolution = TICK_S
+
+    async def sock_connect(self, sock, address):
+        try:
+            await super().sock_connect(sock, address)
+        except OSError:
+            await asyncio.sleep(REFUSAL_S)
+            raise
+
+
+class ProactorEventLoop(Loop):
+    add_reader = add_writer = remove_reader = not_implemented
+
+
+class SelectorEventLoop(Loop):
+    subprocess_exec = subprocess_shell = not_implemented
+
+
+asyncio.SelectorEventLoop = SelectorEventLoop
+asyncio.ProactorEventLoop = asyncio.new_event_loop = asyncio.events.new_event_loop = ProactorEventLoop
+time.monotonic = lambda: time.perf_counter() // TICK_S * TICK_S
+resolve = socket.getaddrinfo
+
+
+def getaddrinfo(host, *arguments, **options):
+    hosts = ("::1", "127.0.0.1") if host == "localhost" else (host,)
+    return [found for each in hosts for found in resolve(each, *arguments, **options)]
+
+
+socket.getaddrinfo = getaddrinfo
 
 
 class Library(ctypes.CDLL):
@@ -48,4 +86,5 @@ class Library(ctypes.CDLL):
 
 
 ctypes.CDLL = Library
-sys.stdout.reconfigure(encoding="cp1252")  # the encoding of a pipe in western Europe and America
+ctypes.WinDLL = {"winmm": SimpleNamespace(timeBeginPeriod=lambda period_ms: 0)}.__getitem__
+sys.stdout.reconfigure(encoding="cp1252", newline="\r\n")  # as a pipe has in western Europe and America

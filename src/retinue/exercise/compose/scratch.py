@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import shutil
@@ -29,6 +28,8 @@ def parent() -> Path:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
+    import fcntl  # not at the top: Windows lacks it
+
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)

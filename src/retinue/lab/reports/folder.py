@@ -24,10 +24,10 @@ from retinue.errors import SettingsError
 from retinue.files import make_directory, replace_file
 from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings
 from retinue.lab.results import Attachment, QuorumProbe, Summary
-from retinue.platforms import cpu_model, usable_cores
+from retinue.platforms import IS_WINDOWS, cpu_model, usable_cores
 from retinue.redaction import redact, redact_command
 
-RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", "uvloop")
+RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", *([] if IS_WINDOWS else ["uvloop"]))
 """Packages whose versions are recorded with a run."""
 
 RESULTS = "results.json"

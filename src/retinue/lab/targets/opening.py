@@ -18,7 +18,6 @@ from retinue.lab.targets.dialects import DIALECTS, named_dialect
 from retinue.lab.targets.foreign.target import ForeignServer, Restarter, api_of
 from retinue.lab.targets.http import HttpTarget, fetch, is_follower
 from retinue.lab.targets.retinue import RunningCluster, find_cluster, is_retinue, local_cluster
-from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.lab.tasks import uninterrupted
 
 
@@ -54,6 +53,8 @@ async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterat
     """
     _check(where)
     if where.simulated:
+        from retinue.lab.targets.simulated import SimulatedTarget  # Its nodes cannot be imported on Windows.
+
         async with SimulatedTarget(settings.followers, settings.seed, settings.conditions) as simulated:
             yield simulated
     elif where.engine:

@@ -9,7 +9,6 @@ No statement changes session state: behind a pooler such as PgBouncer, the appli
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import socket
 import time
@@ -96,7 +95,7 @@ async def _query(connection: Any, query: str, *values: object) -> list[Any]:
     def expire() -> None:
         nonlocal expired
         expired = True
-        with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as duplicate:
+        with suppress(OSError, psycopg.Error), socket.socket(fileno=socket.dup(connection.fileno())) as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
 
     timer = asyncio.get_running_loop().call_later(RESPONSE_TIMEOUT_S, expire)

@@ -6,7 +6,6 @@ Downloads go into the Python environment, so they are removed with it and the sy
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import re
 import shutil
@@ -90,6 +89,8 @@ async def _fetched(name: str, home: Path) -> Path:
 
 async def _take(lock: int) -> None:
     """Acquire the download lock by polling; blocking in a thread would delay Ctrl-C."""
+    import fcntl  # not at the top: Windows lacks it
+
     while True:
         try:
             return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

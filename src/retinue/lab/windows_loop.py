@@ -1,0 +1,53 @@
+"""Event loops for Windows, where uvloop does not run, and asyncio's own loops would distort what is measured."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import socket
+import time
+from typing import Any
+
+_TIMER_PERIOD_MS = 1
+
+
+class _Corrected(asyncio.BaseEventLoop):
+    """The corrections that both kinds of loop need."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._clock_resolution = time.get_clock_info("perf_counter").resolution  # Timers may be this early.
+
+    def time(self) -> float:
+        """Before Python 3.13, `time.monotonic` advances in steps of 15.6 ms."""
+        return time.perf_counter()
+
+    async def getaddrinfo(self, host: bytes | str | None, *arguments: Any, **options: Any) -> Any:
+        """Put the IPv4 address of `localhost` first, because most local servers listen only there.
+
+        Windows puts ::1 first, and retries a refused connection for about two seconds, which would count as latency.
+        """
+        found = await super().getaddrinfo(host, *arguments, **options)
+        return sorted(found, key=lambda each: each[0] != socket.AF_INET) if host == "localhost" else found
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Log no traceback if a socket cannot be shut down because its server has gone. Its request reports that."""
+        if not isinstance(context.get("exception"), ConnectionError):
+            super().default_exception_handler(context)
+
+
+def new_proactor_loop() -> asyncio.AbstractEventLoop:
+    """A loop that can start programs, and hold any number of connections."""
+    return _new_loop(asyncio.ProactorEventLoop)  # type: ignore[attr-defined, unused-ignore]
+
+
+def new_selector_loop() -> asyncio.AbstractEventLoop:
+    """The kind of loop that psycopg needs. It cannot start programs, and holds at most 512 sockets."""
+    return _new_loop(asyncio.SelectorEventLoop)
+
+
+def _new_loop(kind: type[asyncio.BaseEventLoop]) -> asyncio.AbstractEventLoop:
+    # By default, a wait ends only at the next of 64 ticks a second. The request lasts until the process exits.
+    ctypes.WinDLL("winmm").timeBeginPeriod(_TIMER_PERIOD_MS)  # type: ignore[attr-defined, unused-ignore]
+    loop: asyncio.AbstractEventLoop = type(kind.__name__, (_Corrected, kind), {})()
+    return loop
