@@ -14,6 +14,7 @@ from retinue.cluster.ports import free_ports
 from retinue.dashboard import process
 from tests.browser.conftest import OpenPage
 from tests.browser.reading import WAIT_MS, Reader
+from tests.waiting import wait_until
 
 RECORD_LABELS = """() => {
     const { fillText } = CanvasRenderingContext2D.prototype;
@@ -124,7 +125,8 @@ def test_a_fire_loses_a_write_that_one_follower_had_and_none_that_three_had(read
 @pytest.mark.slow
 def test_the_fire_warns_of_a_key_in_any_database(dashboard: str, open_page: OpenPage) -> None:
     url, _, token = dashboard.partition("/#token=")
-    call(url, "PUT", "/kv/session?db=2", {"value": "mine"}, token=token).checked()
+    # The cluster is shared, and may still be recovering from the fire of an earlier test.
+    wait_until(lambda: call(url, "PUT", "/kv/session?db=2", {"value": "mine"}, token=token).status < 300, "a write")
     try:
         reader = open_page(dashboard)
         reader.begin("Fire")
