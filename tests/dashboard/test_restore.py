@@ -16,7 +16,7 @@ from retinue.dashboard import restore
 from retinue.dashboard.nodes import PolledNodes
 from retinue.dashboard.restore import GRACE_S, ConfigRestorer
 from retinue.dashboard.writes import Writes
-from retinue.lab.targets.retinue import find_cluster
+from retinue.lab.targets.retinue_discovery import find_cluster
 from tests.dashboard.conftest import Live
 from tests.dashboard.test_process import dashboard
 from tests.dashboard.watching import Watching

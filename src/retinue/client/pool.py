@@ -408,7 +408,7 @@ class Pools:
         self.closed = False
         self.trust = trust or Trust()
         self._headers = {"Authorization": f"Bearer {checked(token)}"} if token else {}
-        self._named = {parse_address(url) for url in named}
+        self.named = {parse_address(url) for url in named}
         self._pools: dict[Address, Pool] = {}
 
     def at(self, url: str | Address) -> Pool:
@@ -429,7 +429,7 @@ class Pools:
         if not self._headers:
             return True
         address = parse_address(url)
-        return address in self._named or (address.tls and self.trust.is_cluster_ca)
+        return address in self.named or (address.tls and self.trust.is_cluster_ca)
 
     def close(self) -> None:
         """Close all pools."""

@@ -153,6 +153,11 @@ def _add_common(parser: argparse.ArgumentParser) -> None:
         help="a command that restarts the server at --url in the background with the write quorum {quorum}; "
         "sh runs it, or cmd.exe on Windows",
     )
+    group.add_argument(
+        "--clean-up",
+        action="store_true",
+        help="write only new keys to the retinue cluster at --url, and delete them at the end",
+    )
     group.add_argument("--simulated", action="store_true", help="run in the simulator, on virtual time: takes seconds")
     group.add_argument("--out", type=Path, default=RUNS, metavar="DIR", help="output folder (default results)")
     group.add_argument("--details", action="store_true", help="print the whole report instead of a short summary")
@@ -244,6 +249,7 @@ def _plan(arguments: argparse.Namespace) -> Plan:
             simulated=arguments.simulated,
             write_quorum=write_quorum,
             restart=arguments.restart,
+            clean_up=arguments.clean_up,
             data_parent=arguments.out,
         ),
         given=frozenset(values),

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 def new_key_prefix(target: Target) -> str:
     """A key prefix that no earlier run used. On virtual time it is constant, so equal seeds give equal names."""
-    return f"lab-{'simulated' if target.virtual else uuid.uuid4().hex[:8]}-"
+    return f"{target.key_prefix}lab-{'simulated' if target.virtual else uuid.uuid4().hex[:8]}-"
 
 
 async def closed_loop(requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:

@@ -195,7 +195,7 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
             check_target(target, (settings.quorum,), "--quorum")
         # Use new keys, because the history would not include earlier writes. The prefix also starts the client names,
         # which seed their operations, so on virtual time it contains the seed.
-        prefix = f"faults-{settings.seed if target.virtual else uuid.uuid4().hex[:8]}-"
+        prefix = f"{target.key_prefix}faults-{settings.seed if target.virtual else uuid.uuid4().hex[:8]}-"
         total = 1 if target.faults is None or settings.schedule else settings.schedules
         run.expect(total)
         for number in range(total):

@@ -79,7 +79,7 @@ class _Load:
         self._quorum = quorum
         self._run = run
         # Copies from an earlier quorum or run would hide lost sends, or outrank the writes of a restarted leader.
-        prefix = new_key_prefix(target) if settings.other_server else ""
+        prefix = new_key_prefix(target) if settings.other_server else target.key_prefix
         self._keys = [prefix + key for key in settings.written_keys()]
         self._origin_ms = target.now_ms()
         self._writes: list[Written] = []

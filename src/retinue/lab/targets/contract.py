@@ -149,6 +149,8 @@ class Target(ABC):
     """Time is virtual."""
     deletes = False
     """Keys can be deleted."""
+    key_prefix = ""
+    """What every key of a run must begin with, so that the target can delete those keys at the end."""
     sessions = False
     """Reads honour session tokens."""
     idempotent = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import re
+import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
@@ -17,7 +18,8 @@ from retinue.lab.targets.contract import Target
 from retinue.lab.targets.dialects import DIALECTS, named_dialect
 from retinue.lab.targets.foreign.target import ForeignServer, Restarter, api_of
 from retinue.lab.targets.http import HttpTarget, fetch, is_follower
-from retinue.lab.targets.retinue import RunningCluster, find_cluster, is_retinue, local_cluster
+from retinue.lab.targets.retinue import RunningCluster, local_cluster
+from retinue.lab.targets.retinue_discovery import find_cluster, is_retinue
 from retinue.lab.tasks import uninterrupted
 
 
@@ -40,6 +42,8 @@ class Where:
     """The write quorum of a server other than retinue."""
     restart: str = ""
     """The command that restarts such a server with the write quorum `{quorum}`."""
+    clean_up: bool = False
+    """Whether to delete the run's keys from a running cluster. A started one is removed anyway."""
     data_parent: Path | None = None
     """The directory for the data of a started cluster."""
 
@@ -101,7 +105,12 @@ async def _connect(servers: Pools, where: Where, url: str, seed: int, token: str
     named = None if where.dialect is None else named_dialect(where.dialect)
     if is_retinue(await fetch(leader, "/health")):
         found = await find_cluster(servers, url, where.followers)
-        return RunningCluster(found, named or DIALECTS["canonical"], seed, token)
+        cluster = RunningCluster(found, named or DIALECTS["canonical"], seed, token)
+        if where.clean_up:
+            cluster.key_prefix = f"run-{uuid.uuid4().hex[:12]}-"
+        return cluster
+    if where.clean_up:
+        raise SettingsError(f"--clean-up needs a retinue cluster, and {leader.url} is another server: leave it out.")
     if await is_follower(leader):
         raise ClusterError(f"The server at {leader.url} reports that it is a follower: give the leader's address.")
     pools = {"leader": leader}

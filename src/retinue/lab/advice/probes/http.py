@@ -9,7 +9,7 @@ from retinue.client.pool import Pools
 from retinue.errors import ClusterError
 from retinue.lab.advice.probes import Probed, etcd, retinue
 from retinue.lab.targets.http import fetch
-from retinue.lab.targets.retinue import is_retinue
+from retinue.lab.targets.retinue_discovery import is_retinue
 from retinue.lab.urls import http_url
 
 
