@@ -1,5 +1,8 @@
 # A leader, five followers, the dashboard and a proxy for Redis clients: docker compose up -d --build --wait
-# To end them: docker compose down
+# The integration test: docker compose run --rm test
+# The plots and their explanation, in results/: docker compose run --rm perf
+# Any subcommand, such as the comparison of the replicas: docker compose run --rm retinue verify
+# To end the cluster: docker compose down
 #
 # Set in the shell or an .env file: WRITE_QUORUM, MIN_DELAY and MAX_DELAY or DISTANCES (milliseconds), PORT0 to PORT5,
 # DASHBOARD_PORT and PROXY_PORT, the host ports. See docs/reference/deployment.md.
@@ -30,6 +33,22 @@ x-environment: &environment
   RETINUE_DELAY_DISTRIBUTION: ${RETINUE_DELAY_DISTRIBUTION:-}
   RETINUE_IN_ORDER_DELIVERY: ${RETINUE_IN_ORDER_DELIVERY:-}
   DATA_DIR: /data
+
+x-tool: &tool
+  profiles: [tools] # `up` neither builds nor starts a tool
+  build: {context: ., dockerfile: tools.Dockerfile, args: {LOCK: lab}}
+  volumes: [".:/checkout"]
+  stop_grace_period: 1m # for restoring the cluster
+  # SELinux would otherwise keep the container out of the checkout.
+  security_opt: [no-new-privileges:true, label:disable]
+
+x-healthy-nodes: &healthy-nodes
+  leader: &healthy {condition: service_healthy}
+  follower1: *healthy
+  follower2: *healthy
+  follower3: *healthy
+  follower4: *healthy
+  follower5: *healthy
 
 # Each node has two addresses: RETINUE_PEER_HOST, which the other nodes connect to and which is also allowed in the Host
 # header, and RETINUE_ADVERTISE_URL, which clients on the host are redirected to.
@@ -134,6 +153,31 @@ services:
     ports: ["127.0.0.1:${PROXY_PORT:-}:6390"]
     healthcheck:
       test: [CMD, python, -ISc, "import _socket; _socket.socket().connect(('127.0.0.1', 6390))"]
+
+  # Each tool does what the subcommand of ./run.sh with its name does, on these nodes. It is given the addresses of all
+  # nodes, because those that the nodes advertise lead to them only from the host.
+  test:
+    <<: *tool
+    build: {context: ., dockerfile: tools.Dockerfile, args: {LOCK: integration}}
+    depends_on: *healthy-nodes
+    entrypoint: >-
+      as-owner python -m tests.test_integration
+      --url=http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
+
+  perf:
+    <<: *tool
+    depends_on: *healthy-nodes
+    environment: [MIN_DELAY, MAX_DELAY, DISTANCES, RETINUE_DELAY_DISTRIBUTION]
+    entrypoint: >-
+      as-owner python -Pm retinue lab quorum --preset=classic --clean-up --url=http://leader:8000
+      --followers=http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
+
+  # It starts no node, so that it can show a cluster with a fault.
+  retinue:
+    <<: *tool
+    environment:
+      RETINUE_URL: http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
+    entrypoint: as-owner python -Pm retinue
 
 volumes:
   leader:

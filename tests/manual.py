@@ -1,5 +1,6 @@
 """Parts of the manual for tests. A line `<!-- test: NAME -->` marks a part, so that its wording is free to change."""
 
+import itertools
 import re
 import textwrap
 from pathlib import Path
@@ -25,6 +26,23 @@ def marked_part(path, name):
 def code_blocks(text, language):
     """The code of each fenced block in this language."""
     return [textwrap.dedent(code) for found, code in FENCE.findall(text) if found == language]
+
+
+def shell_examples(text):
+    """Each sh block, with the output that a text block after it shows; that is empty without such a block."""
+    blocks = [(language, textwrap.dedent(code)) for language, code in FENCE.findall(text)]
+    return [
+        (code, shown if following == "text" else "")
+        for (language, code), (following, shown) in itertools.pairwise([*blocks, ("", "")])
+        if language == "sh"
+    ]
+
+
+def shows(output, shown):
+    """Whether the output has the lines of a page's sample, whole and in order. `...` stands for any text."""
+    printed = iter(output.splitlines())
+    patterns = (".*".join(map(re.escape, line.split("..."))) for line in shown.splitlines())
+    return all(any(re.fullmatch(pattern, line) for line in printed) for pattern in patterns)
 
 
 def table_rows(text):

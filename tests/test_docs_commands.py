@@ -7,15 +7,16 @@ import re
 import shlex
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
+import yaml
 
 from retinue import Client
 from retinue.cli import build_parser
-from tests.manual import FENCE, ROOT, code_blocks, marked_part, read_page
+from tests.manual import FENCE, ROOT, code_blocks, marked_part, read_page, shell_examples, shows, table_rows
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 
@@ -25,10 +26,9 @@ TEACH = read_page("docs/teach.md")
 LAB = read_page("docs/lab.md")
 
 
-def commands_of(text: str) -> list[tuple[str, str]]:
-    """Each line of the fenced sh blocks, as its command and its comment."""
-    lines = [line for code in code_blocks(text, "sh") for line in code.splitlines() if line]
-    return [(command.rstrip(), comment) for command, _, comment in (line.partition(" # ") for line in lines)]
+def commands_of(text: str) -> list[str]:
+    """Each line of the fenced sh blocks."""
+    return [line for code in code_blocks(text, "sh") for line in code.splitlines() if line]
 
 
 TABLE_ROW = re.compile(r"^\|.*", re.MULTILINE)
@@ -39,11 +39,17 @@ def inline_commands(text: str) -> list[str]:
     return [span for span in re.findall(r"`([^`]+)`", FENCE.sub("", text)) if command.match(span)]
 
 
-FENCED = [command for text in (README, TUTORIAL, LAB) for command, _ in commands_of(text)]
+FENCED = [command for text in (README, TUTORIAL, LAB) for command in commands_of(text)]
 COMMANDS = list(dict.fromkeys([*FENCED, *inline_commands(README)]))
 
 # The tutorial's commands, each with its replacement. tests/containers/test_tutorial.py executes these.
 IN_CONTAINERS = dict(filter(None, map(inline_commands, TABLE_ROW.findall(TUTORIAL))))
+
+# The two columns of the README's table.
+PARTS = [row for row in table_rows(README) if len(row) == 3]
+WITH_PYTHON, WITH_DOCKER = ([each for row in PARTS for each in inline_commands(row[column])] for column in (1, 2))
+
+EXIT_CODES = {"./run.sh retinue put color black": 4}
 
 # Parsed in every run, and executed only with the `long` marker.
 SLOW = re.compile(r"\./run\.sh (perf|retinue (simulate|lab (?!advice)))")
@@ -53,21 +59,25 @@ TESTED_ELSEWHERE = {
     "./run.sh test": "tests/test_run_sh.py",  # The whole suite would run itself.
     "./run.sh test tests/test_integration.py": "tests/test_integration.py",
     "./run.sh docs": "tests/browser/test_manual_site.py",
-    "docker compose down": "tests/containers/test_tutorial.py",
     "docker compose logs dashboard": "tests/containers/test_compose.py",
     "pip install .": "tests/platforms/test_dependencies.py",
     "./run.sh retinue up": "tests/cluster/test_up.py",
     "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
     "./run.sh check ../my-solution": "tests/containers/test_check.py",
-    "docker compose up -d --build --wait": "tests/containers/test_compose.py",
+    **{command: "tests/containers/test_tools.py" for command in WITH_DOCKER if command.startswith("docker")},
 }
 
 # Every other command belongs to the walkthrough, so a new one is executed unless it is listed above.
 WALKTHROUGH = [command for command in COMMANDS if not SLOW.match(command) and command not in TESTED_ELSEWHERE]
 
 
-def walkthrough_of(text: str) -> list[tuple[str, str]]:
-    return [(command, comment) for command, comment in commands_of(text) if command in WALKTHROUGH]
+def walkthrough_of(text: str) -> list[str]:
+    return [command for command in commands_of(text) if command in WALKTHROUGH]
+
+
+def in_containers(command: str) -> str:
+    """The command that the tutorial gives for containers in place of this one."""
+    return IN_CONTAINERS.get(command) or command.replace("./run.sh retinue", IN_CONTAINERS["./run.sh retinue"])
 
 
 class Terminal:
@@ -76,31 +86,32 @@ class Terminal:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.variables: dict[str, str] = {}
+        self.user: dict[str, object] = {}
+        self.timeout_s = 100
         self.port = ports_in_a_row(6)
         self.urls = [f"http://127.0.0.1:{self.port + number}" for number in range(6)]
 
-    def run(self, command: str, timeout_s: float = 100, exit_code: int = 0) -> str:
+    @property
+    def options(self) -> dict[str, object]:
+        """The arguments of `Popen` for a command in this terminal."""
+        environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}
+        environment |= {"PORT": str(self.port), "DATA_DIR": str(self.directory / "data")}
+        return {"env": environment | self.variables, "cwd": self.directory, **self.user}
+
+    def run(self, command: str, exit_code: int = 0) -> str:
         """Check the exit code, and return the standard output."""
         script = re.sub(r"(?<=[:=])8[01]0(\d)\b", lambda port: str(self.port + int(port[1])), command)
         script = script.replace("./run.sh", shlex.quote(str(ROOT / "run.sh")))
-        environment = {"HOME": os.environ["HOME"], "PATH": os.environ["PATH"]}
-        environment |= {"PORT": str(self.port), "DATA_DIR": str(self.directory / "data")}
         done = subprocess.run(
-            ["bash", "-c", script],
-            env=environment | self.variables,
-            cwd=self.directory,
-            text=True,
-            capture_output=True,
-            timeout=timeout_s,
-            check=False,
+            ["bash", "-c", script], text=True, capture_output=True, timeout=self.timeout_s, check=False, **self.options
         )
         assert done.returncode == exit_code, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def responds(self, curl: str, text: str) -> bool:
-        """Whether the status is 200, and the body has this text."""
+    def responds(self, curl: str) -> bool:
+        """Whether the status is 200."""
         output = self.run(f"{curl} --silent --show-error --write-out '\\n%{{http_code}}'")
-        return output.endswith("\n200") and text in output
+        return output.endswith("\n200")
 
 
 @pytest.fixture
@@ -111,7 +122,7 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 
 @pytest.mark.parametrize(
-    ("text", "languages"), [(README, {"sh", "python"}), (TUTORIAL, {"sh"})], ids=["readme", "tutorial"]
+    ("text", "languages"), [(README, {"sh", "python"}), (TUTORIAL, {"sh", "text"})], ids=["readme", "tutorial"]
 )
 def test_no_command_is_overlooked(text: str, languages: set[str]) -> None:
     assert {language for language, _ in FENCE.findall(text)} == languages
@@ -121,11 +132,10 @@ def test_no_command_is_overlooked(text: str, languages: set[str]) -> None:
 
 
 def test_every_command_has_a_test() -> None:
-    """The README's requests are the tutorial's first steps, so one cluster serves both."""
-    in_readme, in_tutorial = ([command for command, _ in walkthrough_of(text)] for text in (README, TUTORIAL))
-    assert in_readme == in_tutorial[: len(in_readme)]
-    assert set(WALKTHROUGH) == set(in_tutorial)
-    assert set(IN_CONTAINERS) < set(in_tutorial)
+    """The README's requests are steps of the tutorial, so one cluster serves both."""
+    in_readme, in_tutorial = (set(walkthrough_of(text)) for text in (README, TUTORIAL))
+    assert in_readme < in_tutorial == set(WALKTHROUGH)
+    assert set(IN_CONTAINERS) < {*in_tutorial, "./run.sh retinue"}
     for command, tests in TESTED_ELSEWHERE.items():
         assert command in COMMANDS
         assert (ROOT / tests).is_file()
@@ -133,31 +143,40 @@ def test_every_command_has_a_test() -> None:
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_tutorial(terminal: Terminal) -> None:
-    follow_the_tutorial(terminal, {})
+    follow_the_tutorial(terminal)
 
 
-def follow_the_tutorial(terminal: Terminal, replacements: dict[str, str]) -> None:
-    """A comment `prints TEXT` or `exits with CODE` is checked."""
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+def test_the_tutorial_after_the_readme_has_changed_the_settings(terminal: Terminal) -> None:
+    for command in WITH_PYTHON[:2]:
+        terminal.run(command)
+    assert "write quorum: 1 of 5" in terminal.run("./run.sh status")
+    follow_the_tutorial(terminal)
+
+
+def follow_the_tutorial(terminal: Terminal, replace: Callable[[str], str] = str) -> None:
+    """Type the blocks, and compare their output with what the page shows below them."""
     steps = walkthrough_of(TUTORIAL)
-    assert (steps[0][0], steps[-1][0]) == ("./run.sh start", "./run.sh stop")
+    assert (steps[0], steps[-1]) == ("./run.sh start", "./run.sh stop")
     output = ""
     with Client(terminal.urls) as client:
-        for command, comment in steps:
-            text = comment.removeprefix("prints ") if comment.startswith("prints ") else ""
-            code = int(comment.removeprefix("exits with ")) if comment.startswith("exits with ") else 0
-            if command.startswith("curl -X"):
-                assert terminal.responds(command, text), command
-            elif command.startswith("curl"):
-                # A follower outside the write quorum may not have the key yet.
-                wait_until(partial(terminal.responds, command, text), command)
-            elif command == "kill -9 PID":
-                pids = re.findall(r"^ *leader +leader +\S+ +(\d+) ", output, re.MULTILINE)
-                terminal.run(replacements.get(command) or command.replace("PID", pids[0]))
-                # The client retries during the election, which is over before a reader has typed the next command.
-                assert client.put("after", command).committed, "writes continue without the leader"
-            else:
-                output = terminal.run(replacements.get(command, command), exit_code=code)
-                assert text in output, command
+        for script, shown in shell_examples(TUTORIAL):
+            earlier, output = output, ""
+            for command in (line for line in script.splitlines() if line in steps):
+                if command == "kill -9 PID":
+                    pids = re.findall(r"^ *leader +leader +\S+ +(\d+) ", earlier, re.MULTILINE)
+                    terminal.run(replace(command).replace("PID", "".join(pids)))
+                    # The client retries during the election, which is over before a reader has typed the next command.
+                    assert client.put("after", command).committed, "writes continue without the leader"
+                    continue
+                if command.startswith("curl localhost"):
+                    # A follower outside the write quorum may not have the key yet.
+                    wait_until(partial(terminal.responds, command), command)
+                options = " --fail" if command.startswith("curl") else ""
+                output += terminal.run(replace(command) + options, exit_code=EXIT_CODES.get(command, 0))
+            assert shows(output, shown), f"{script}\n{output}"
 
 
 @pytest.mark.slow
@@ -176,12 +195,21 @@ def assert_shows(output: str, shown: str) -> None:
 
 
 # The tests in tests/containers execute checks of projects.
-PROJECT_CHECKS = [command for command, _ in commands_of(TEACH) if re.match(r"\./run\.sh check [^-]", command)]
+PROJECT_CHECKS = [command for command in commands_of(TEACH) if re.match(r"\./run\.sh check [^-]", command)]
 
 
 @pytest.mark.parametrize("command", sorted({*COMMANDS, *PROJECT_CHECKS} - {*WALKTHROUGH}))
 def test_the_other_commands_parse(command: str) -> None:
     program, subcommand, *arguments = shlex.split(command)
+    if command.startswith("docker compose run --rm "):
+        _, _, service, *given = arguments
+        services = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))["services"]
+        _, _, _, module, *words = [*shlex.split(services[service]["entrypoint"]), *given]
+        if module == "retinue":
+            build_parser(laboratory=words).parse_args(words)
+        else:
+            assert ROOT.joinpath(*module.split(".")).with_suffix(".py").is_file()
+        return
     if program == "docker":
         assert command in (ROOT / "docker-compose.yml").read_text(encoding="utf-8")
         if has_compose():  # Compose rejects unknown options before it prints its help.
@@ -209,8 +237,9 @@ def has_compose() -> bool:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("command", [command for command in COMMANDS if SLOW.match(command)])
 def test_the_slow_commands(terminal: Terminal, command: str) -> None:
-    output = terminal.run(command, timeout_s=1700)
+    terminal.timeout_s = 1700
+    output = terminal.run(command)
     example = marked_part("docs/lab.md", "first-example")
-    if command in dict(commands_of(example)):
+    if command in commands_of(example):
         [shown] = code_blocks(example, "text")
         assert_shows(output, re.sub(r" +\d*", "...", shown))  # The numbers vary, and so does their padding.

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from tests.containers.checkout import OTHER_USER
 from tests.containers.compose import docker
 from tests.containers.engine import ROOT
 from tests.manual import code_blocks, marked_part
@@ -24,7 +25,6 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.timeout(1500)
 
 NODES = ("node1", "node2", "node3")
-OTHER_USER = 54321
 
 # Enqueues jobs and checks their results until its input ends. After each round it prints how many are done.
 PRODUCER = """

@@ -1,26 +1,22 @@
-"""The tutorial works on containers, with the commands that it gives for them."""
-
-import os
+"""The tutorial works with Docker alone, by the commands that it gives for containers."""
 
 import pytest
 
-from retinue.cluster.ports import free_ports
-from tests.containers.compose import Project
-from tests.test_docs_commands import IN_CONTAINERS, Terminal, follow_the_tutorial
+from tests.containers.checkout import student_checkout
+from tests.test_docs_commands import follow_the_tutorial, in_containers
 
 pytestmark = pytest.mark.timeout(1500)
 
 
-def test_the_tutorial(image, tmp_path):
-    terminal = Terminal(tmp_path)
-    ports = range(terminal.port, terminal.port + 6)
-    project = Project(f"retinue-tutorial-{os.getpid()}", image, ports, DASHBOARD_PORT=str(free_ports(1)[0]))
-    terminal.variables = project.environ | {
-        "COMPOSE_FILE": str(project.file),
-        "COMPOSE_PROJECT_NAME": project.name,
-        "RETINUE_URL": ",".join(terminal.urls),  # These are not the default ports.
-    }
-    try:
-        follow_the_tutorial(terminal, IN_CONTAINERS)
-    finally:
-        project.remove()
+def test_the_tutorial(docker_engine):
+    def replace(command):
+        if command.endswith("./run.sh restart"):
+            assignments = command.split()[:-2]
+            (terminal.directory / ".env").write_text("\r\n".join([*assignments, ""]))
+        if command == "./run.sh stop":
+            config = project.request("leader", "/config").json()
+            assert (config["write_quorum"], config["min_delay_ms"], config["max_delay_ms"]) == (1, 50, 800)
+        return in_containers(command)
+
+    with student_checkout() as (terminal, project):
+        follow_the_tutorial(terminal, replace)

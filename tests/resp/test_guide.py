@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from retinue.cluster.processes import RETINUE
-from tests.manual import FENCE, marked_part
+from tests.manual import FENCE, marked_part, shows
 from tests.serving import ports_in_a_row
 
 PAGE = "docs/redis.md"
 
 
 class Reader:
-    """Appends each Python block to the file that its first line names, and types each line of the other blocks."""
+    """Appends each Python block to the file that its first line names, types the sh blocks, and checks the output."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -38,23 +38,24 @@ class Reader:
     def follow(self, part):
         blocks = FENCE.findall(marked_part(PAGE, part))
         assert blocks
+        output = ""
         for language, code in blocks:
             if language == "python":
                 with (self.folder / code.split()[1]).open("a") as file:
                     file.write(code)
+            elif language == "text":
+                assert shows(output, code), output
             else:
-                for line in code.splitlines():
-                    self.type(line)
+                output = "".join(map(self.type, code.splitlines()))
 
-    def type(self, line):
-        """A comment `prints TEXT` gives the last line of the output."""
-        command, _, expected = line.partition(" # prints ")
+    def type(self, command):
+        """Run a command, and return what it prints."""
         if command.startswith(("pip install", "mkdir")):
-            return  # The test has its packages and its folder.
+            return ""  # The test has its packages and its folder.
         if exported := re.fullmatch(r"export (\w+)=\$\((.*)\)", command):
             self.type(exported[2])
             self._environment[exported[1]] = self._output.strip()
-            return
+            return ""
         if "PID" in command:
             (pid,) = re.findall(r"(?m)^ *\S+ +leader +\S+ +(\d+) ", self._output)
             command = command.replace("PID", pid)
@@ -62,12 +63,11 @@ class Reader:
         options = {"cwd": self.folder, "env": self._environment, "text": True}
         if command.endswith("&"):
             self.workers.append(subprocess.Popen(words, start_new_session=True, **options))
-            return
+            return ""
         done = subprocess.run(words, capture_output=True, timeout=100, check=False, **options)
         assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
         self._output = done.stdout
-        if expected:
-            assert done.stdout.splitlines()[-1] == expected
+        return done.stdout
 
 
 @pytest.fixture
@@ -91,7 +91,7 @@ def test_django_and_celery_from_the_start_to_a_failover(reader):
         "from django.core.cache import cache; from django.test import Client; "
         "session = Client().session; cache.clear(); print(session.exists(session.session_key))"
     )
-    reader.type(f"python manage.py shell -c '{session_outlasts_clear}' # prints True")
+    assert shows(reader.type(f"python manage.py shell -c '{session_outlasts_clear}'"), "True")
 
 
 @pytest.mark.slow

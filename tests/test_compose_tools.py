@@ -1,0 +1,98 @@
+"""The commands of Compose's tools, without an engine. tests/containers runs them on one.
+
+As inside the Compose network, the addresses that these nodes advertise are closed.
+"""
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from retinue.cli import main
+from tests.manual import ROOT
+from tests.waiting import wait_until
+
+SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+NUMBERS = range(6)
+
+
+@pytest.fixture
+def cluster(nodes):
+    nodes.own = {
+        number: {"advertise_url": nodes.url(f"closed{number}"), "peer_host": "127.0.0.1"} for number in NUMBERS
+    }
+    nodes.own[0] |= {"followers": tuple(map(nodes.url, NUMBERS[1:])), "write_quorum": 3}
+    nodes.start(*reversed(NUMBERS))
+    nodes.at_leader("PUT", "/kv/color?w=all", {"value": "blue"})
+    return nodes
+
+
+def with_addresses(cluster, text):
+    return re.sub(r"http://\w+:800(\d)", lambda url: cluster.url(int(url[1])), text)
+
+
+def arguments_of(cluster, tool):
+    """The arguments that the tool gives to Python."""
+    return shlex.split(with_addresses(cluster, SERVICES[tool]["entrypoint"]))[2:]
+
+
+def start_test(cluster):
+    """Docker passes the proxy of a campus to its containers, which does not reach the nodes."""
+    environment = os.environ | {"http_proxy": cluster.url("closed"), "no_proxy": "", "NO_PROXY": ""}
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    command = [sys.executable, *arguments_of(cluster, "test")]
+    return subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
+
+
+def keys_and_settings(cluster, leader):
+    configs = [cluster.send("GET", "/config", number=number).json() for number in NUMBERS]
+    networks = [(config["max_delay_ms"], config["held_back"]) for config in configs]
+    return cluster.send("GET", "/dump", number=leader).json(), configs[leader]["write_quorum"], networks
+
+
+def promote(cluster, number):
+    cluster.send("POST", "/promote", {}, number=number).checked()
+
+
+def test_all_three_work_while_a_follower_leads(cluster, tmp_path, monkeypatch, capsys):
+    before = keys_and_settings(cluster, 0)
+    promote(cluster, 2)
+    printed, _ = start_test(cluster).communicate()
+    assert printed.count(" PASSED") == 8, printed
+    quick = ["--writes=10", "--quorums=1,5", "--max-delay-ms=10", f"--out={tmp_path}"]
+    assert main([*arguments_of(cluster, "perf")[2:], *quick]) == 0
+    monkeypatch.setenv("RETINUE_URL", with_addresses(cluster, SERVICES["retinue"]["environment"]["RETINUE_URL"]))
+    assert main(["verify"]) == 0
+    assert "All 6 nodes agree on 1 key" in capsys.readouterr().out
+    assert keys_and_settings(cluster, 2) == before
+
+
+@pytest.mark.slow(unless=["retinue"])
+@pytest.mark.parametrize("tool", ["test", "retinue"])
+def test_a_tool_waits_for_the_leader_that_returns(cluster, tool, capsys):
+    promote(cluster, 2)
+    cluster.stop(0)
+    cluster.start(0)
+    if tool == "test":
+        printed, _ = start_test(cluster).communicate()
+        assert printed.count(" PASSED") == 8, printed
+    else:
+        assert main(["verify", f"--url={','.join(map(cluster.url, NUMBERS))}", "--json"]) == 0
+        assert '"leader": "leader"' in capsys.readouterr().out
+
+
+@pytest.mark.slow(unless=["SIGINT"])
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
+def test_an_interrupted_integration_test_undoes_its_changes(cluster, name):
+    before = keys_and_settings(cluster, 0)
+    with start_test(cluster) as test:
+        wait_until(lambda: cluster.send("GET", "/status").json()["keys"] > 1, "the test has written a key", 60)
+        test.send_signal(signal.Signals[name])
+        printed, _ = test.communicate()
+    assert test.returncode == pytest.ExitCode.INTERRUPTED, printed
+    assert keys_and_settings(cluster, 0) == before
