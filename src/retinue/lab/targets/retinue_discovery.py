@@ -144,7 +144,7 @@ async def get_json(pool: Pool, path: str) -> Mapping[str, object]:
 
 async def _statuses(pools: Iterable[Pool]) -> dict[Pool, Mapping[str, object]]:
     """The status of each of these nodes that responds in time."""
-    statuses = {}
+    statuses: dict[Pool, Mapping[str, object]] = {}
 
     async def request(pool: Pool) -> None:
         with suppress(NotSent, ResponseLost):
