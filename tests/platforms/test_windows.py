@@ -264,8 +264,10 @@ def test_measuring_with_tls_and_a_token(tmp_path: Path, nodes: Nodes) -> None:
     access = nodes.access(0)
     windows = System("windows", tmp_path, RETINUE_TOKEN=access["token"], RETINUE_CA=access["ca"])
     lines = ("verify", "lab advice --probes 2", "lab quorum --writes 4", "bench --quick --clients 1 --duration 0.2")
+    lines += (f"check --followers {nodes.url(1)},{nodes.url(2)}",)
     results = commands(windows, *(f"{line} --url https://localhost:{nodes.ports[0]}" for line in lines))
     assert [code for code, _, _ in results] == [0] * len(lines), results
+    assert "RETINUE_CA" in System("windows", tmp_path).retinue("verify", "--url", nodes.url(0), code=4).stderr
 
 
 @pytest.mark.slow

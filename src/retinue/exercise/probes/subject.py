@@ -11,6 +11,7 @@ from typing import Any
 
 from retinue.client.exchange import parse_address
 from retinue.client.pool import Pool
+from retinue.client.trust import Trust
 from retinue.core.events import Outcome
 from retinue.exercise.probes.defects import DEFECTS, Defect
 from retinue.exercise.probes.findings import RUN_AGAIN, Finding, Grid, Timeline, Verdict
@@ -32,7 +33,7 @@ Progress = Callable[[str], None]
 def pools_at(urls: Mapping[str, str], token: str = "") -> dict[str, Pool]:
     """Pools that keep no connection: simple servers mishandle keep-alive, which is no fault of replication."""
     headers = {"Connection": "close"} | ({"Authorization": f"Bearer {checked(token)}"} if token else {})
-    return {node: Pool(parse_address(url), headers, None, RESPONSE_LIMIT_BYTES) for node, url in urls.items()}
+    return {node: Pool(parse_address(url), headers, Trust(), RESPONSE_LIMIT_BYTES) for node, url in urls.items()}
 
 
 class _RecordingServer(ForeignServer):

@@ -31,7 +31,7 @@ async def fetch(pool: Pool, path: str, method: str = "GET") -> Response:
     try:
         return await pool.request(method, path, timeout_s=PROBE_TIMEOUT_S)
     except NotSent as error:
-        raise Unreachable(f"No server responds at {pool.url} ({error}): start it, or give another address.") from None
+        raise Unreachable(f"No server responds at {pool.url} ({error}): {error.remedy}.") from None
     except ResponseLost as error:
         raise ClusterError(f"The server at {pool.url} did not respond to {method} {path} ({error}).") from None
 
