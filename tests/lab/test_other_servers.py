@@ -140,9 +140,10 @@ def restarted(target: Target, quorums: tuple[int, ...] = (1, 2, 3, 4, 5), max_de
         ({}, (3,), UNDECIDED, "nothing to be compared with"),
         ({"delay_ms": (0, 0)}, (1, 5), UNDECIDED, "vary too little"),
         ({"acknowledges": False}, (1, 5), UNDECIDED, "Too few writes"),
-        ({"fixed_quorum": 1}, (1, 5), NO, "had no effect"),
+        ({"fixed_quorum": 1}, (1, 5), NO, "waits for too few followers, or the restart had no effect"),
         ({"fixed_quorum": 3}, (1, 2, 3, 4, 5), NO, "had no effect"),
-        ({"fixed_quorum": 5}, (1, 5), NO, "had no effect"),
+        ({"fixed_quorum": 5}, (1, 5), NO, "waits for all followers, or the restart had no effect"),
+        ({"fixed_quorum": 4}, (1, 4), NO, "waits for too many followers, or the restart had no effect"),
         ({"counts_leader": True}, (2, 5), NO, "waits for too few followers"),
     ],
 )
@@ -151,10 +152,16 @@ def test_restarts_are_judged_by_copies(fields: Any, quorums: tuple[int, ...], an
     assert (verdict.answer, words in verdict.why) == (answer, True), verdict
 
 
-def test_violations_do_not_hide_a_restart_without_effect() -> None:
-    summary = summary_of(Quorum(), Solution(fixed_quorum=1), writes=10)
-    lines = brief(msgspec.structs.replace(summary, violations=["Lost."] * 5), [])
-    assert "after --restart, not all of them were in force" in " ".join(lines)
+def test_replicas_that_differ_hide_neither_the_table_nor_the_verdict_on_restarts() -> None:
+    class Diverging(Solution):
+        async def dump(self, node: str) -> dict[str, Cell]:
+            return {key: Cell(node, 0) for key in self._data[node]}
+
+    summary = summary_of(Quorum(), Diverging(fixed_quorum=5), writes=20, max_delay_ms=1000)
+    shown = " ".join(" ".join(brief(summary, ["Report: report.html"])).split())
+    assert "Violation: " in shown
+    assert summary.verdicts["restart_sets_quorum"].why in shown
+    assert "more rows" not in shown
 
 
 def test_without_followers_latency_confirms_a_restart() -> None:

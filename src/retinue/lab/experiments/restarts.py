@@ -32,8 +32,6 @@ MIN_RISE_MS = 50.0
 READS_PER_RISE = 5
 """A difference in latency counts from `MIN_RISE_MS`, and from this many read times, which show the machine's load."""
 
-_CHECK = "Check that the command stops the old server and that the new one reads its quorum."
-
 Probes = Sequence[QuorumProbe]
 
 
@@ -78,13 +76,9 @@ def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes
         for quorum, here in grouped(probes, "quorum").items()
     ]
     note = "Copies: followers that had a write when they were read, right after its acknowledgement."
-    conclusion = summary.conclusion
-    if verdict.answer == NO:  # Violations may crowd the verdict out of the short output.
-        conclusion = "The quorums named here are those requested: after --restart, not all of them were in force."
     return msgspec.structs.replace(
         summary,
         tables=[*summary.tables, *([table("Writes after each restart", rows, note)] if rows else [])],
-        conclusion=conclusion,
         verdicts={"restart_sets_quorum": verdict} | summary.verdicts,
     )
 
@@ -109,7 +103,8 @@ def restart_verdict(settings: ExperimentSettings, probes: Probes) -> Verdict:
     if all(_slower(*pair) for pair in pairwise(quorums.values())):
         return Verdict(YES, f"Latency rises with every quorum: a {seen}.")
     if _unchanged(settings, quorums):
-        return Verdict(NO, f"The restart had no effect: a {seen}, with as many copies. {_CHECK}")
+        awaited = "all" if min(_copies(quorums[low])) >= settings.followers else "too many"
+        return Verdict(NO, f"The leader waits for {awaited} followers, or the restart had no effect: a {seen}.")
     copies = "copies do not tell every quorum from the next"
     if not any(map(_copies, quorums.values())):
         copies = "no copies could be counted (see --followers)"
@@ -146,10 +141,7 @@ def _too_few_copies(quorums: Mapping[int, Probes]) -> str:
             f"{len(short)} of {len(here)} writes at quorum {quorum} were acknowledged with fewer copies, some with "
             f"{counted(min(short), 'copy', 'copies')}"
         )
-        lowest = _copies(quorums[min(quorums)])
-        if quorum > min(quorums) and lowest and min(short) <= min(lowest) and min(short) < quorum - 1:
-            return f"The restart had no effect: {seen}, as at quorum {min(quorums)}. {_CHECK}"
-        return f"{seen}: the restart did not set that quorum, or the server waits for too few followers."
+        return f"The leader waits for too few followers, or the restart had no effect: {seen}."
     return ""
 
 
