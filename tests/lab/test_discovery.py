@@ -47,11 +47,25 @@ def described(routes, paths=None):
         (["PUT /kv/{key}", "GET /kv/{key}", "GET /dump"], "DELETE /kv/{key}", "canonical (PUT /kv/{key}, "),
         (["POST /set", "GET /get", "GET /all"], "DELETE /delete", "GET /get?key={key}, GET /all, DELETE /delete?key="),
         (["POST /write", "GET /read/{key}", "GET /store"], "", "(POST /write, GET /read/{key}, GET /store)"),
+        (["POST /put/{key}", "GET /get/{key}", "GET /all"], "", "(POST /put/{key}, GET /get/{key}, GET /all)"),
     ],
 )
 def test_usual_routes_need_no_description(routes, delete, dialect):
     with serving(store_routes(*routes, delete=delete)) as url:
         assert dialect in str(api_at(url).dialect)
+
+
+@pytest.mark.parametrize(("read", "is_named"), [("GET /read", False), ("GET /read", True), ("GET /shelf", True)])
+@in_loop
+async def test_the_only_read_may_return_all_keys(read, is_named):
+    routes = store_routes("PUT /write", read, read, wrapped="store")
+    named = {"dialect": f"PUT /write, {read}"} if is_named else {}
+    with serving(routes) as url, serving({read: routes[read]}) as follower:
+        async with opened(url, followers=(follower,), **named) as target:
+            await target.write("a", "1")
+            for node in ("leader", "follower1"):
+                assert [(await target.read(node, key)).cell for key in "ab"] == [Cell("1", 0), None]
+                assert await target.dump(node) == {"a": Cell("1", 0)}
 
 
 def test_other_routes_come_from_the_description_or_the_source():

@@ -11,7 +11,17 @@ from retinue.lab.targets.dialects import Route
 
 MAX_PATHS = 80
 
-_USUAL_WRITES = ("/kv/{key}", "/write", "/set", "/put", "/write/{key}", "/set/{key}", "/set/{key}/{value}", "/kv")
+_USUAL_WRITES = (
+    "/kv/{key}",
+    "/write",
+    "/set",
+    "/put",
+    "/write/{key}",
+    "/set/{key}",
+    "/put/{key}",
+    "/set/{key}/{value}",
+    "/kv",
+)
 _USUAL_READS = ("/kv/{key}", "/get/{key}", "/read/{key}", "/read", "/get", "/kv", "/data/{key}", "/store/{key}")
 _USUAL_DUMPS = ("/dump", "/all", "/data", "/store", "/kv", "/state", "/get_all", "/read_all", "/snapshot", "/keys")
 _USUAL_DELETES = ("/kv/{key}", "/delete/{key}", "/delete")
@@ -126,8 +136,8 @@ class Candidates:
         return [*dict.fromkeys(routes)]
 
     def dumps(self) -> list[Route]:
-        """Routes that may return all keys."""
-        paths = (*(path for path in _USUAL_DUMPS if path in self._paths), *self._paths, *_USUAL_DUMPS)
+        """Routes that may return all keys. A read without a key is one of them."""
+        paths = (*(path for path in _USUAL_DUMPS if path in self._paths), *self._paths, *_USUAL_DUMPS, *_USUAL_READS)
         return [Route("GET", path) for path in dict.fromkeys(paths) if "{" not in path and _is_harmless(path)]
 
     def deletes(self, write: Route) -> list[Route]:

@@ -155,7 +155,9 @@ class _Trial:
         self._search = search
         self._timeout_s = search.write_timeout_s
         self._reads = [*dict.fromkeys([*([named.read] if named else []), *candidates.reads()])]
-        self._dumps = [*dict.fromkeys([*([named.dump] if named and named.dump else []), *candidates.dumps()])]
+        named_dumps = [named.dump] if named and named.dump else []
+        named_dumps += [named.read] if named and "{key}" not in str(named.read) else []
+        self._dumps = [*dict.fromkeys([*named_dumps, *candidates.dumps()])]
         self._run = secrets.token_hex(3)
         self._numbers = itertools.count(1)
 
