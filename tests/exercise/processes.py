@@ -7,6 +7,7 @@ import subprocess
 import tempfile
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from multiprocessing import get_context
 from pathlib import Path
 
@@ -18,7 +19,9 @@ from retinue.exercise.probes.nodes import NodeExited
 from retinue.exercise.probes.procedure import ProjectCheck
 from retinue.exercise.probes.settings import Variables
 from retinue.exercise.probes.subject import Subject
+from retinue.exercise.running import Running, check_url
 from retinue.lab.targets.contract import Action
+from retinue.lab.targets.dialects import named_dialect
 from tests.exercise.compose_files import FOLLOWER_COUNT
 from tests.exercise.variants import node_commands, write_project
 
@@ -106,6 +109,23 @@ def running(variant, quorum, max_delay_ms):
     with processes_of(variant) as nodes:
         leader, *followers = asyncio.run(nodes.start(values, values)).values()
         yield [f"--url={leader}", f"--followers={','.join(followers)}"]
+
+
+def checked_at(leader, followers, quorum, max_delay_ms, dialect=None):
+    """The result of `retinue check --url`, which must have run to its end."""
+    server = Running(leader, followers, quorum, max_delay_ms, "")
+    checked = uvloop.run(check_url(server, dialect, False, lambda _: None))
+    assert checked.error == ""
+    return checked
+
+
+def checked_running(variant, quorum=3, max_delay_ms=1000, listed=range(FOLLOWER_COUNT)):
+    """That result for a variant, when the user lists the followers with these indexes."""
+    variant = replace(variant, api=replace(variant.api, delete=None))  # The probes of deletes take long.
+    with running(variant, quorum, max_delay_ms) as where:
+        [leader], followers = (option.partition("=")[2].split(",") for option in where)
+        chosen = [followers[index] for index in listed]
+        return checked_at(leader, chosen, quorum, max_delay_ms, named_dialect(variant.dialect))
 
 
 def findings_of(variant, followers=FOLLOWER_COUNT, **options):

@@ -13,7 +13,7 @@ import jinja2
 from retinue.exercise.probes.defects import DEFECTS
 from retinue.exercise.probes.findings import Grid, Timeline
 from retinue.exercise.result import Checked
-from retinue.exercise.screen import demand_of, tally
+from retinue.exercise.screen import demand_of, tally, why_skipped
 from retinue.lab import reports
 from retinue.lab.reports.folder import write_file
 from retinue.lab.reports.text import format_cells, numeric, safe
@@ -54,6 +54,6 @@ def _template() -> jinja2.Template:
         autoescape=True, undefined=jinja2.StrictUndefined, loader=loader, finalize=_printable
     )
     environment.globals.update(defects=DEFECTS, tally=tally, ticks=_ticks, numeric=numeric, format_cells=format_cells)
-    environment.globals.update(demand_of=demand_of, Path=Path)
+    environment.globals.update(demand_of=demand_of, why_skipped=why_skipped, Path=Path)
     environment.tests["grid"] = lambda picture: isinstance(picture, Grid)
     return environment.get_template("check.html.jinja")

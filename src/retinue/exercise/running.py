@@ -93,7 +93,8 @@ async def check_url(server: Running, named: Dialect | None, plots: bool, progres
     """Probe a running server."""
     checked, subject = Checked(name=server.url), Subject(progress)
     subject.quorum, subject.max_delay_ms = server.write_quorum, server.max_delay_ms
-    urls = {"leader": server.url} | {f"follower{number}": url for number, url in enumerate(server.followers, 1)}
+    followers = dict.fromkeys(server.followers)  # A follower that is listed twice has only one copy to count.
+    urls = {"leader": server.url} | {f"follower{number}": url for number, url in enumerate(followers, 1)}
     begun_s = time.monotonic()
     with _recorded(checked, subject):
         pools = pools_at(urls, server.token)

@@ -6,6 +6,7 @@ import shutil
 import sys
 import textwrap
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
@@ -75,6 +76,12 @@ def tally(checked: Checked) -> str:
     )
 
 
+def why_skipped(checked: Checked) -> list[str]:
+    """A line with the commonest reason for skipping a probe, if any was skipped."""
+    reasons = Counter(finding.evidence for finding in checked.labelled("skipped"))
+    return [f"Reason for {count} of the {reasons.total()} skipped: {why}." for why, count in reasons.most_common(1)]
+
+
 def screen_of(checked: Checked) -> list[str]:
     """The lines on one solution."""
     lines = [f"Compose file: {checked.compose_file}"] if checked.compose_file else []
@@ -93,7 +100,7 @@ def screen_of(checked: Checked) -> list[str]:
     lines += [checked.plot_note] if checked.plot_note else []
     if checked.findings:
         lines.append(f"{len(checked.findings)} probes in {checked.check_s:.0f} s: {tally(checked)}.")
-    return lines
+    return lines + why_skipped(checked)
 
 
 def table_of(results: Sequence[Checked]) -> list[str]:

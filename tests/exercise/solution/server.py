@@ -46,6 +46,7 @@ MIN_DELAY, MAX_DELAY = (
 SEND_TIMEOUT = 4.0
 RECONNECT_FOR = 1.0
 WRITE_TIMEOUT = {"short timeout": 0.6, "gives up after 2 s": 2.0}.get(QUIRK)
+APPLY_LAGS = {"confirms just before applying": (0.0, 0.1), "confirms long before applying": (0.2, 0.4)}
 
 MARKUP = (
     "<script>alert(1)</script><img src=x onerror=alert(2)><h1>&amp; ]]> "
@@ -498,6 +499,7 @@ def execute(name, fields, request):
             key, value = str(fields["key"]), fields["value"] if name == "write" else None
             return write_at_leader(key, value) if IS_LEADER else write_at_follower(key, value, request)
         case "read":
+            time.sleep(0.2 if QUIRK == "slow reads" else 0)
             return read(str(fields["key"]))
         case "dump":
             return dump()
@@ -506,7 +508,10 @@ def execute(name, fields, request):
         case "replicate":
             if "delay in the follower" in FAULTS and not fields.get("revoked"):
                 time.sleep(random.uniform(MIN_DELAY, MAX_DELAY))
-            STORE.apply(fields)
+            if QUIRK in APPLY_LAGS:
+                threading.Timer(random.uniform(*APPLY_LAGS[QUIRK]), STORE.apply, [fields]).start()
+            else:
+                STORE.apply(fields)
             if FAULTS.get("writes fail") == "when overtaken" and STORE.has_newer(fields):
                 return error(409, "old version")
     return 200, {"status": "ok", "role": os.environ["ROLE"]}

@@ -78,7 +78,7 @@ POOL = Defect(
     "the sends of different writes are concurrent",
     _AT_ONCE,
     "a few shared threads or queues sleep the delay, so the sends of concurrent writes wait for each other",
-    "give each send its own task or thread, or size the pool for all concurrent writes times all followers",
+    "give each send its own task or thread",
 )
 REQUESTS_QUEUE = Defect(
     "requests queue",

@@ -16,15 +16,16 @@ from retinue.errors import ClusterError
 from retinue.exercise.probes import defects, fixed_delay, queues
 from retinue.exercise.probes.budget import LIMIT_S, TimeLimit
 from retinue.exercise.probes.delays import FEWEST_WRITES, SingleWrites
+from retinue.exercise.probes.early_responses import probe_early_responses
 from retinue.exercise.probes.failed_writes import READ_THE_LOG, judge_all_writes, probe_failed_writes
 from retinue.exercise.probes.failures import ALONE_DEFECTS, NAME_THE_READ, WAITING_DEFECTS, FailureProbes
 from retinue.exercise.probes.findings import RUN_AGAIN, Finding, Grid, Verdict
 from retinue.exercise.probes.nodes import Nodes
+from retinue.exercise.probes.random_burst import probe_random_burst
 from retinue.exercise.probes.replicas import (
     REPLICA_DEFECTS,
     SENDING_DEFECTS,
     doubt_losses_under_load,
-    judge_lasting_copies,
     probe_follower_writes,
     probe_replicas,
     skip_deletes,
@@ -154,13 +155,12 @@ async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect 
                 why, advice = "not every write had a delayed copy", "start the server with the delay of --max-delay-ms"
                 subject.conclude(Verdict.UNDECIDED, why, defects.DELAY_NOT_RANDOM, advice=advice)
             subject.progress("concurrent writes")
-            await queues.probe_random_burst(subject, subject.max_delay_ms)
+            await probe_random_burst(subject, writes, subject.max_delay_ms)
         doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
-        judge_lasting_copies(subject, probe)
         if _is_open(subject, *REPLICA_DEFECTS) and writes.can_overtake and not subject.has(defects.LOST_SENDS):
             probe = await probe_replicas(subject, writes, _longest_ms(subject, writes), is_thorough=True)
             doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
-            judge_lasting_copies(subject, probe)
+        await probe_early_responses(subject, writes.slowest_ms)
     return final_findings(subject, Verdict.SKIPPED, "needs control of the nodes: give the project's folder")
 
 

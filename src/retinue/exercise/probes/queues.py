@@ -140,7 +140,7 @@ def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> N
 # --- concurrent writes ---
 
 
-async def _burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
+async def burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
     """Begin the writes, and after each a read at the leader: those that return show how many requests it takes."""
     subject, reads = tracker.subject, []
     for _ in range(WRITES):
@@ -150,7 +150,8 @@ async def _burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
     return reads
 
 
-def _burst_line(subject: Subject) -> str:
+def burst_line(subject: Subject) -> str:
+    """The burst as a shell line."""
     return f"time (for i in $(seq {WRITES}); do {subject.curl_write('a$i', '1')} & done; wait)"
 
 
@@ -185,7 +186,7 @@ class Bursts:
         """One burst under this fixed delay."""
         subject = self._subject
         async with tracking(subject) as tracker:
-            reads = await _burst(tracker)
+            reads = await burst(tracker)
             begun_ms = tracker.writes[0].begun_ms
             at_leader = await _keys_at_leader(subject, tracker.writes, begun_ms + 0.95 * delay_ms)
             served = sum(read.done() and read.result() is not None for read in reads)
@@ -238,12 +239,12 @@ class Bursts:
         elif limits_requests:
             evidence += f"; the leader handled {counted(handled, 'write')} at a time"
             if handled < EXERCISE_CONCURRENCY:
-                subject.found(defects.REQUESTS_QUEUE, evidence, picture, _burst_line(subject))
+                subject.found(defects.REQUESTS_QUEUE, evidence, picture, burst_line(subject))
                 subject.conclude(Verdict.SKIPPED, "requests queue before their sends can", defects.POOL)
             else:
                 subject.conclude(Verdict.OK, evidence, *QUEUE_DEFECTS)
         elif serves_reads or handled < at_leader:
-            subject.found(defects.POOL, evidence, picture, _burst_line(subject))
+            subject.found(defects.POOL, evidence, picture, burst_line(subject))
             if at_leader >= EXERCISE_CONCURRENCY or (serves_reads and not at_leader):
                 subject.conclude(Verdict.OK, "the leader served requests while sends queued", defects.REQUESTS_QUEUE)
             else:
@@ -253,30 +254,3 @@ class Bursts:
         else:
             why = f"{evidence}, but the leader stood still too"
             subject.conclude(Verdict.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
-
-
-async def probe_random_burst(subject: Subject, longest_ms: float) -> None:
-    """The same under random delays, where only a small pool shows: copies come far later than any delay."""
-    late_ms = 1.5 * longest_ms + 1000
-    async with tracking(subject) as tracker:
-        await _burst(tracker)
-        begun_ms = subject.target.now_ms()
-        await tracker.wait(lambda: False, begun_ms + longest_ms)
-        tracker.poll(tracker.writes)
-        await tracker.wait(lambda: all(write.is_complete for write in tracker.writes), begun_ms + 2 * late_ms)
-    late = [copy for copy in tracker.copies if copy.has_arrived and copy.absent_ms > begun_ms + late_ms]
-    evidence = (
-        f"largest delay {longest_ms:g} ms, {WRITES} writes at once: {len(late)} of {len(tracker.copies)} copies "
-        f"took more than {late_ms / 1000:.1f} s"
-    )
-    prompt_reads = tracker.writes[-1].stall_ms < (subject.target.now_ms() - begun_ms - longest_ms) / 4
-    if len(late) >= FEWEST_LATE and prompt_reads:
-        picture = by_follower(tracker.writes, "When the copies of concurrent writes arrived.")
-        subject.found(defects.POOL, evidence, picture, _burst_line(subject))
-    elif late:
-        subject.conclude(
-            Verdict.UNDECIDED, f"{evidence}, which a busy machine may explain", defects.POOL, advice=READ_THE_CODE
-        )
-    else:
-        why = f"{evidence}, so there is no small pool; a larger one shows only with the project's folder"
-        subject.conclude(Verdict.SKIPPED, why, defects.POOL)

@@ -7,7 +7,6 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Difference, Settled
 from retinue.exercise.probes import defects
 from retinue.exercise.probes.delays import SingleWrites
@@ -284,18 +283,3 @@ async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:
         is_known = leading or (there is False and "no response within" not in put.written.detail)
         verdict, advice = Verdict.OK if is_known else Verdict.UNDECIDED, "send a write to a follower with curl"
         subject.conclude(verdict, evidence, defects.FOLLOWER_TAKES_WRITES, advice=advice)
-
-
-def judge_lasting_copies(subject: Subject, probe: ReplicationProbe) -> None:
-    """Without control of the nodes: acknowledged writes that fewer followers than the quorum ever get."""
-    quorum, settled = subject.quorum, probe.watch.settled(subject.leader, 0)
-    if quorum is None or not subject.has(defects.LOST_SENDS):
-        return
-    keys = probe.acknowledged(KeyKind.ONCE)
-    few = [key for key in keys if copies(settled, key) < quorum]
-    if len(few) >= FEWEST_KEYS:
-        fewest = min(copies(settled, key) for key in few)
-        defect = defects.LEADER_COUNTED if 0 < fewest == quorum - 1 else defects.SUCCESS_WITHOUT_QUORUM
-        evidence = f"quorum {quorum}: {len(few)} acknowledged writes are on as few as {counted(fewest, 'follower')}"
-        picture = _grid(settled, few, "Acknowledged writes with too few copies.")
-        subject.found(defect, evidence, picture, *_write_and_read(subject))
