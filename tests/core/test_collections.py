@@ -298,7 +298,8 @@ def test_a_checkpoint_or_snapshot_that_pauses_keeps_no_later_states(rows_of):
     for version in (2, 3):
         state = table["k"].collection
         table.apply(change({version: None}, type_=LIST).at(version, 1))
-        assert sys.getrefcount(state) == 2  # `state`, and the argument
+        unshared = object()
+        assert sys.getrefcount(state) == sys.getrefcount(unshared)
     assert sum(len(part.rows) for part in slices) == 8
 
 

@@ -152,12 +152,32 @@ def test_restarts_are_judged_by_copies(fields: Any, quorums: tuple[int, ...], an
     assert (verdict.answer, words in verdict.why) == (answer, True), verdict
 
 
-def test_replicas_that_differ_hide_neither_the_table_nor_the_verdict_on_restarts() -> None:
+def test_followers_that_confirm_just_before_they_apply_refute_no_restart() -> None:
+    class Late(Solution):
+        """Its followers' reads show a write only 30 ms after its acknowledgement."""
+
+        async def write(self, key: str, *arguments: Any) -> Written:
+            written = await super().write(key, *arguments)
+            shown_ms[key] = written.ended_ms + 30
+            return written
+
+        async def read(self, node: str, key: str, **options: str) -> Seen:
+            if node != "leader" and self.now_ms() < shown_ms[key]:
+                return Seen(begun_ms=0, ended_ms=0, responded=True)
+            return await super().read(node, key, **options)
+
+    shown_ms: dict[str, float] = {}
+    assert restarted(Late()).answer == UNDECIDED
+    assert restarted(Late(fixed_quorum=1)).answer == NO
+
+
+@pytest.mark.parametrize("kind", [Quorum, Consistency])
+def test_replicas_that_differ_hide_neither_the_table_nor_the_verdict_on_restarts(kind: Any) -> None:
     class Diverging(Solution):
         async def dump(self, node: str) -> dict[str, Cell]:
             return {key: Cell(node, 0) for key in self._data[node]}
 
-    summary = summary_of(Quorum(), Diverging(fixed_quorum=5), writes=20, max_delay_ms=1000)
+    summary = summary_of(kind(), Diverging(fixed_quorum=5), max_delay_ms=1000, **SHORT[kind])
     shown = " ".join(" ".join(brief(summary, ["Report: report.html"])).split())
     assert "Violation: " in shown
     assert summary.verdicts["restart_sets_quorum"].why in shown

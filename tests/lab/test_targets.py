@@ -366,9 +366,7 @@ def test_invalid_target_options(where: dict[str, Any], message: str) -> None:
 
 
 def test_no_server_listens() -> None:
-    unreachable = (
-        f"Unreachable: No server responds at {UNUSED} (Connection refused): start it, or use another address."
-    )
+    unreachable = f"Unreachable: No server responds at {UNUSED} (Connection refused): start it, or use another address."
     assert refused(UNUSED) == unreachable
     with serving(store_routes(*STORE)) as url:
         assert refused(url, followers=(UNUSED,), dialect="write") == unreachable

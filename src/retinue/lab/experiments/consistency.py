@@ -216,6 +216,7 @@ def _summary(
     first, last = rows[0], rows[-1]
     explained = ": their entries are in flight. A larger quorum makes writes slower and reduces the lag"
     left = {quorum: diverged_cells(settings, here) for quorum, here in quorums.items()}
+    diverged = [cell for cells in left.values() for cell in cells]
     return Summary(
         tables=[
             table(name, rows, *_notes(settings, samples), printed=5),
@@ -237,7 +238,7 @@ def _summary(
         ],
         conclusion=equality.why,
         verdicts={"replicas_equal": equality},
-        violations=[_divergence(settings, quorum, cells) for quorum, cells in left.items() if cells],
+        violations=[_divergence(settings, diverged)] if diverged else [],
     )
 
 
@@ -331,8 +332,8 @@ def _equality(settings: ConsistencySettings, rows: Sequence[Row]) -> Verdict:
     )
 
 
-def _divergence(settings: ConsistencySettings, quorum: int, left: Sequence[CellSample]) -> str:
-    """Describe the remaining differences and their usual cause."""
+def _divergence(settings: ConsistencySettings, left: Sequence[CellSample]) -> str:
+    """Describe the remaining differences of all quorums, and their usual cause."""
     # A key that a follower should have deleted counts as an older state.
     deleted = set(settings.deleted_keys)
     states = {"older" if sample.state == "extra" and sample.key in deleted else sample.state for sample in left}
@@ -348,8 +349,8 @@ def _divergence(settings: ConsistencySettings, quorum: int, left: Sequence[CellS
         also = "" if all(sample.versioned for sample in left) else f", or {LOST_SENDS}"
         causes.append(f"{LAST_ARRIVAL}, not the newest version{also}")
     return (
-        f"Divergence at quorum {quorum}: after settling {left[0].key} at {left[0].node} is {left[0].state}, one of "
-        f"{counted(len(left), 'cell')}; likely cause: {'; and '.join(causes)}."
+        f"Divergence at quorum {left[0].quorum}: after settling {left[0].key} at {left[0].node} is {left[0].state}, "
+        f"one of {counted(len(left), 'cell')}; likely cause: {'; and '.join(causes)}."
     )
 
 

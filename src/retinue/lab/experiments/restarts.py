@@ -1,7 +1,7 @@
 """Evidence that `--restart` set the write quorum: some writes after each restart, and the verdict on them.
 
 Followers are read right after each acknowledgement. A slow machine can only raise the number of copies found, so too
-few copies refute a quorum, whereas too many prove nothing by themselves.
+many copies prove nothing by themselves. Too few refute a quorum if they are still too few after a grace period.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ CONCURRENCY = 5
 MIN_WRITES = 10
 MIN_SHORT_WRITES = 2
 """So many writes with too few copies refute a quorum."""
+GRACE_MS = 60.0
+"""A follower has this long to show a write that it has confirmed, and longer if reads are slow."""
 SIGNIFICANCE = 0.001
 MIN_RISE_MS = 50.0
 READS_PER_RISE = 5
@@ -52,13 +54,25 @@ async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: in
         if written.outcome is not Outcome.COMMITTED:
             failures += 1
             return
-        reads = await asyncio.gather(*(target.read(node, key) for node in target.nodes))
-        read_ms = target.now_ms() - written.ended_ms
-        leader, *followers = (seen.cell is not None and seen.cell.value == value for seen in reads)
-        countable = leader and followers and all(seen.responded for seen in reads)
-        probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, sum(followers) if countable else None))
+        copies = await _count_copies(target, key, value)
+        read_ms, late_copies = target.now_ms() - written.ended_ms, 0
+        if copies is not None and copies < quorum:
+            await asyncio.sleep(max(GRACE_MS, read_ms) / 1000)
+            later = await _count_copies(target, key, value)
+            if later is None:
+                copies = None
+            else:
+                late_copies = later - copies
+        probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, copies, late_copies))
 
     await closed_loop(range(WRITES), CONCURRENCY, probe)
+
+
+async def _count_copies(target: Target, key: str, value: str) -> int | None:
+    """How many followers have this value; `None` unless all nodes respond and the leader has it."""
+    reads = await asyncio.gather(*(target.read(node, key) for node in target.nodes))
+    leader, *followers = (seen.cell is not None and seen.cell.value == value for seen in reads)
+    return sum(followers) if leader and followers and all(seen.responded for seen in reads) else None
 
 
 def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes) -> Summary:
@@ -88,6 +102,12 @@ def restart_verdict(settings: ExperimentSettings, probes: Probes) -> Verdict:
     quorums: dict[int, list[QuorumProbe]] = grouped(probes, "quorum")
     if refuted := _too_few_copies(quorums):
         return Verdict(NO, refuted)
+    if any(len(_short(here)) >= MIN_SHORT_WRITES for here in quorums.values()):
+        return Verdict(
+            UNDECIDED,
+            "Some writes had their quorum of copies only a moment after their acknowledgement. The leader may wait for "
+            "too few followers, or followers may confirm a write before their reads return it.",
+        )
     if not quorums or any(len(here) < MIN_WRITES for here in quorums.values()):
         return Verdict(UNDECIDED, "Too few writes were acknowledged after a restart.")
     if _copies_confirm(quorums):
@@ -118,6 +138,15 @@ def _copies(probes: Probes) -> list[int]:
     return [probe.copies for probe in probes if probe.copies is not None]
 
 
+def _short(probes: Probes, *, after_grace: bool = False) -> list[int]:
+    """The copies of each write that had fewer than its quorum."""
+    return [
+        probe.copies
+        for probe in probes
+        if probe.copies is not None and probe.copies + (probe.late_copies if after_grace else 0) < probe.quorum
+    ]
+
+
 def _latency_ms(probes: Probes) -> float:
     return median(probe.latency_ms for probe in probes)
 
@@ -134,7 +163,7 @@ def _noise_ms(one: Probes, other: Probes) -> float:
 def _too_few_copies(quorums: Mapping[int, Probes]) -> str:
     """The evidence that writes were acknowledged below their quorum; empty if there is none."""
     for quorum, here in reversed([*quorums.items()]):
-        short = [copies for copies in _copies(here) if copies < quorum]
+        short = _short(here, after_grace=True)
         if len(short) < MIN_SHORT_WRITES:
             continue
         seen = (
