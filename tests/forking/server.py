@@ -58,9 +58,22 @@ def show_in_proc(arguments, environment):
     return libc.prctl(PR_SET_MM, PR_SET_MM_MAP, layout, ctypes.sizeof(layout), 0) == 0
 
 
+def can_spawn_sessions():
+    """Some builds of Python cannot, such as conda-forge's. A spawned node then only leads a process group."""
+    try:
+        os.posix_spawn("/no such program", ["probe"], {}, setsid=True)
+    except NotImplementedError:
+        return False
+    except FileNotFoundError:
+        return True
+
+
 def take_on(request):
     """Give this process the attributes and the files that the request names."""
-    os.setsid()
+    if can_spawn_sessions():
+        os.setsid()
+    else:
+        os.setpgrp()
     os.chdir(request["directory"])
     os.umask(request["umask"])
     for number, limit in request["limits"].items():

@@ -139,7 +139,7 @@ def members(name, value):
         own = [base for base in value.__mro__ if base.__module__.startswith("retinue")]
         if issubclass(value, Exception):
             yield from (f"python {name} is {base.__name__}" for base in value.__mro__[1:-2])
-        for member in {each for base in own for each in (*vars(base), *vars(base).get("__annotations__", ()))}:
+        for member in {each for base in own for each in (*vars(base), *inspect.get_annotations(base))}:
             if not member.startswith("_") or re.fullmatch("__(init|a?enter|a?exit|a?iter|len|getitem)__", member):
                 yield from members(f"{name}.{member}", getattr(value, member, None))
 

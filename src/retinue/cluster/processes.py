@@ -85,7 +85,7 @@ def spawn(
     )
     try:
         pid = start(setsid=True)
-    except NotImplementedError:  # a Python built for macOS before 10.15; a process group also keeps Ctrl-C away
+    except NotImplementedError:  # a Python built for old systems, as by conda; a process group also keeps Ctrl-C away
         pid = start(setpgroup=0)
     for child in _children.copy():
         if not child.is_running():

@@ -94,3 +94,5 @@ def clock_gettime(clock, real=time.clock_gettime):
 
 
 time.clock_gettime = clock_gettime
+if hasattr(os, "process_cpu_count"):  # On Linux, it needs `sched_getaffinity`.
+    os.process_cpu_count = os.cpu_count

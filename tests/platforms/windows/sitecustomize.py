@@ -88,3 +88,5 @@ class Library(ctypes.CDLL):
 ctypes.CDLL = Library
 ctypes.WinDLL = {"winmm": SimpleNamespace(timeBeginPeriod=lambda period_ms: 0)}.__getitem__
 sys.stdout.reconfigure(encoding="cp1252", newline="\r\n")  # as a pipe has in western Europe and America
+if hasattr(os, "process_cpu_count"):  # On Linux, it needs `sched_getaffinity`.
+    os.process_cpu_count = os.cpu_count

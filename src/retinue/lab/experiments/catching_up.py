@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Collection, Sequence
 
 from retinue.lab.options import ExperimentSettings
@@ -17,11 +16,12 @@ LATENCIES_PER_DELAY = 3
 async def snapshots_after(
     target: Target,
     settings: ExperimentSettings,
+    prefix: str,
     keys: Collection[str],
     writes: Sequence[Written],
     offsets_ms: Sequence[float],
 ) -> AsyncIterator[ReplicaDumps]:
-    """Snapshot all nodes at these offsets after the last of the writes.
+    """Snapshot all nodes at these offsets after the last of the writes. Only their `keys` begin with `prefix`.
 
     Another server's delays may be unknown, and its sends may queue. So its last snapshot waits until the replicas are
     equal or have stopped changing, and is left out if they do neither.
@@ -33,7 +33,7 @@ async def snapshots_after(
     if settings.other_server:
         slowest_ms = 0.0 if settings.delay_known else max(written.latency_ms for written in writes)
         quiet_ms = max(offsets_ms[-1] - offsets_ms[-2] + GRACE_MS, LATENCIES_PER_DELAY * slowest_ms)
-        watch = Watch(target, os.path.commonprefix([*keys]))  # noqa: RUF071 - keys, not paths
+        watch = Watch(target, prefix)
         settled = await settle(target, watch, timeout_ms=quiet_ms + TIMEOUT_MS, quiet_ms=quiet_ms)
         if not settled.equal and settled.quiet_ms < quiet_ms:
             return

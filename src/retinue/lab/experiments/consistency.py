@@ -441,8 +441,8 @@ class _Burst:
         self._settings = settings
         self._quorum = quorum
         self._number = number
-        prefix = new_key_prefix(target)
-        self._names = {short: f"{prefix}{quorum}-{number}-{short}" for short in settings.key_names}
+        self._prefix = f"{new_key_prefix(target)}{quorum}-{number}-"
+        self._names = {short: self._prefix + short for short in settings.key_names}
         self._results: list[Written] = []
 
     async def write(self, run: Run[CellSample]) -> None:
@@ -462,8 +462,8 @@ class _Burst:
 
     def replicas(self) -> AsyncIterator[ReplicaDumps]:
         """Snapshots of all nodes at each scheduled time."""
-        settings = self._settings
-        return snapshots_after(self._target, settings, {*self._names.values()}, self._results, settings.offsets_ms)
+        settings, keys = self._settings, {*self._names.values()}
+        return snapshots_after(self._target, settings, self._prefix, keys, self._results, settings.offsets_ms)
 
     def samples(self, snapshot: ReplicaDumps) -> Iterator[CellSample]:
         """Every key at every follower, compared with the leader."""

@@ -79,8 +79,8 @@ class _Load:
         self._quorum = quorum
         self._run = run
         # Copies from an earlier quorum or run would hide lost sends, or outrank the writes of a restarted leader.
-        prefix = new_key_prefix(target) if settings.other_server else target.key_prefix
-        self._keys = [prefix + key for key in settings.written_keys()]
+        self._prefix = new_key_prefix(target) if settings.other_server else target.key_prefix
+        self._keys = [self._prefix + key for key in settings.written_keys()]
         self._origin_ms = target.now_ms()
         self._writes: list[Written] = []
         self._failed_in_a_row = 0
@@ -121,7 +121,8 @@ class _Load:
         if len(self._target.nodes) == 1 or self._target.unreadable:
             return
         offsets_ms = (0.0, self._settings.settled_ms)
-        async for snapshot in snapshots_after(self._target, self._settings, {*self._keys}, self._writes, offsets_ms):
+        snapshots = snapshots_after(self._target, self._settings, self._prefix, {*self._keys}, self._writes, offsets_ms)
+        async for snapshot in snapshots:
             for node, (dump, responded_ms) in snapshot.followers.items():
                 self._run.samples.append(
                     QuorumSample(
