@@ -21,7 +21,7 @@ RUNS = 40
 QUORUMS = range(1, 6)
 
 
-def outcomes(quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1000):
+def outcomes(quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1000, is_stated=True):
     """How often each outcome occurs, if the leader awaits so many of five followers, which show a write after a lag."""
     seen, followers = Counter(), [f"follower{number}" for number in range(listed)]
     pools = pools_at(dict.fromkeys(["leader", *followers], "http://127.0.0.1:1"))
@@ -37,7 +37,9 @@ def outcomes(quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1
     for rng in map(random.Random, range(RUNS)):
         subject = Subject(lambda _: None)
         subject.connect(pools, Api(DIALECTS["set"], reader=READER, follower_reader=READER))
-        judge_early_responses(subject, [write(rng) for _ in range(MOST_WRITES)], quorum, delay_ms)
+        subject.max_delay_ms = delay_ms if is_stated else None
+        known_ms = delay_ms if is_stated else delay_ms + lag_ms[1]
+        judge_early_responses(subject, [write(rng) for _ in range(MOST_WRITES)], quorum, known_ms)
         findings = [each for each in subject.findings(Verdict.SKIPPED, "") if each.label != "skipped"]
         seen.update({each.fault if each.label == "FAIL" else each.label for each in findings} or {"skipped"})
     return seen
@@ -63,6 +65,11 @@ def test_followers_that_are_not_listed_may_have_confirmed(listed):
     for quorum in range(1, listed + 1):
         assert outcomes(quorum, quorum, listed=listed) == {"undecided": RUNS}
         assert outcomes(quorum, 0, listed=listed) == {"success without quorum": RUNS}
+
+
+@pytest.mark.parametrize("is_stated", [True, False])
+def test_the_lag_of_followers_is_not_taken_for_the_delay_of_the_leader(is_stated):
+    assert outcomes(3, 3, lag_ms=(500, 500), delay_ms=10, is_stated=is_stated) == {"undecided": RUNS}
 
 
 def test_short_delays_neither_accuse_nor_clear():

@@ -131,8 +131,8 @@ def test_the_oldest_and_the_newest_python_need_no_compiler(python: str, tmp_path
     pins = map(Requirement, re.findall(r"(?m)^(\w.*) \\$", (ROOT / "requirements/dev.txt").read_text()))
     markers = {"python_version": python, "python_full_version": f"{python}.0"}
     wanted = [f"{pin.name}{pin.specifier}" for pin in pins if pin.marker is None or pin.marker.evaluate(markers)]
-    options = ["--quiet", "--dry-run", "--no-deps", "--only-binary=:all:", f"--python-version={python}"]
-    run(sys.executable, "-m", "pip", "install", *options, "--target", tmp_path, *wanted)
+    options = ["--quiet", "--no-deps", "--only-binary=:all:", f"--python-version={python}"]
+    run(sys.executable, "-m", "pip", "download", *options, "--dest", tmp_path, *wanted)
 
 
 @pytest.mark.slow

@@ -6,7 +6,8 @@ not have listed every follower. So a defect needs one of two patterns that neith
 
 - Most writes have the same count above 0, none has less, and some stay there for a while. The leader then waits for
   that many followers. Followers that show writes late would scatter the counts, since their delays are random.
-- The responses come much sooner than the delays let a quorum confirm.
+- The responses come much sooner than the stated delays let a quorum confirm. Measured delays alone will not do,
+  because they include the time that a follower takes to show a write.
 """
 
 from __future__ import annotations
@@ -98,7 +99,8 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
     else:
         short = [write for write in writes if len(write.holders) < quorum]
         quorum_ms = delay_ms * quorum / (max(len(subject.followers), EXERCISE_FOLLOWERS) + 1)
-        is_clear, seen = latency_ms < HASTY_SHARE * quorum_ms, "still lacked their quorum"
+        is_clear = subject.max_delay_ms is not None and latency_ms < HASTY_SHARE * quorum_ms
+        seen = "still lacked their quorum"
     if is_clear and len(short) >= FEWEST_SHORT and len(writes) >= FEWEST_WRITES:
         evidence = (
             f"quorum {quorum}: {len(writes)} writes were acknowledged after {latency_ms:.0f} ms on average, and "
@@ -114,6 +116,8 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
     else:
         why += "followers that are not listed may have confirmed them"
         advice = f"list all {EXERCISE_FOLLOWERS} followers in --followers"
+    if subject.max_delay_ms is None:
+        advice = f"state the leader's largest delay in --max-delay-ms, {advice}"
     return subject.conclude(Verdict.UNDECIDED, why, *DEFECTS, advice=f"{advice}, or give the project's folder")
 
 
