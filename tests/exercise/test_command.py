@@ -59,7 +59,7 @@ def test_a_running_server(tmp_path, capsys):
     report = Path(project["report"]).read_text()
     assert DEFECTS["follower takes writes"].cure.replace("'", "&#39;") in report
     assert "curl -s" in report
-    reason = re.search(r"probes in .* (\d+) skipped.*\n(Reason for \d+ of the \1 skipped: needs control)", shown.out)
+    reason = re.search(r"probes in .* (\d+) skipped.*\n(\d+ of the \1 skipped probes say) .needs control", shown.out)
     assert reason[2] in report.partition("<section")[0]
     assert not Tags(report).names & {"script", "img"}
 

@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from retinue import LocalCluster
-from retinue.exercise.probes.early_responses import GRACE_MS, MOST_WRITES, Acknowledged, judge_early_responses
+from retinue.exercise.probes.early_responses import judge_early_responses
 from retinue.exercise.probes.findings import Verdict
 from retinue.exercise.probes.subject import Subject, pools_at
+from retinue.lab.early_responses import GRACE_MS, MOST_WRITES, Acknowledged
 from retinue.lab.targets.dialects import DIALECTS
 from retinue.lab.targets.foreign.discovery import Api
 from retinue.lab.targets.foreign.schemas import ReadRoute, ValueSchema
@@ -21,13 +22,13 @@ RUNS = 40
 QUORUMS = range(1, 6)
 
 
-def outcomes(quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1000, is_stated=True):
+def outcomes(quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1000, is_stated=True, distances=()):
     """How often each outcome occurs, if the leader awaits so many of five followers, which show a write after a lag."""
     seen, followers = Counter(), [f"follower{number}" for number in range(listed)]
     pools = pools_at(dict.fromkeys(["leader", *followers], "http://127.0.0.1:1"))
 
     def write(rng):
-        delays = [rng.uniform(0, delay_ms) for _ in range(5)]
+        delays = distances or [rng.uniform(0, delay_ms) for _ in range(5)]
         shown = {node: ms + rng.uniform(*lag_ms) for node, ms in zip(followers, delays, strict=False)}
         latency_ms = sorted([0, *delays])[awaited] + rng.uniform(0, busy_ms)
         read_ms = latency_ms + rng.uniform(0, busy_ms)
@@ -70,6 +71,10 @@ def test_followers_that_are_not_listed_may_have_confirmed(listed):
 @pytest.mark.parametrize("is_stated", [True, False])
 def test_the_lag_of_followers_is_not_taken_for_the_delay_of_the_leader(is_stated):
     assert outcomes(3, 3, lag_ms=(500, 500), delay_ms=10, is_stated=is_stated) == {"undecided": RUNS}
+
+
+def test_a_late_follower_at_a_fixed_distance_is_not_taken_for_a_counted_leader():
+    assert outcomes(3, 3, lag_ms=(200, 250), delay_ms=900, distances=(10, 20, 300, 600, 900)) == {"undecided": RUNS}
 
 
 def test_short_delays_neither_accuse_nor_clear():

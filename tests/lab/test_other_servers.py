@@ -45,6 +45,10 @@ class Solution(Target):
     """The longest that the machine holds up a request or a response."""
     fixed_quorum = 0
     counts_leader = False
+    lag_ms = (0.0, 0.0)
+    """How long after its confirmation a follower's reads return a write."""
+    unlisted = 0
+    """Further followers, which the lab is not given."""
     workers = 10_000
     keeps = True
     acknowledges = True
@@ -55,6 +59,7 @@ class Solution(Target):
         self.settings = self
         self._rng = random.Random(self.seed)
         self._data: dict[str, dict[str, tuple[int, str]]] = {node: {} for node in self.nodes}
+        self.nodes = self.nodes[: len(self.nodes) - self.unlisted]
         self._pool = asyncio.Semaphore(self.workers)
         self._sends: list[asyncio.Task[None]] = []
         self._quorum, self._version = 1, 0
@@ -77,6 +82,12 @@ class Solution(Target):
     async def _send(self, node: str, key: str, entry: tuple[int, str]) -> None:
         async with self._pool:
             await asyncio.sleep(self._rng.uniform(*self.delay_ms) / 1000)
+        if any(self.lag_ms):
+            asyncio.get_running_loop().call_later(self._rng.uniform(*self.lag_ms) / 1000, self._apply, node, key, entry)
+        else:
+            self._apply(node, key, entry)
+
+    def _apply(self, node: str, key: str, entry: tuple[int, str]) -> None:
         self._data[node][key] = max(entry, self._data[node].get(key, entry))
 
     async def write(self, key: str, value: Any, *_: Any) -> Written:
@@ -85,7 +96,7 @@ class Solution(Target):
         self._version += 1
         if self.keeps:
             entry = self._data["leader"][key] = (self._version, value)
-            sends = [asyncio.create_task(self._send(node, key, entry)) for node in self.nodes[1:]]
+            sends = [asyncio.create_task(self._send(node, key, entry)) for node in Solution.nodes[1:]]
             self._sends += sends
             while sum(send.done() for send in sends) < self._quorum:
                 await asyncio.wait([send for send in sends if not send.done()], return_when=asyncio.FIRST_COMPLETED)
@@ -120,7 +131,8 @@ def summary_of(experiment: Any, target: Target, **given: Any) -> Summary:
 
 
 def restarted(target: Target, quorums: tuple[int, ...] = (1, 2, 3, 4, 5), max_delay_ms: float = 1000) -> Verdict:
-    settings, run = ExperimentSettings(other_server=True, max_delay_ms=max_delay_ms), Run[Any]()
+    settings = ExperimentSettings(other_server=True, followers=len(target.nodes) - 1, max_delay_ms=max_delay_ms)
+    run = Run[Any]()
 
     async def switch() -> None:
         for quorum in quorums:
@@ -145,6 +157,11 @@ def restarted(target: Target, quorums: tuple[int, ...] = (1, 2, 3, 4, 5), max_de
         ({"fixed_quorum": 5}, (1, 5), NO, "waits for all followers, or the restart had no effect"),
         ({"fixed_quorum": 4}, (1, 4), NO, "waits for too many followers, or the restart had no effect"),
         ({"counts_leader": True}, (2, 5), NO, "waits for too few followers"),
+        ({"counts_leader": True}, (1,), NO, "some with 0 copies"),
+        ({"unlisted": 2}, (1, 3), UNDECIDED, "missing from --followers"),
+        ({"unlisted": 1}, (1, 4), UNDECIDED, "missing from --followers"),
+        ({"unlisted": 2, "fixed_quorum": 1, "counts_leader": True}, (1, 3), NO, "waits for too few followers"),
+        ({"lag_ms": (0, 30), "fixed_quorum": 1}, (1, 5), NO, "waits for too few followers"),
     ],
 )
 def test_restarts_are_judged_by_copies(fields: Any, quorums: tuple[int, ...], answer: str, words: str) -> None:
@@ -152,23 +169,10 @@ def test_restarts_are_judged_by_copies(fields: Any, quorums: tuple[int, ...], an
     assert (verdict.answer, words in verdict.why) == (answer, True), verdict
 
 
-def test_followers_that_confirm_just_before_they_apply_refute_no_restart() -> None:
-    class Late(Solution):
-        """Its followers' reads show a write only 30 ms after its acknowledgement."""
-
-        async def write(self, key: str, *arguments: Any) -> Written:
-            written = await super().write(key, *arguments)
-            shown_ms[key] = written.ended_ms + 30
-            return written
-
-        async def read(self, node: str, key: str, **options: str) -> Seen:
-            if node != "leader" and self.now_ms() < shown_ms[key]:
-                return Seen(begun_ms=0, ended_ms=0, responded=True)
-            return await super().read(node, key, **options)
-
-    shown_ms: dict[str, float] = {}
-    assert restarted(Late()).answer == UNDECIDED
-    assert restarted(Late(fixed_quorum=1)).answer == NO
+@pytest.mark.parametrize("lag_ms", [(30, 30), (0, 100), (200, 400), (0, 1000)], ids=str)
+def test_followers_that_confirm_before_they_apply_refute_no_restart(lag_ms: tuple[int, int]) -> None:
+    for seed in range(3):
+        assert restarted(Solution(lag_ms=lag_ms, seed=seed)).answer == UNDECIDED
 
 
 @pytest.mark.parametrize("kind", [Quorum, Consistency])

@@ -79,7 +79,7 @@ def tally(checked: Checked) -> str:
 def why_skipped(checked: Checked) -> list[str]:
     """A line with the commonest reason for skipping a probe, if any was skipped."""
     reasons = Counter(finding.evidence for finding in checked.labelled("skipped"))
-    return [f"Reason for {count} of the {reasons.total()} skipped: {why}." for why, count in reasons.most_common(1)]
+    return [f'{count} of the {reasons.total()} skipped probes say "{why}".' for why, count in reasons.most_common(1)]
 
 
 def screen_of(checked: Checked) -> list[str]:

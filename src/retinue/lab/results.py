@@ -83,8 +83,8 @@ class QuorumProbe(msgspec.Struct, frozen=True):
     """From the acknowledgement until all nodes had responded."""
     copies: int | None
     """The followers that had the write; `None` if they could not be counted."""
-    late_copies: int = 0
-    """If those were too few: how many more followers had the write after a grace period."""
+    holders: tuple[str, ...] | None = None
+    """The followers that had the write after a grace period, or at once if they were enough."""
 
 
 class ResultTable(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,52 +1,31 @@
-"""The probe for responses that come before the quorum, on nodes that cannot be stopped.
-
-It counts the copies of a write right after its acknowledgement. A busy machine can only raise that count. Too few
-copies alone prove nothing, though, because a follower may confirm a write before its reads return it, and the user may
-not have listed every follower. So a defect needs one of two patterns that neither explains:
-
-- Most writes have the same count above 0, none has less, and some stay there for a while. The leader then waits for
-  that many followers. Followers that show writes late would scatter the counts, since their delays are random.
-- The responses come much sooner than the stated delays let a quorum confirm. Measured delays alone will not do,
-  because they include the time that a follower takes to show a write.
-"""
+"""The probe for responses that come before the quorum, on nodes that cannot be stopped."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
 from statistics import mean
-from typing import NamedTuple
 
 from retinue.checking.diagnosis import counted
 from retinue.exercise.probes import defects
 from retinue.exercise.probes.findings import Grid, Tone, Verdict
 from retinue.exercise.probes.subject import WRITE_TIMEOUT_MS, Subject
+from retinue.lab.early_responses import (
+    EXERCISE_FOLLOWERS,
+    FEWEST_WRITES,
+    GRACE_MS,
+    MOST_WRITES,
+    Acknowledged,
+    proof_of_early_responses,
+)
 from retinue.lab.loads import closed_loop
 
 DEFECTS = (defects.LEADER_COUNTED, defects.SUCCESS_WITHOUT_QUORUM)
-EXERCISE_FOLLOWERS = 5
 CONCURRENCY = 3
 FIRST_WRITES = 12
 """The probe ends after so many writes if all of them had their quorum."""
-MOST_WRITES = 36
-FEWEST_WRITES, FEWEST_SHORT = 24, 5
-"""A pattern must hold in so many writes, and so many must still show it after the grace period."""
-GRACE_MS = 150.0
-"""A follower has this long to show a write that it has confirmed, and longer if reads are slow."""
-HASTY_SHARE = 1 / 3
-"""Responses that take this share of the time that the quorum needs on average have not waited for it."""
 LIMIT_MS = 25_000.0
 SHOWN_WRITES = 12
-
-
-class Acknowledged(NamedTuple):
-    """An acknowledged write. A follower that could not be read counts as having it."""
-
-    latency_ms: float
-    copies: int
-    """Right after the response."""
-    holders: Sequence[str]
-    """The followers that had it after the grace period, or at once if they were enough."""
 
 
 async def probe_early_responses(subject: Subject, slowest_ms: float) -> None:
@@ -74,6 +53,7 @@ async def _write(subject: Subject, quorum: int, slowest_ms: float) -> Acknowledg
         return None
 
     async def read_holders() -> list[str]:
+        """A follower that cannot be read counts as having the write."""
         held = await asyncio.gather(*(subject.holds(node, put.key, put.value) for node in subject.followers))
         return [node for node, has in zip(subject.followers, held, strict=True) if has is not False]
 
@@ -90,31 +70,25 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
     early = sum(write.copies < quorum for write in writes)
     if not early:
         return None
-    floor, latency_ms = min(write.copies for write in writes), mean(write.latency_ms for write in writes)
-    knows_all = len(subject.followers) >= EXERCISE_FOLLOWERS
-    if floor:
-        short = [write for write in writes if len(write.holders) == floor]
-        is_clear = knows_all and sum(write.copies == floor for write in writes) >= FEWEST_WRITES
-        seen = f"were on only {counted(floor, 'follower')}"
-    else:
-        short = [write for write in writes if len(write.holders) < quorum]
-        quorum_ms = delay_ms * quorum / (max(len(subject.followers), EXERCISE_FOLLOWERS) + 1)
-        is_clear = subject.max_delay_ms is not None and latency_ms < HASTY_SHARE * quorum_ms
-        seen = "still lacked their quorum"
-    if is_clear and len(short) >= FEWEST_SHORT and len(writes) >= FEWEST_WRITES:
+    stated_delay_ms = 0.0 if subject.max_delay_ms is None else delay_ms
+    if short := proof_of_early_responses(writes, quorum, len(subject.followers), stated_delay_ms):
+        most = max(len(write.holders) for write in short)
         evidence = (
-            f"quorum {quorum}: {len(writes)} writes were acknowledged after {latency_ms:.0f} ms on average, and "
-            f"{GRACE_MS:g} ms later {len(short)} of them {seen}"
+            f"quorum {quorum}: {len(writes)} writes were acknowledged after "
+            f"{mean(write.latency_ms for write in writes):.0f} ms on average, and {GRACE_MS:g} ms later {len(short)} "
+            f"of them were on no more than {counted(most, 'follower')}"
         )
-        defect = defects.LEADER_COUNTED if 0 < floor == quorum - 1 else defects.SUCCESS_WITHOUT_QUORUM
+        is_one_short = 0 < min(write.copies for write in writes) == quorum - 1
+        defect = defects.LEADER_COUNTED if is_one_short else defects.SUCCESS_WITHOUT_QUORUM
         lines = [subject.curl_write("a", "1"), *subject.curl_read_all("a")]
         return subject.found(defect, evidence, _grid(subject.followers, short[:SHOWN_WRITES]), *lines)
-    why = f"quorum {quorum}: {early} of {len(writes)} writes had too few copies right after their acknowledgement, but "
-    if knows_all:
-        why += "a follower may confirm a write before its reads return it"
+    why = f"quorum {quorum}: {early} of {len(writes)} writes had too few copies right after their acknowledgement. "
+    why += "Either the leader does not wait for its quorum, or "
+    if len(subject.followers) >= EXERCISE_FOLLOWERS:
+        why += "followers confirm a write before their reads return it"
         advice = "let followers store before they confirm, and check with delays of 0 to 1000 ms on an idle machine"
     else:
-        why += "followers that are not listed may have confirmed them"
+        why += "followers that are not listed have confirmed them"
         advice = f"list all {EXERCISE_FOLLOWERS} followers in --followers"
     if subject.max_delay_ms is None:
         advice = f"state the leader's largest delay in --max-delay-ms, {advice}"

@@ -1,7 +1,7 @@
 """Evidence that `--restart` set the write quorum: some writes after each restart, and the verdict on them.
 
 Followers are read right after each acknowledgement. A slow machine can only raise the number of copies found, so too
-many copies prove nothing by themselves. Too few refute a quorum if they are still too few after a grace period.
+many copies prove nothing by themselves. `lab/early_responses.py` says when too few refute a quorum.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from scipy import stats
 
 from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
+from retinue.lab.early_responses import GRACE_MS, MOST_WRITES, Acknowledged, proof_of_early_responses
 from retinue.lab.experiments.contract import Run, SampleT, choose_quorum
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import ExperimentSettings
@@ -26,9 +27,7 @@ WRITES = 20
 CONCURRENCY = 5
 MIN_WRITES = 10
 MIN_SHORT_WRITES = 2
-"""So many writes with too few copies refute a quorum."""
-GRACE_MS = 60.0
-"""A follower has this long to show a write that it has confirmed, and longer if reads are slow."""
+"""So many writes with too few copies put a quorum in doubt."""
 SIGNIFICANCE = 0.001
 MIN_RISE_MS = 50.0
 READS_PER_RISE = 5
@@ -44,35 +43,34 @@ async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: in
         return
     prefix, failures = new_key_prefix(target), 0
     probes = run.probes = run.probes or []
+    first_probe = len(probes)
 
     async def probe(number: int) -> None:
         nonlocal failures
-        if failures >= MIN_WRITES:
+        if failures >= MIN_WRITES or (number >= WRITES and not _short(probes[first_probe:])):
             return
         key, value = f"{prefix}restart{number}", f"write {number}"
         written = await target.write(key, value, quorum)
         if written.outcome is not Outcome.COMMITTED:
             failures += 1
             return
-        copies = await _count_copies(target, key, value)
-        read_ms, late_copies = target.now_ms() - written.ended_ms, 0
-        if copies is not None and copies < quorum:
+        first = holders = await _holders(target, key, value)
+        read_ms = target.now_ms() - written.ended_ms
+        if first is not None and len(first) < quorum:
             await asyncio.sleep(max(GRACE_MS, read_ms) / 1000)
-            later = await _count_copies(target, key, value)
-            if later is None:
-                copies = None
-            else:
-                late_copies = later - copies
-        probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, copies, late_copies))
+            holders = await _holders(target, key, value)
+        probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, None if first is None else len(first), holders))
 
-    await closed_loop(range(WRITES), CONCURRENCY, probe)
+    await closed_loop(range(MOST_WRITES), CONCURRENCY, probe)
 
 
-async def _count_copies(target: Target, key: str, value: str) -> int | None:
-    """How many followers have this value; `None` unless all nodes respond and the leader has it."""
+async def _holders(target: Target, key: str, value: str) -> tuple[str, ...] | None:
+    """The followers that have this value; `None` unless all nodes respond and the leader has it."""
+    leader, *followers = target.nodes
     reads = await asyncio.gather(*(target.read(node, key) for node in target.nodes))
-    leader, *followers = (seen.cell is not None and seen.cell.value == value for seen in reads)
-    return sum(followers) if leader and followers and all(seen.responded for seen in reads) else None
+    holders = [node for node, seen in zip(target.nodes, reads, strict=True) if seen.cell and seen.cell.value == value]
+    is_countable = leader in holders and followers and all(seen.responded for seen in reads)
+    return tuple(holders[1:]) if is_countable else None
 
 
 def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes) -> Summary:
@@ -100,13 +98,14 @@ def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes
 def restart_verdict(settings: ExperimentSettings, probes: Probes) -> Verdict:
     """Whether each restart put the requested quorum in force."""
     quorums: dict[int, list[QuorumProbe]] = grouped(probes, "quorum")
-    if refuted := _too_few_copies(quorums):
+    if refuted := _too_few_copies(settings, quorums):
         return Verdict(NO, refuted)
     if any(len(_short(here)) >= MIN_SHORT_WRITES for here in quorums.values()):
         return Verdict(
             UNDECIDED,
-            "Some writes had their quorum of copies only a moment after their acknowledgement. The leader may wait for "
-            "too few followers, or followers may confirm a write before their reads return it.",
+            "Some writes had too few copies right after their acknowledgement. The leader may wait for too few "
+            "followers. But followers may also confirm a write before their reads return it, or be missing from "
+            "--followers.",
         )
     if not quorums or any(len(here) < MIN_WRITES for here in quorums.values()):
         return Verdict(UNDECIDED, "Too few writes were acknowledged after a restart.")
@@ -138,13 +137,9 @@ def _copies(probes: Probes) -> list[int]:
     return [probe.copies for probe in probes if probe.copies is not None]
 
 
-def _short(probes: Probes, *, after_grace: bool = False) -> list[int]:
-    """The copies of each write that had fewer than its quorum."""
-    return [
-        probe.copies
-        for probe in probes
-        if probe.copies is not None and probe.copies + (probe.late_copies if after_grace else 0) < probe.quorum
-    ]
+def _short(probes: Probes) -> Probes:
+    """The writes that had fewer copies than their quorum."""
+    return [probe for probe in probes if probe.copies is not None and probe.copies < probe.quorum]
 
 
 def _latency_ms(probes: Probes) -> float:
@@ -160,17 +155,20 @@ def _noise_ms(one: Probes, other: Probes) -> float:
     return max(MIN_RISE_MS, READS_PER_RISE * max(_read_ms(one), _read_ms(other)))
 
 
-def _too_few_copies(quorums: Mapping[int, Probes]) -> str:
+def _too_few_copies(settings: ExperimentSettings, quorums: Mapping[int, Probes]) -> str:
     """The evidence that writes were acknowledged below their quorum; empty if there is none."""
     for quorum, here in reversed([*quorums.items()]):
-        short = _short(here, after_grace=True)
-        if len(short) < MIN_SHORT_WRITES:
-            continue
-        seen = (
-            f"{len(short)} of {len(here)} writes at quorum {quorum} were acknowledged with fewer copies, some with "
-            f"{counted(min(short), 'copy', 'copies')}"
-        )
-        return f"The leader waits for too few followers, or the restart had no effect: {seen}."
+        writes = [
+            Acknowledged(probe.latency_ms, probe.copies, probe.holders)
+            for probe in here
+            if probe.copies is not None and probe.holders is not None
+        ]
+        if proof_of_early_responses(writes, quorum, settings.followers, settings.max_delay_ms):
+            return (
+                f"The leader waits for too few followers, or the restart had no effect: {len(_short(here))} of "
+                f"{len(here)} writes at quorum {quorum} were acknowledged with fewer copies, some with "
+                f"{counted(min(_copies(here)), 'copy', 'copies')}."
+            )
     return ""
 
 

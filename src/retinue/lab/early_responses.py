@@ -1,0 +1,59 @@
+"""The rule by which the copies of acknowledged writes prove that a leader responds before its quorum.
+
+The copies of a write are counted right after its acknowledgement. A busy machine can only raise that count. Too few
+copies alone prove nothing, though, because a follower may confirm a write before its reads return it, and the user may
+not have listed every follower. So a proof needs one of two patterns that neither explains:
+
+- Most writes have the same count above 0, none has less, and some stay there for a while, on varying followers. The
+  leader then waits for that many followers. Under random delays, followers that show writes late scatter the counts.
+- The responses come much sooner than the stated delays let a quorum confirm. Measured delays alone will not do,
+  because they include the time that a follower takes to show a write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from statistics import mean
+from typing import NamedTuple
+
+EXERCISE_FOLLOWERS = 5
+"""A list of so many followers counts as complete."""
+MOST_WRITES = 36
+"""So many writes are made once one of them had too few copies."""
+FEWEST_WRITES, FEWEST_SHORT = 24, 5
+"""A pattern must hold in so many writes, and so many must still show it after the grace period."""
+GRACE_MS = 150.0
+"""A follower has this long to show a write that it has confirmed, and longer if reads are slow."""
+HASTY_SHARE = 1 / 3
+"""Responses that take this share of the time that the quorum needs on average have not waited for it."""
+
+
+class Acknowledged(NamedTuple):
+    """An acknowledged write."""
+
+    latency_ms: float
+    copies: int
+    """Right after the response."""
+    holders: Sequence[str]
+    """The followers that had it after the grace period, or at once if they were enough."""
+
+
+def proof_of_early_responses(
+    writes: Sequence[Acknowledged], quorum: int, followers: int, stated_delay_ms: float
+) -> list[Acknowledged]:
+    """The writes that prove it; none if the evidence is thin. `stated_delay_ms` is the largest delay, or 0."""
+    if len(writes) < FEWEST_WRITES:
+        return []
+    short = [write for write in writes if len(write.holders) < quorum]
+    fewest = min(write.copies for write in writes)
+    stayed = [write for write in short if len(write.holders) == fewest]
+    if (
+        followers >= EXERCISE_FOLLOWERS
+        and sum(write.copies == fewest for write in writes) >= FEWEST_WRITES
+        and len(stayed) >= FEWEST_SHORT
+        and len({frozenset(write.holders) for write in stayed}) > 1
+    ):
+        return stayed
+    quorum_ms = stated_delay_ms * quorum / (max(followers, EXERCISE_FOLLOWERS) + 1)
+    is_hasty = mean(write.latency_ms for write in writes) < HASTY_SHARE * quorum_ms
+    return short if is_hasty and len(short) >= FEWEST_SHORT else []
