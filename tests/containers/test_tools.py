@@ -86,6 +86,15 @@ def test_after_a_failover_the_tools_work_and_change_nothing(running, fault):
         assert keys_and_settings(project) == before
 
 
+def test_verify_names_the_nodes_that_are_down(running):
+    terminal, project = running
+    terminal.run("docker compose kill leader follower5")
+    until(lambda: project.request("follower1", "/status").json()["leader"] not in ("leader", None), "a follower leads")
+    printed = terminal.run(f"{RUN} retinue verify || true")
+    assert "Not compared: leader at http://leader:8000" in printed
+    assert "Not compared: follower5 at http://follower5:8005" in printed
+
+
 @pytest.mark.parametrize("has_terminal", [True, False])
 @pytest.mark.parametrize("tool", ["test", "perf"])
 def test_ctrl_c_leaves_the_keys_and_settings_as_they_were(running, tool, has_terminal):

@@ -19,7 +19,7 @@ from retinue.lab.targets.dialects import DIALECTS, named_dialect
 from retinue.lab.targets.foreign.target import ForeignServer, Restarter, api_of
 from retinue.lab.targets.http import HttpTarget, fetch, is_follower
 from retinue.lab.targets.retinue import RunningCluster, local_cluster
-from retinue.lab.targets.retinue_discovery import find_cluster, is_retinue
+from retinue.lab.targets.retinue_discovery import find_cluster, first_running_node, is_retinue
 from retinue.lab.tasks import uninterrupted
 
 
@@ -38,6 +38,7 @@ class Where:
     token: str | None = None
     """Sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
     named: tuple[str, ...] = ()
+    """All nodes that the user named. The first that responds stands in for `url`."""
     write_quorum: int | None = None
     """The write quorum of a server other than retinue."""
     restart: str = ""
@@ -71,7 +72,8 @@ async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterat
     else:
         token = tokens.from_environment() if where.token is None else where.token
         with closing(Pools(token, (where.url, *where.followers, *where.named))) as servers:
-            target = await _connect(servers, where, where.url, settings.seed, token)
+            url = await first_running_node(servers, where.named) or where.url
+            target = await _connect(servers, where, url, settings.seed, token)
             try:
                 yield target
             finally:

@@ -77,6 +77,12 @@ class DiscoveredCluster:
     trust: Trust = field(default_factory=Trust)
 
 
+async def first_running_node(servers: Pools, urls: Sequence[str]) -> str | None:
+    """The first of these addresses at which a retinue node responds."""
+    statuses = await _statuses(map(servers.at, urls))
+    return next((url for url in urls if "cluster_id" in statuses.get(servers.at(url), ())), None)
+
+
 async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> DiscoveredCluster:
     """Discover the cluster of the node at `url`. `followers`: their addresses, if not the advertised ones.
 
@@ -92,7 +98,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
     if not followers:
         given = await _given_members(servers, status)
         reached = {name: url for url, name in urls.items() if name != status["node"] and name not in given}
-        unknown = [name for name, url in reached.items() if not await _resolves(url)]
+        unknown = [name for name, url in reached.items() if not await _is_usable(servers, url)]
         advertised = await _advertised(servers, status, unknown) if unknown else {}
         urls |= {url: name for name, url in advertised.items()}
         others = (reached | advertised).values()
@@ -107,7 +113,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         pool = servers.at(follower)
         health = await fetch(pool, "/health")
         pools[str(health.json_object.get("node", pool.url))] = pool
-    await _check_names(pools)
+    await _check_names(servers, pools)
     await _wait_for_returning_leader(pools)
     leader = await newest_leader(pools)
     if leader is None:
@@ -208,10 +214,15 @@ async def _resolves(url: str) -> bool:
     return True
 
 
-async def _check_names(pools: Mapping[str, Pool]) -> None:
+async def _is_usable(servers: Pools, url: str) -> bool:
+    """An address that the user gave counts even if it does not resolve: a stopped container loses its name."""
+    return parse_address(url) in servers.named or await _resolves(url)
+
+
+async def _check_names(servers: Pools, pools: Mapping[str, Pool]) -> None:
     """Raise `ClusterError` for a host name that does not resolve here, such as that of a node in a container."""
     for name, pool in pools.items():
-        if not await _resolves(pool.url):
+        if not await _is_usable(servers, pool.url):
             raise ClusterError(f"The cluster has {name} at {pool.url}, a name that is not known here: {_NAME_THEM}")
 
 
