@@ -3,6 +3,7 @@
 As inside the Compose network, the addresses that these nodes advertise are closed.
 """
 
+import json
 import os
 import re
 import shlex
@@ -44,7 +45,6 @@ def arguments_of(cluster, tool):
 def start_test(cluster):
     """Docker passes the proxy of a campus to its containers, which does not reach the nodes."""
     environment = os.environ | {"http_proxy": cluster.url("closed"), "no_proxy": "", "NO_PROXY": ""}
-    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     command = [sys.executable, *arguments_of(cluster, "test")]
     return subprocess.Popen(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
 
@@ -70,6 +70,20 @@ def test_all_three_work_while_a_follower_leads(cluster, tmp_path, monkeypatch, c
     assert main(["verify"]) == 0
     assert "All 6 nodes agree on 1 key" in capsys.readouterr().out
     assert keys_and_settings(cluster, 2) == before
+
+
+def test_the_integration_test_runs_as_a_script_and_takes_no_value_of_an_option_for_a_test():
+    file = "tests/test_integration.py"
+    command = [sys.executable, file, "--collect-only", "--deselect", f"{file}::test_a_"]
+    assert "3/8 tests collected" in subprocess.check_output(command, cwd=ROOT, text=True)
+
+
+def test_verify_compares_the_others_while_the_first_node_is_down(cluster, capsys):
+    promote(cluster, 2)
+    cluster.stop(0)
+    assert main(["verify", f"--url={','.join(map(cluster.url, NUMBERS))}", "--quiet=0.2", "--json"]) == 1
+    found, _ = json.JSONDecoder().raw_decode(capsys.readouterr().out)
+    assert (found["leader"], list(found["silent"]), found["differences"]) == ("follower2", ["leader"], [])
 
 
 @pytest.mark.slow(unless=["retinue"])

@@ -4,7 +4,7 @@ On a cluster of its own, on the cluster of docker-compose.yml, or with any Pytho
 
     ./run.sh test tests/test_integration.py
     docker compose run --rm test
-    python -m tests.test_integration --url http://127.0.0.1:8000
+    python tests/test_integration.py --url http://127.0.0.1:8000
 
 Replication is semi-synchronous: the leader responds once a quorum of followers has a write, and the others get it
 later. So the tests read from the leader at once, but wait for the followers.
@@ -12,16 +12,21 @@ later. So the tests read from the leader at once, but wait for the followers.
 A running cluster keeps its keys and settings. The test of the missed quorum stalls all its writes for a moment.
 """
 
+import sys
+from pathlib import Path
+
+# Run as a script, this file would import tests/http in place of the standard library's package.
+if Path(sys.path[0]) == Path(__file__).resolve().parent:
+    del sys.path[0]
+
 import json
 import os
 import signal
-import sys
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from http.client import HTTPException
-from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -281,14 +286,15 @@ def key(leader):
 # --- running this file alone, without the packages and the settings of the other tests ---
 
 
-class UrlOption:
+class Standalone:
     def pytest_addoption(self, parser):
         parser.addoption("--url", help="one or more nodes of a running cluster, separated by commas")
 
+    def pytest_configure(self, config):
+        config.args = config.option.file_or_dir or [__file__]
+
 
 if __name__ == "__main__":
-    arguments, file = sys.argv[1:], Path(__file__)
-    if not any(file.name in argument for argument in arguments):
-        arguments.insert(0, str(file))
-    alone = ["--noconftest", f"--config-file={os.devnull}", f"--rootdir={file.parents[1]}"]
-    sys.exit(pytest.main([*alone, "--verbose", "--no-header", *arguments], plugins=[UrlOption()]))
+    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    alone = ["--noconftest", f"--config-file={os.devnull}", f"--rootdir={Path(__file__).parents[1]}"]
+    sys.exit(pytest.main([*alone, "--verbose", "--no-header", *sys.argv[1:]], plugins=[Standalone()]))

@@ -315,6 +315,12 @@ def test_the_integration_test_installs_only_pytest_and_prints_its_tests(tmp_path
     assert re.findall(r"from requirements/(\w+)", done.stderr) == ["runtime", "integration"]
 
 
+@pytest.mark.slow
+def test_the_integration_test_takes_options_of_the_plugins_of_pytest(tmp_path: Path) -> None:
+    done = Shell(ROOT / "run.sh", tmp_path)("test", "tests/test_integration.py", "-n", "1")
+    assert "8 passed" in done.stdout, done.stdout + done.stderr
+
+
 def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
     done = Shell(ROOT / "run.sh", tmp_path)("test", "tests/test_errors.py", "-q")
     assert done.returncode == 0, done.stdout
