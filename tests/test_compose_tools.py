@@ -85,6 +85,10 @@ def test_verify_compares_the_others_while_the_first_node_is_down(cluster, capsys
     found, _ = json.JSONDecoder().raw_decode(capsys.readouterr().out)
     assert (found["leader"], list(found["silent"]), found["differences"]) == ("follower2", ["leader"], [])
 
+    first_two, others = (",".join(map(cluster.url, numbers)) for numbers in (NUMBERS[:2], NUMBERS[1:]))
+    assert main(["verify", f"--url={first_two}", f"--followers={others}"]) == 4
+    assert f"No server responds at {cluster.url(0)}" in capsys.readouterr().err
+
 
 @pytest.mark.slow(unless=["retinue"])
 @pytest.mark.parametrize("tool", ["test", "retinue"])

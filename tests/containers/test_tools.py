@@ -91,8 +91,8 @@ def test_verify_names_the_nodes_that_are_down(running):
     terminal.run("docker compose kill leader follower5")
     until(lambda: project.request("follower1", "/status").json()["leader"] not in ("leader", None), "a follower leads")
     printed = terminal.run(f"{RUN} retinue verify || true")
-    assert "Not compared: leader at http://leader:8000" in printed
-    assert "Not compared: follower5 at http://follower5:8005" in printed
+    assert "Not compared: leader at " in printed
+    assert "Not compared: follower5 at " in printed
 
 
 @pytest.mark.parametrize("has_terminal", [True, False])

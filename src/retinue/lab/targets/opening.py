@@ -38,7 +38,7 @@ class Where:
     token: str | None = None
     """Sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
     named: tuple[str, ...] = ()
-    """All nodes that the user named. The first that responds stands in for `url`."""
+    """All nodes that the user named. Unless `followers` fixes their roles, the first that runs stands in for `url`."""
     write_quorum: int | None = None
     """The write quorum of a server other than retinue."""
     restart: str = ""
@@ -72,7 +72,9 @@ async def open_target(where: Where, settings: ExperimentSettings) -> AsyncIterat
     else:
         token = tokens.from_environment() if where.token is None else where.token
         with closing(Pools(token, (where.url, *where.followers, *where.named))) as servers:
-            url = await first_running_node(servers, where.named) or where.url
+            url = where.url
+            if len(where.named) > 1 and not where.followers:
+                url = await first_running_node(servers, where.named) or url
             target = await _connect(servers, where, url, settings.seed, token)
             try:
                 yield target

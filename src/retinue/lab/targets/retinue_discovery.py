@@ -78,9 +78,12 @@ class DiscoveredCluster:
 
 
 async def first_running_node(servers: Pools, urls: Sequence[str]) -> str | None:
-    """The first of these addresses at which a retinue node responds."""
-    statuses = await _statuses(map(servers.at, urls))
-    return next((url for url in urls if "cluster_id" in statuses.get(servers.at(url), ())), None)
+    """The first of these addresses at which a server responds, if that server is a retinue node."""
+    for url in urls:
+        with suppress(NotSent, ResponseLost):
+            health = await servers.at(url).request("GET", "/health", timeout_s=RESPONSE_TIMEOUT_S)
+            return url if is_retinue(health) else None
+    return None
 
 
 async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) -> DiscoveredCluster:
