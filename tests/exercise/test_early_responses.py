@@ -22,18 +22,22 @@ RUNS = 40
 QUORUMS = range(1, 6)
 
 
-def outcomes(quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1000, is_stated=True, distances=()):
+def outcomes(
+    quorum, awaited, *, lag_ms=(0, 0), busy_ms=10, listed=5, delay_ms=1000, is_stated=True, distances=(), late=5
+):
     """How often each outcome occurs, if the leader awaits so many of five followers, which show a write after a lag."""
     seen, followers = Counter(), [f"follower{number}" for number in range(listed)]
     pools = pools_at(dict.fromkeys(["leader", *followers], "http://127.0.0.1:1"))
 
     def write(rng):
         delays = distances or [rng.uniform(0, delay_ms) for _ in range(5)]
-        shown = {node: ms + rng.uniform(*lag_ms) for node, ms in zip(followers, delays, strict=False)}
+        shown = dict(zip(followers, delays, strict=False))
+        for node in followers[:late]:
+            shown[node] += rng.uniform(*lag_ms)
         latency_ms = sorted([0, *delays])[awaited] + rng.uniform(0, busy_ms)
         read_ms = latency_ms + rng.uniform(0, busy_ms)
         first, later = ([node for node in shown if shown[node] <= ms] for ms in (read_ms, read_ms + GRACE_MS))
-        return Acknowledged(latency_ms, len(first), later)
+        return Acknowledged(latency_ms, first, len(later))
 
     for rng in map(random.Random, range(RUNS)):
         subject = Subject(lambda _: None)
@@ -75,6 +79,13 @@ def test_the_lag_of_followers_is_not_taken_for_the_delay_of_the_leader(is_stated
 
 def test_a_late_follower_at_a_fixed_distance_is_not_taken_for_a_counted_leader():
     assert outcomes(3, 3, lag_ms=(200, 250), delay_ms=900, distances=(10, 20, 300, 600, 900)) == {"undecided": RUNS}
+
+
+@pytest.mark.parametrize("late", [1, 2])
+@pytest.mark.parametrize("lag_ms", [200, 400, 600, 2000])
+def test_single_late_followers_are_no_defect(late, lag_ms):
+    for quorum in QUORUMS:
+        assert outcomes(quorum, quorum, lag_ms=(lag_ms, lag_ms), late=late).keys() <= {"undecided", "skipped"}
 
 
 def test_short_delays_neither_accuse_nor_clear():

@@ -116,10 +116,11 @@ class Solution(Target):
         return {key: Cell(value, 0) for key, (_, value) in self._data[node].items()}
 
 
-def measured(experiment: Any, target: Target, **given: Any) -> tuple[Any, Run[Any]]:
+def measured(experiment: Any, target: Target, typed: tuple[str, ...] = (), **given: Any) -> tuple[Any, Run[Any]]:
     """The effective settings and the run of an experiment with these options."""
     chosen, where = experiment.settings_type(**given, seed=1), Where(url="http://127.0.0.1")
     plan = Plan(experiment=experiment, settings=chosen, where=where, given=given, preset="", command="", out=Path())
+    plan.typed = typed
     settings, run = effective_settings(plan, target), Run[Any]()
     run_virtually(experiment.measure(target, settings, run))
     return settings, run
@@ -131,7 +132,8 @@ def summary_of(experiment: Any, target: Target, **given: Any) -> Summary:
 
 
 def restarted(target: Target, quorums: tuple[int, ...] = (1, 2, 3, 4, 5), max_delay_ms: float = 1000) -> Verdict:
-    settings = ExperimentSettings(other_server=True, followers=len(target.nodes) - 1, max_delay_ms=max_delay_ms)
+    followers = len(target.nodes) - 1
+    settings = ExperimentSettings(other_server=True, delay_stated=True, followers=followers, max_delay_ms=max_delay_ms)
     run = Run[Any]()
 
     async def switch() -> None:
@@ -173,6 +175,18 @@ def test_restarts_are_judged_by_copies(fields: Any, quorums: tuple[int, ...], an
 def test_followers_that_confirm_before_they_apply_refute_no_restart(lag_ms: tuple[int, int]) -> None:
     for seed in range(3):
         assert restarted(Solution(lag_ms=lag_ms, seed=seed)).answer == UNDECIDED
+
+
+def test_fast_responses_refute_a_restart_only_if_the_user_has_stated_the_delay() -> None:
+    def verdict(target: Target, *typed: str) -> Verdict:
+        summary = summary_of(Quorum(), target, typed=typed, max_delay_ms=1000, quorums=(1, 3), writes=20)
+        return summary.verdicts["restart_sets_quorum"]
+
+    waits_for_nobody = {"fixed_quorum": 1, "counts_leader": True}
+    for target in Solution(delay_ms=(0, 50), lag_ms=(300, 300)), Solution(**waits_for_nobody):
+        assumed = verdict(target)
+        assert (assumed.answer, "--max-delay-ms" in assumed.why) == (UNDECIDED, True)
+    assert verdict(Solution(**waits_for_nobody), "max_delay_ms").answer == NO
 
 
 @pytest.mark.parametrize("kind", [Quorum, Consistency])

@@ -4,8 +4,9 @@ The copies of a write are counted right after its acknowledgement. A busy machin
 copies alone prove nothing, though, because a follower may confirm a write before its reads return it, and the user may
 not have listed every follower. So a proof needs one of two patterns that neither explains:
 
-- Most writes have the same count above 0, none has less, and some stay there for a while, on varying followers. The
-  leader then waits for that many followers. Under random delays, followers that show writes late scatter the counts.
+- Most writes have the same count, none has less, and some stay there for a while. The leader then waits for that many
+  followers. Each follower must be among the holders of these writes: followers that show writes late would scatter the
+  counts, or would always be the missing ones.
 - The responses come much sooner than the stated delays let a quorum confirm. Measured delays alone will not do,
   because they include the time that a follower takes to show a write.
 """
@@ -32,10 +33,15 @@ class Acknowledged(NamedTuple):
     """An acknowledged write."""
 
     latency_ms: float
-    copies: int
-    """Right after the response."""
     holders: Sequence[str]
-    """The followers that had it after the grace period, or at once if they were enough."""
+    """The followers that had it right after the response."""
+    later_copies: int
+    """How many had it after the grace period, or at once if they were enough."""
+
+    @property
+    def copies(self) -> int:
+        """How many followers had it right after the response."""
+        return len(self.holders)
 
 
 def proof_of_early_responses(
@@ -44,15 +50,13 @@ def proof_of_early_responses(
     """The writes that prove it; none if the evidence is thin. `stated_delay_ms` is the largest delay, or 0."""
     if len(writes) < FEWEST_WRITES:
         return []
-    short = [write for write in writes if len(write.holders) < quorum]
+    short = [write for write in writes if write.later_copies < quorum]
     fewest = min(write.copies for write in writes)
-    stayed = [write for write in short if len(write.holders) == fewest]
-    if (
-        followers >= EXERCISE_FOLLOWERS
-        and sum(write.copies == fewest for write in writes) >= FEWEST_WRITES
-        and len(stayed) >= FEWEST_SHORT
-        and len({frozenset(write.holders) for write in stayed}) > 1
-    ):
+    lowest = [write for write in writes if write.copies == fewest]
+    stayed = [write for write in short if write.later_copies == fewest]
+    holders = {node for write in lowest for node in write.holders}
+    is_steady = len(lowest) >= FEWEST_WRITES and len(stayed) >= FEWEST_SHORT
+    if is_steady and len(holders) == followers >= EXERCISE_FOLLOWERS:
         return stayed
     quorum_ms = stated_delay_ms * quorum / (max(followers, EXERCISE_FOLLOWERS) + 1)
     is_hasty = mean(write.latency_ms for write in writes) < HASTY_SHARE * quorum_ms

@@ -207,6 +207,7 @@ def _network_found(plan: Plan, target: Target, chosen: set[str]) -> dict[str, An
     other = {"other_server": not target.sessions}  # only retinue has sessions
     if not chosen & {"max_delay_ms", "distances_ms"}:
         return other | UNKNOWN_DELAYS
+    other["delay_stated"] = "max_delay_ms" in plan.typed
     return other | {"delivery": plan.settings.delivery if "delivery" in chosen else target.delivery}
 
 

@@ -138,6 +138,8 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The target is a running server that reports neither its network nor its storage."""
     delay_known: bool = True
     """False if the user did not state such a server's delays either. They are then 0, and `delivery` is unknown."""
+    delay_stated: bool = False
+    """True if such a server's largest delay comes from `--max-delay-ms`. That of a preset is only assumed."""
 
     def __post_init__(self) -> None:
         if self.min_delay_ms > self.max_delay_ms:
@@ -279,7 +281,7 @@ def add_options(parser: argparse.ArgumentParser, settings_type: type[ExperimentS
     group = parser.add_argument_group("settings of the experiment")
     defaults = settings_type()
     for field in msgspec.structs.fields(settings_type):
-        if field.name in ("followers", "other_server", "delay_known"):
+        if field.name in ("followers", "other_server", "delay_known", "delay_stated"):
             continue
         kind, about = _base_type(field.type), _description(field.type).replace("%", "%%")
         default = getattr(defaults, field.name)

@@ -83,8 +83,10 @@ class QuorumProbe(msgspec.Struct, frozen=True):
     """From the acknowledgement until all nodes had responded."""
     copies: int | None
     """The followers that had the write; `None` if they could not be counted."""
-    holders: tuple[str, ...] | None = None
-    """The followers that had the write after a grace period, or at once if they were enough."""
+    holders: tuple[str, ...] = ()
+    """Their names."""
+    later_copies: int | None = None
+    """How many had the write after a grace period, or at once if they were enough."""
 
 
 class ResultTable(msgspec.Struct, frozen=True, kw_only=True):

@@ -57,12 +57,12 @@ async def _write(subject: Subject, quorum: int, slowest_ms: float) -> Acknowledg
         held = await asyncio.gather(*(subject.holds(node, put.key, put.value) for node in subject.followers))
         return [node for node, has in zip(subject.followers, held, strict=True) if has is not False]
 
-    first = holders = await read_holders()
+    first = later = await read_holders()
     if len(first) < quorum:
         read_ms = subject.target.now_ms() - put.written.ended_ms
         await asyncio.sleep(max(GRACE_MS, read_ms) / 1000)
-        holders = await read_holders()
-    return Acknowledged(put.written.latency_ms, len(first), holders)
+        later = await read_holders()
+    return Acknowledged(put.written.latency_ms, first, len(later))
 
 
 def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quorum: int, delay_ms: float) -> None:
@@ -72,7 +72,7 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
         return None
     stated_delay_ms = 0.0 if subject.max_delay_ms is None else delay_ms
     if short := proof_of_early_responses(writes, quorum, len(subject.followers), stated_delay_ms):
-        most = max(len(write.holders) for write in short)
+        most = max(write.later_copies for write in short)
         evidence = (
             f"quorum {quorum}: {len(writes)} writes were acknowledged after "
             f"{mean(write.latency_ms for write in writes):.0f} ms on average, and {GRACE_MS:g} ms later {len(short)} "
@@ -100,4 +100,4 @@ def _grid(followers: Sequence[str], writes: Sequence[Acknowledged]) -> Grid:
         node: [("A", "good") if node in write.holders else ("none", "bad") for write in writes] for node in followers
     }
     columns = [f"key {number}" for number in range(1, len(writes) + 1)]
-    return Grid(f"Writes with too few copies, at least {GRACE_MS:g} ms after their acknowledgement.", columns, rows)
+    return Grid("Writes with too few copies, right after their acknowledgement.", columns, rows)

@@ -54,12 +54,15 @@ async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: in
         if written.outcome is not Outcome.COMMITTED:
             failures += 1
             return
-        first = holders = await _holders(target, key, value)
+        first = later = await _holders(target, key, value)
         read_ms = target.now_ms() - written.ended_ms
         if first is not None and len(first) < quorum:
             await asyncio.sleep(max(GRACE_MS, read_ms) / 1000)
-            holders = await _holders(target, key, value)
-        probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, None if first is None else len(first), holders))
+            later = await _holders(target, key, value)
+        if first is None or later is None:
+            probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, None))
+        else:
+            probes.append(QuorumProbe(quorum, written.latency_ms, read_ms, len(first), first, len(later)))
 
     await closed_loop(range(MOST_WRITES), CONCURRENCY, probe)
 
@@ -101,11 +104,11 @@ def restart_verdict(settings: ExperimentSettings, probes: Probes) -> Verdict:
     if refuted := _too_few_copies(settings, quorums):
         return Verdict(NO, refuted)
     if any(len(_short(here)) >= MIN_SHORT_WRITES for here in quorums.values()):
+        advice = "" if settings.delay_stated else " State the leader's largest delay in --max-delay-ms."
         return Verdict(
             UNDECIDED,
-            "Some writes had too few copies right after their acknowledgement. The leader may wait for too few "
-            "followers. But followers may also confirm a write before their reads return it, or be missing from "
-            "--followers.",
+            "Writes were acknowledged with too few copies. The leader waits for too few followers, or followers show "
+            f"writes late, or some are missing from --followers.{advice}",
         )
     if not quorums or any(len(here) < MIN_WRITES for here in quorums.values()):
         return Verdict(UNDECIDED, "Too few writes were acknowledged after a restart.")
@@ -157,13 +160,14 @@ def _noise_ms(one: Probes, other: Probes) -> float:
 
 def _too_few_copies(settings: ExperimentSettings, quorums: Mapping[int, Probes]) -> str:
     """The evidence that writes were acknowledged below their quorum; empty if there is none."""
+    stated_delay_ms = settings.max_delay_ms if settings.delay_stated else 0.0
     for quorum, here in reversed([*quorums.items()]):
         writes = [
-            Acknowledged(probe.latency_ms, probe.copies, probe.holders)
+            Acknowledged(probe.latency_ms, probe.holders, probe.later_copies)
             for probe in here
-            if probe.copies is not None and probe.holders is not None
+            if probe.later_copies is not None
         ]
-        if proof_of_early_responses(writes, quorum, settings.followers, settings.max_delay_ms):
+        if proof_of_early_responses(writes, quorum, settings.followers, stated_delay_ms):
             return (
                 f"The leader waits for too few followers, or the restart had no effect: {len(_short(here))} of "
                 f"{len(here)} writes at quorum {quorum} were acknowledged with fewer copies, some with "

@@ -70,7 +70,7 @@ def _shown_settings(record: RunRecord) -> dict[str, object]:
     return {
         name: "unknown" if name in unknown else "default" if name in defaults else value
         for name, value in record.settings.items()
-        if name not in ("other_server", "delay_known")
+        if name not in ("other_server", "delay_known", "delay_stated")
     }
 
 
