@@ -1,9 +1,11 @@
 # One node. Dependencies are pinned by hash, and installed in a separate stage to keep build files out of the image.
 FROM python:3.12-slim AS packages
 COPY requirements/runtime.txt /build/
+# Some wheels include the sources of their compiled modules, which take over 15 MB.
 RUN python -m venv --without-pip /opt/retinue \
     && python -m pip --python /opt/retinue/bin/python install \
-        --no-cache-dir --require-hashes --only-binary :all: -r /build/runtime.txt
+        --no-cache-dir --require-hashes --only-binary :all: -r /build/runtime.txt \
+    && find /opt/retinue -type f -regex '.*[.]\(c\|pyx\|pxd\|pxi\)' -delete
 COPY src/retinue /opt/retinue/src/retinue
 RUN /opt/retinue/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))' >/build/site-packages \
     && echo /opt/retinue/src >"$(cat /build/site-packages)/retinue.pth" \
