@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -55,3 +56,33 @@ def test_a_cleanup_ends_in_spite_of_signals_that_came_just_before_it(count):
     with pytest.raises(KeyboardInterrupt):
         run_here(experiment())
     assert steps == ["cleaned up"]
+
+
+@pytest.mark.parametrize("iterations_left", range(3))
+def test_a_second_signal_at_the_end_of_the_cleanup_is_an_ordinary_interrupt(iterations_left):
+    @asynccontextmanager
+    async def servers():
+        try:
+            yield
+        finally:
+            signal.raise_signal(signal.SIGINT)
+            for _ in range(iterations_left):
+                await asyncio.sleep(0)
+
+    context = servers()  # A generator that is still referenced makes the closing of the loop take several iterations.
+
+    async def experiment():
+        async with context:
+            signal.raise_signal(signal.SIGINT)
+            await asyncio.sleep(60)
+
+    with pytest.raises(KeyboardInterrupt):
+        run_here(experiment())
+
+
+def test_a_signal_in_the_last_step_is_not_lost():
+    async def experiment():
+        signal.raise_signal(signal.SIGINT)
+
+    with pytest.raises(KeyboardInterrupt):
+        run_here(experiment())

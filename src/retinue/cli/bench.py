@@ -6,7 +6,6 @@ The laboratory is imported when the subcommand runs, because its dependencies ar
 from __future__ import annotations
 
 import argparse
-import asyncio
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -197,11 +196,8 @@ def _measure(grid: _Grid, keep: Callable[[Point], None]) -> None:
                 for clients in grid.values["clients"]:
                     keep(_point(storage, await meter.closed(case, clients)))
 
-    try:
-        for storage in grid.values["storage"]:
-            run_here(measure(storage))
-    except asyncio.CancelledError:
-        raise KeyboardInterrupt from None
+    for storage in grid.values["storage"]:
+        run_here(measure(storage))
 
 
 def _point(storage: str, sample: LoadSample) -> Point:

@@ -7,12 +7,10 @@ is undecided under `--strict`, and else 0.
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -157,21 +155,13 @@ def _check_server(arguments: argparse.Namespace, server: Running, grading: Gradi
     from retinue.exercise.screen import progress_of
 
     named = None if arguments.dialect is None else named_dialect(arguments.dialect)
-    with progress_of("") as progress, _interruptible():
+    with progress_of("") as progress:
         checked = run_here(check_url(server, named, arguments.plot, progress))
     checked.grading = grading
     if checked.findings:
         checked.report = str(write_report(_report_folder(arguments), [checked]))
     _show(arguments, [checked])
     return [checked]
-
-
-@contextmanager
-def _interruptible() -> Iterator[None]:
-    try:
-        yield
-    except asyncio.CancelledError:
-        raise KeyboardInterrupt from None
 
 
 def _check_projects(arguments: argparse.Namespace, grading: Grading) -> list[Checked]:
@@ -189,8 +179,7 @@ def _check_projects(arguments: argparse.Namespace, grading: Grading) -> list[Che
     plan = CheckPlan(options, named, arguments.plot, grading, runs)
     batch = ClassCheck([*map(Path, arguments.folders)], plan, lambda: _report_folder(arguments))
     try:
-        with _interruptible():
-            run_here(batch.check_all(again=arguments.again) if arguments.folders[1:] else batch.check_one())
+        run_here(batch.check_all(again=arguments.again) if arguments.folders[1:] else batch.check_one())
     except KeyboardInterrupt:
         if not all(checked.is_pending for checked in batch.results):
             _finish(arguments, batch)

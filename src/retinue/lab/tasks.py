@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -18,12 +17,18 @@ T = TypeVar("T")
 
 
 def run_here(experiment: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine that starts or changes servers. Each termination signal cancels it, so that it cleans up."""
+    """Run a coroutine that starts or changes servers.
+
+    Each termination signal cancels it, so that it cleans up. Then this raises `KeyboardInterrupt`.
+    """
     for number in processes.TERMINATION_SIGNALS:
         if number != signal.SIGINT and signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     with asyncio.Runner(loop_factory=new_proactor_loop if IS_WINDOWS else _new_posix_loop) as runner:
-        return runner.run(_interrupted_between_callbacks(experiment))
+        loop = runner.get_loop()
+        task = loop.create_task(experiment)
+        with _cancelling_on_sigint(task):
+            return loop.run_until_complete(task)
 
 
 def run_client(client: Coroutine[Any, Any, T]) -> T:
@@ -39,25 +44,32 @@ def _new_posix_loop() -> asyncio.AbstractEventLoop:
     return uvloop.new_event_loop()
 
 
-async def _interrupted_between_callbacks(experiment: Coroutine[Any, Any, T]) -> T:
-    """A second Ctrl-C that is raised at any line may drop the wake-up of a task, for which asyncio then waits forever.
+@contextmanager
+def _cancelling_on_sigint(task: asyncio.Task[Any]) -> Iterator[None]:
+    """Let the first two Ctrl-Cs cancel the task. A third one is raised at once, in case the event loop is blocked.
 
-    So the first two are handled by the event loop. A third one is raised at once, in case the loop is blocked.
+    asyncio would raise the second one. That may drop the wake-up of a task, for which asyncio then waits forever, or
+    leave a request to stop in the loop, which then fails to close.
     """
-    loop, handler, count = asyncio.get_running_loop(), signal.getsignal(signal.SIGINT), itertools.count(1)
-    if not callable(handler):
-        return await experiment
+    before, count = signal.getsignal(signal.SIGINT), 0
 
-    def defer(number: int, frame: FrameType | None) -> None:
-        if next(count) > 2:
+    def cancel(number: int, frame: FrameType | None) -> None:
+        nonlocal count
+        count += 1
+        if count > 2:
             raise KeyboardInterrupt
-        loop.call_soon_threadsafe(handler, number, frame)
+        task.get_loop().call_soon_threadsafe(task.cancel)
 
-    signal.signal(signal.SIGINT, defer)
+    if callable(before):  # An ignored signal stays ignored.
+        signal.signal(signal.SIGINT, cancel)
     try:
-        return await experiment
+        yield
+    except asyncio.CancelledError:
+        raise KeyboardInterrupt from None
     finally:
-        signal.signal(signal.SIGINT, handler)
+        signal.signal(signal.SIGINT, before)
+    if count:  # The signal came too late to cancel the task.
+        raise KeyboardInterrupt
 
 
 @contextmanager
