@@ -187,6 +187,9 @@ def test_fast_responses_refute_a_restart_only_if_the_user_has_stated_the_delay()
         assumed = verdict(target)
         assert (assumed.answer, "--max-delay-ms" in assumed.why) == (UNDECIDED, True)
     assert verdict(Solution(**waits_for_nobody), "max_delay_ms").answer == NO
+    distances = {"distances_ms": (1, 2, 3, 4, 5), "max_delay_ms": 0}
+    at_distances = summary_of(Quorum(), Solution(**waits_for_nobody), writes=5, **distances)
+    assert "--max-delay-ms" not in at_distances.verdicts["restart_sets_quorum"].why, "it excludes --distances-ms"
 
 
 @pytest.mark.parametrize("kind", [Quorum, Consistency])

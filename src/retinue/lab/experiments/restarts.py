@@ -104,7 +104,8 @@ def restart_verdict(settings: ExperimentSettings, probes: Probes) -> Verdict:
     if refuted := _too_few_copies(settings, quorums):
         return Verdict(NO, refuted)
     if any(len(_short(here)) >= MIN_SHORT_WRITES for here in quorums.values()):
-        advice = "" if settings.delay_stated else " State the leader's largest delay in --max-delay-ms."
+        is_stated = settings.delay_stated or settings.distances_ms
+        advice = "" if is_stated else " State the leader's largest delay in --max-delay-ms."
         return Verdict(
             UNDECIDED,
             "Writes were acknowledged with too few copies. The leader waits for too few followers, or followers show "
