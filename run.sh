@@ -45,9 +45,10 @@ usage() {
   logs [NODE] [--follow]    print the nodes' logs; `logs proxy` prints the proxy's
   backup FILE               save all keys to a file, and verify it; a name that ends in .gz is compressed
   restore FILE              start a new local cluster from such a file
-  test [--long] [--containers]
-                            linters, type check and tests; --long adds the slow tests and the campaigns (hours), and
-                            --containers the Compose tests
+  test                      linters, type check and the main tests, in about four minutes
+  test --all                also the other tests of CI, which need more packages and programs (a quarter of an hour)
+  test --long, test --containers
+                            like --all, with the slow tests and the campaigns (hours), or with the Compose tests
   test --share K/N          only the K-th of N parts of the slow tests; with --long, of all tests
   test --quick              the linter and the tests of the protocol, the store and the main requests, within a minute
   test PATH...              only the tests in these files; options of pytest work too: test tests/core -k quorum
@@ -187,13 +188,6 @@ run_docs() {
     PYTHONPATH=$checkout PATH=$venv/bin:$PATH exec "$venv/bin/python" -Pm docs.tools.website "${@:-serve}"
 }
 
-# These tests need no cluster of processes, no browser and no download.
-quick_tests=(
-    tests/{core,scenarios,checking,storage,links,pinned}
-    tests/http/test_{keys,quorum,ttl,versions}.py
-    tests/test_{docs,errors,house_rules,parsing,settings}.py
-)
-
 # Whether these arguments of pytest name the integration test, and no other file or folder.
 names_only_the_integration_test() { # ARGUMENT...
     local argument is_named=false
@@ -219,45 +213,62 @@ run_integration_test() { # ARGUMENT...
     fi
 }
 
+# The files and folders that use one of these markers. The others may import packages that are not installed.
+marked() { # MARKER|MARKER...
+    grep -rlE "^(pytestmark = |@)pytest\.mark\.($1)$" --include='*.py' tests | sed 's|/__init__\.py$||' | sort
+}
+
 run_tests() {
-    local option quick='' selected=()
+    local option all='' quick='' tiers='' selected=() others=(--durations=15 --ignore=tests/{core,scenarios})
     if (cd "$checkout" && names_only_the_integration_test "$@"); then
         run_integration_test "$@"
     fi
     for option in "$@"; do
         case $option in
         --quick) quick=1 ;;
+        --all) all=1 ;;
         --long) export RETINUE_LONG=1 ;;
         --containers) export RETINUE_CONTAINERS=1 ;;
         *) selected+=("$option") ;;
         esac
     done
-    # The first has all packages. Most of their modules are never imported, so compiling them would be wasted.
-    PIP_COMPILE=0 ensure_installed requirements/dev.txt
+    all+=${RETINUE_LONG:-}${RETINUE_CONTAINERS:-}
+    # Each lock has the packages of the next. Most modules of the first two are never imported, so none is compiled.
+    if [[ -n $all ]] || ((${#selected[@]})); then
+        PIP_COMPILE=0 ensure_installed requirements/dev.txt
+    fi
+    PIP_COMPILE=0 ensure_installed requirements/test.txt
     ensure_installed requirements/lab.txt
     ensure_installed requirements/runtime.txt
     export PATH=$venv/bin:$PATH
     cd "$checkout"
-    if [[ -n $quick ]]; then # Further paths add to the quick tests.
+    if [[ -n $quick ]]; then
         ruff check .
         ruff format --check .
-        exec pytest -q -n 3 --dist worksteal "${quick_tests[@]}" ${selected[@]+"${selected[@]}"}
+        # Further paths add to the quick tests.
+        [[ -n $all ]] || ((${#selected[@]})) || selected=(--tiers=quick)
+        exec pytest -q -n 3 --dist worksteal $(marked quick) ${selected[@]+"${selected[@]}"}
     elif ((${#selected[@]})); then
         exec pytest "${selected[@]}"
+    elif [[ -z $all ]]; then
+        tiers=--tiers=quick,main
+        others=($(marked 'quick|main' | grep -vxE 'tests/(core|scenarios)'))
+    elif [[ -z ${RETINUE_LONG:-} ]]; then
+        tiers=--tiers=quick,main,full
     fi
     echo '1 of 3: style, types and import rules'
     ruff check .
     ruff format --check .
     # Meanwhile, compile the tests once on another core, or each worker would. Their errors are reported below.
-    pytest --collect-only >/dev/null 2>&1 &
+    pytest --collect-only "${others[@]}" >/dev/null 2>&1 &
     mypy
     lint-imports
     wait
     echo '2 of 3: the replication protocol, with full branch coverage'
-    pytest -q -n 2 --cov --cov-report=term tests/core tests/scenarios
-    echo '3 of 3: all other tests, including real clusters (several minutes)'
+    pytest -q -n 2 $tiers --cov --cov-report=term tests/core tests/scenarios
+    echo '3 of 3: the other tests, including real clusters'
     # Four workers on two cores, so that the cores stay busy while some tests wait for processes and timers.
-    exec pytest -n 4 --dist worksteal --durations=15 --ignore=tests/core --ignore=tests/scenarios
+    exec pytest -q -n 4 --dist worksteal $tiers "${others[@]}"
 }
 
 subcommand=${1:-help}

@@ -5,25 +5,29 @@ from __future__ import annotations
 import atexit
 import gc
 import os
-import shutil
 import ssl
-import subprocess
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import hypothesis
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from retinue.node.allocator import tune_allocator
 from tests.clusters import machines, nodes, retinue_cluster, retinue_node, start_cluster  # noqa: F401 - fixtures
 from tests.fast_forward import FastForwardHost
 from tests.forking.spawning import ForkServers, can_fork
 from tests.inherited import UMASK, reset_environment, reset_signals
-from tests.selection import IS_LONG, SKIP_REASONS, Share, select
+from tests.selection import IS_LONG, SKIP_REASONS, Share, mark_folders, parse_tiers, select
 from tests.serving import Host, Served, StartLeader, lone_leader
 
 reset_environment()
@@ -49,10 +53,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="K/N",
         help="run only the K-th of N parts of the slow tests; with --long, of all tests",
     )
+    parser.addoption("--tiers", type=parse_tiers, metavar="TIER,...", help="run only these of quick, main and full")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     gc.freeze()
+    mark_folders(items)
     select(config, items)
 
 
@@ -103,16 +109,22 @@ def _fork_servers(pytestconfig: pytest.Config) -> Iterator[None]:
 @pytest.fixture(scope="session")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, ssl.SSLContext]:
     """A certificate file for 127.0.0.1, and a server context that presents it."""
-    if shutil.which("openssl") is None:
-        pytest.skip("needs openssl to make a certificate")
+    private, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    name = x509.Name.from_rfc4514_string("CN=retinue")
+    signed = (
+        x509.CertificateBuilder(name, name, private.public_key(), x509.random_serial_number())
+        .not_valid_before(now)
+        .not_valid_after(now + timedelta(days=2))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(private.public_key()), critical=False)
+        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), critical=False)
+        .sign(private, hashes.SHA256())
+    )
     folder = tmp_path_factory.mktemp("certificate")
     key, certificate = folder / "key.pem", folder / "certificate.pem"
-    command = [
-        *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"),
-        *("-days", "2", "-subj", "/CN=retinue", "-addext", "subjectAltName=IP:127.0.0.1"),
-        *("-keyout", str(key), "-out", str(certificate)),
-    ]
-    subprocess.run(command, check=True, capture_output=True)
+    key.touch(0o600)
+    key.write_bytes(private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    certificate.write_bytes(signed.public_bytes(Encoding.PEM))
     server_side = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server_side.load_cert_chain(certificate, key)
     return certificate, server_side

@@ -35,6 +35,28 @@ def test_slow(number): ...
 def test_campaign(): ...
 """
 
+TIERS = """
+import pytest
+
+def test_of_the_folder(): ...
+
+@pytest.mark.quick
+def test_quick(): ...
+
+@pytest.mark.full
+def test_full(): ...
+
+@pytest.mark.root
+def test_root(): ...
+
+@pytest.mark.slow(unless=["0"])
+@pytest.mark.parametrize("number", range(2))
+def test_slow(number): ...
+
+@pytest.mark.long
+def test_campaign(): ...
+"""
+
 
 def run_pytest(folder, tests, *options, **variables):
     (folder / "test_some.py").write_text(tests)
@@ -50,6 +72,20 @@ def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, outcome):
     assert bool(done.returncode) == bool(ci)
     assert f"    1  {SKIP_REASONS['long']}\n" in done.stdout
     assert ("    1  needs a C compiler\n" in done.stdout) != bool(ci)
+
+
+@pytest.mark.parametrize(
+    ("tiers", "wanted"),
+    [("quick,main", ["of_the_folder", "quick", "slow[0]"]), ("full", ["unmarked", "full", "root"])],
+    ids=["main", "full"],
+)
+def test_the_closest_marker_decides_the_tier_and_other_tiers_are_deselected(tmp_path, tiers, wanted):
+    (tmp_path / "marked").mkdir()
+    (tmp_path / "marked/__init__.py").write_text("import pytest\npytestmark = pytest.mark.main\n")
+    (tmp_path / "marked/test_tiers.py").write_text(TIERS)
+    done = run_pytest(tmp_path, "def test_unmarked(): ...", "--tiers", tiers, "--collect-only")
+    assert sorted(re.findall(r"::test_(.*)", done.stdout)) == sorted(wanted)
+    assert "(5 deselected)" in done.stdout
 
 
 @pytest.mark.slow

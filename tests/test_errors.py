@@ -9,6 +9,8 @@ import pytest
 from retinue import errors
 from retinue.errors import NOT_WRITTEN, UNKNOWN, RetinueError, from_problem
 
+pytestmark = pytest.mark.quick
+
 KINDS = [kind for kind in vars(errors).values() if isinstance(kind, type) and issubclass(kind, RetinueError)]
 
 

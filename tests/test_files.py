@@ -154,7 +154,7 @@ def test_output_keeps_the_owner_and_the_access_list(small_disk, file):
     assert os.getxattr(file, "system.posix_acl_access") == access
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs a second group")
+@pytest.mark.root
 def test_an_output_does_not_take_the_group_of_a_shared_directory(tmp_path) -> None:
     (file := tmp_path / "grades").write_bytes(b"old")
     group = file.stat().st_gid

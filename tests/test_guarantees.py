@@ -1,17 +1,20 @@
-"""Each promise of docs/guarantees.md has a default test: in this file, or the one that `ELSEWHERE` names."""
+"""Each promise of docs/guarantees.md has a main test: in this file, or the one that `ELSEWHERE` names."""
 
 import sqlite3
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
-from importlib import import_module
+from pathlib import Path
 
 import pytest
 
 from tests.proxy.serving import ask, read, send
 from tests.resp.serving import Raw
-from tests.selection import kind_of
 from tests.serving import Cluster, Host, Nodes
 from tests.waiting import wait_until
+
+pytestmark = pytest.mark.main
 
 ELSEWHERE = {
     "the three outcomes": "embedded.test_page:the_three_outcomes_of_a_write",
@@ -44,13 +47,12 @@ ELSEWHERE = {
 }
 
 
-@pytest.mark.parametrize("promise", ELSEWHERE)
-def test_the_test_of_a_promise_has_a_default_case(request, promise):
-    """Only a run that has collected that test knows its cases."""
-    path, _, name = ELSEWHERE[promise].partition(":")
-    function = getattr(import_module(f"tests.{path}"), f"test_{name}")
-    kinds = {kind_of(item) for item in request.session.items if getattr(item, "function", None) is function}
-    assert None in kinds or not kinds or request.config.getoption("share")
+def test_the_test_of_each_promise_has_a_main_case():
+    tests = ["tests/" + place.replace(".", "/").replace(":", ".py::test_") for place in ELSEWHERE.values()]
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--tiers=quick,main", *tests]
+    listed = subprocess.run(command, cwd=Path(__file__).parents[1], text=True, capture_output=True, check=False)
+    collected = {line.partition("[")[0] for line in listed.stdout.splitlines()}
+    assert set(tests) - collected == set(), listed.stderr
 
 
 @pytest.mark.parametrize("stalled", [0, 1], ids=["leader", "follower"])

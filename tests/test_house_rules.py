@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
 ROOT = Path(__file__).parents[1]
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
 
@@ -129,9 +131,11 @@ def test_requirements_are_pinned_and_name_no_address(name: str) -> None:
 
 
 def test_every_dependency_is_pinned() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    project, groups = declared["project"], declared["dependency-groups"]
     extras = project["optional-dependencies"]
-    lists = {"runtime": project["dependencies"], "lab": extras["lab"], "dev": [*extras["dev"], *extras["lab"]]}
+    lists = {"runtime": project["dependencies"], "lab": extras["lab"], "test": [*groups["test"], *extras["lab"]]}
+    lists["dev"] = [*extras["dev"], *lists["test"]]
     for lock, wanted in lists.items():
         name = f"requirements/{lock}.txt"
         pinned = set(re.findall(r"^([a-z0-9-]+)==", (ROOT / name).read_text(encoding="utf-8"), re.MULTILINE))

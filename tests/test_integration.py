@@ -32,6 +32,8 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
+pytestmark = pytest.mark.main
+
 WAIT_S = 20
 WITHOUT_PROXY = build_opener(ProxyHandler({}))
 
@@ -291,6 +293,7 @@ class Standalone:
         parser.addoption("--url", help="one or more nodes of a running cluster, separated by commas")
 
     def pytest_configure(self, config):
+        config.addinivalue_line("markers", "main: a tier of the project's tests")
         config.args = config.option.file_or_dir or [__file__]
 
 

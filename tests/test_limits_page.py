@@ -83,6 +83,7 @@ def test_the_other_values_are_those_of_the_source():
     assert f"{2 * keys.KEYS_PER_SLICE:,}" in marked_part(PAGE, "sliced-reads").split()
 
 
+@pytest.mark.main
 def test_the_guide_agrees_with_the_reference():
     rows = table_rows(marked_part("docs/guarantees.md", "limits"))
     assert rows

@@ -12,6 +12,8 @@ from retinue.errors import SettingsError
 from retinue.lab.options import parse
 from retinue.settings import load, named
 
+pytestmark = pytest.mark.quick
+
 TWO = ("http://a:1", "http://b:2")
 TYPED = {
     ("max_delay_ms", 1000.0): ["1000ms", "1000 ms", "1s", "1 Second", "1e3", "1_000", "1 000", "1000  # one second"],

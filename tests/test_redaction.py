@@ -10,6 +10,8 @@ from retinue import tokens
 from retinue.errors import SettingsError
 from retinue.redaction import RedactingParser, redact, redact_arguments, redact_command, redacted_errors
 
+pytestmark = pytest.mark.main
+
 PLACES = [
     "postgresql://me:{}@db:5432/shop",
     "postgresql+psycopg://me:{}@one:5432,two:5432/shop?sslmode=require",

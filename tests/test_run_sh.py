@@ -140,6 +140,17 @@ def test_the_local_cluster_from_start_to_stop(shell: Shell) -> None:
     assert "Nothing was running." in shell("stop").stdout
 
 
+@pytest.mark.main
+def test_perf_measures_a_cluster_of_its_own(tmp_path: Path) -> None:
+    done = Shell(ROOT / "run.sh", tmp_path)("perf", "--quorums=1,5", "--writes=20", MAX_DELAY=100)
+    assert done.returncode == 0, done.stderr
+    (folder,) = (tmp_path / "results").iterdir()
+    record = json.loads((folder / "results.json").read_text())
+    assert (record["state"], record["settings"]["quorums"]) == ("complete", [1, 5])
+    assert (folder / "latency.png").read_bytes().startswith(b"\x89PNG")
+    assert done.stdout.endswith(f"{folder.name}/report.html\n")
+
+
 @pytest.mark.slow
 def test_the_other_subcommands(shell: Shell, tmp_path: Path) -> None:
     usage = shell("help").stdout
@@ -328,7 +339,7 @@ def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["requirements/runtime.txt", "requirements/lab.txt", "requirements/dev.txt"])
+@pytest.mark.parametrize("name", [f"requirements/{lock}.txt" for lock in ("runtime", "lab", "test", "dev")])
 def test_the_oldest_pip_of_python_3_11_installs_the_locks(tmp_path: Path, name: str) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     python = tmp_path / "venv" / "bin" / "python"

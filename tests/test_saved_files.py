@@ -17,6 +17,8 @@ from retinue.home.joining import Ticket, parse_ticket, read_ticket
 from retinue.tokens import Role
 from tests.backup.test_files import CONTENT
 
+pytestmark = pytest.mark.main
+
 
 def line(token: str) -> str:
     return f"write {hashlib.sha256(token.encode()).hexdigest()}"

@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 from retinue.errors import SettingsError
 from retinue.settings import DEFINITIONS, Settings, load, peer_address, unknown_variables
 
+pytestmark = pytest.mark.quick
+
 FIVE = "127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003,127.0.0.1:8004,127.0.0.1:8005"
 
 

@@ -79,6 +79,7 @@ def backup_under_load(run, client: Client) -> tuple[dict, int]:
             load.result()
 
 
+@pytest.mark.main
 def test_backup_under_load_delete_everything_restore(cluster: Cluster, run) -> None:
     file = Path("shop.jsonl.gz")
     cluster.start()

@@ -21,6 +21,8 @@ from retinue.errors import DataDirError
 from retinue.storage.store import Store
 from tests.fuzz.packets import reader_of
 
+pytestmark = pytest.mark.main
+
 FIXTURE = Path(__file__).with_name("format1.jsonl")
 """Never edit it: every release must read it."""
 

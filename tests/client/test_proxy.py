@@ -18,6 +18,8 @@ from retinue.errors import QuorumTimeout, RetinueError, Unreachable
 from tests.serving import Cluster, Host, Served
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.full
+
 CONFIG = """
 daemon off; master_process off; pid {folder}/pid; error_log stderr crit; events {{}}
 http {{

@@ -44,6 +44,7 @@ def write_many(url: str, count: int, value_bytes: int = 100) -> None:
     write_concurrently(url, 32, write)
 
 
+@pytest.mark.main
 @pytest.mark.slow(unless=["killed"])
 @pytest.mark.parametrize("fault", ["killed", "cut off"])
 def test_a_follower_catches_up_by_ranges(retinue_cluster: LocalCluster, fault: str) -> None:

@@ -67,6 +67,7 @@ def test_distances_survive_a_failover(start_cluster: StartCluster) -> None:
     assert len(receipt["delays_ms"]) == 4
 
 
+@pytest.mark.main
 def test_failover_when_the_leader_dies(start_cluster: StartCluster) -> None:
     cluster = start_cluster(leader_returns=False)
     gaps_ms(cluster, 2, cluster.kill, lambda name: cluster.start([name]))
@@ -87,6 +88,7 @@ def test_a_hundred_leaders_die(start_cluster: StartCluster) -> None:
     verify(cluster, cluster.history)
 
 
+@pytest.mark.main
 @pytest.mark.parametrize("times", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster, times: int) -> None:
     cluster = start_cluster(leader_returns=False)

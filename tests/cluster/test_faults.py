@@ -27,6 +27,7 @@ THREE = ("follower1", "follower2", "follower3")
 # --- followers are lost ---
 
 
+@pytest.mark.main
 @in_loop
 async def test_two_followers_may_die_and_the_third_stops_writes(cluster: RecordedCluster) -> None:
     client = cluster.client()
@@ -86,6 +87,7 @@ async def test_three_paused_followers_leave_a_write_unknown_until_they_resume(cl
 # --- reads ---
 
 
+@pytest.mark.main
 @in_loop
 async def test_session_reads_are_monotonic_on_any_node_under_delay(cluster: RecordedCluster) -> None:
     cluster.configure(write_quorum=2, max_delay_ms=40)
@@ -185,6 +187,7 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: 
     )
 
 
+@pytest.mark.main
 @in_loop
 async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: RecordedCluster) -> None:
     async def read_strongly(client: NodesClient) -> Response | None:

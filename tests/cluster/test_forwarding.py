@@ -34,6 +34,7 @@ def curl(*arguments):
     return end(begin(*arguments))
 
 
+@pytest.mark.main
 def test_a_leader_that_is_killed_leaves_an_unknown_outcome_which_a_retry_resolves(retinue_cluster):
     leader, (near, far) = retinue_cluster.leader, retinue_cluster.followers
     slow = {"links": {far.name: {"min_ms": 50_000, "max_ms": 50_000}}}

@@ -29,6 +29,7 @@ def one_node():
     return "--follower-count=0", f"--port={free_ports(1)[0]}"
 
 
+@pytest.mark.main
 def test_with_tls_and_tokens_and_a_taken_port(retinue, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
         PROXY.write(tmp_path, taken := ProxyRecord(other.getsockname()[1]))

@@ -148,6 +148,7 @@ def kill_all_under_load(cluster: Cluster, times: int, pipeline: int) -> None:
     check(cluster, load)
 
 
+@pytest.mark.main
 def test_all_nodes_are_killed_under_full_load(cluster: RecordedCluster) -> None:
     kill_all_under_load(cluster, 1, 16)
 

@@ -12,6 +12,7 @@ from tests.clusters import StartCluster
 from tests.waiting import wait_until
 
 
+@pytest.mark.main
 def test_a_leader_transfers_the_leadership_before_it_stops(
     start_cluster: StartCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -204,6 +204,7 @@ def run_and_check(cluster, prefix, max_delay_ms, faults, writes):
     assert (list(judgement.violations), judgement.undecided) == ([], 0)
 
 
+@pytest.mark.main
 @pytest.mark.parametrize(
     ("max_delay_ms", "faults", "writes"),
     [

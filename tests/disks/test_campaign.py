@@ -19,6 +19,7 @@ def campaign(folder, *words):
     )
 
 
+@pytest.mark.main
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [range(4), *campaign_seeds(1000, 500, 50)], ids=str)
 def test_damaged_files_lose_nothing_in_silence(tmp_path, seeds):

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from tests.manual import code_blocks, marked_part, read_page
 
 
@@ -14,6 +16,7 @@ def promised_output(code):
     return "".join(re.findall(r"^ *print\(.*\)  # (.*\n)", code, re.MULTILINE))
 
 
+@pytest.mark.main
 def test_the_readme_survives_a_failover(capsys):
     (code,) = code_blocks(read_page("README.md"), "python")
     exec(code, {})
@@ -31,6 +34,7 @@ def test_the_python_guide_keeps_its_data_in_a_directory(tmp_path, monkeypatch, c
     assert (tmp_path / "data/leader/retinue.db").is_file()
 
 
+@pytest.mark.main
 def test_the_three_outcomes_of_a_write(capsys):
     code = program("docs/guarantees.md", "first-example")
     exec(code, {})

@@ -40,6 +40,7 @@ def is_text(text):
     return all(char.isprintable() or char == "\n" for char in text)
 
 
+@pytest.mark.main
 def test_a_running_server(tmp_path, capsys):
     variant = variants.draw(7, "follower takes writes").with_hostility("markup")
     files = {name: tmp_path / name for name in ("json", "junit")}

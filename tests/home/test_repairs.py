@@ -41,6 +41,7 @@ def findings(machines, name: str) -> dict[str, dict]:
     return {each["check"]: each for each in json.loads(machines.capsys.readouterr().out)["findings"]}
 
 
+@pytest.mark.main
 @pytest.mark.timeout(300)
 def test_the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out(machines) -> None:
     three(machines)

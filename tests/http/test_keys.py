@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 
 from tests.serving import Cluster, Host, Served, StartLeader, wait_until
 
+pytestmark = pytest.mark.quick
+
 RECEIPT = {
     "status",
     "message",

@@ -9,6 +9,8 @@ import pytest
 
 from tests.serving import WAIT_S, Client, Cluster, Host, wait_until
 
+pytestmark = pytest.mark.quick
+
 
 def test_receipts_count_acknowledgements(cluster: Cluster) -> None:
     receipt = cluster.leader("PUT", "/kv/counted", {"value": 1}).json()

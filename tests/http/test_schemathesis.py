@@ -24,6 +24,8 @@ import pytest
 
 from tests.serving import Cluster, Served, StartLeader
 
+pytestmark = pytest.mark.full
+
 ENDLESS = ("GET /watch", "GET /events")
 DIALING = ("POST /members", "PUT /members/{name}", "POST /join", "PUT /addresses")
 """These would make the node connect to generated addresses."""

@@ -11,6 +11,8 @@ import redis
 from retinue.node.ttl import now_ms
 from tests.serving import event_stream, wait_until
 
+pytestmark = pytest.mark.quick
+
 VALUE = {"value": 1}
 
 

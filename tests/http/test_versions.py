@@ -14,6 +14,8 @@ from retinue.settings import Settings
 from tests.serving import Cluster, Host, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize(
     ("method", "condition", "deleted", "status"),

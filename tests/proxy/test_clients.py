@@ -131,6 +131,7 @@ def test_with_a_low_disk_a_client_reads_and_learns_why_it_cannot_write(host, tmp
         assert ask(proxy.connect(), "GET a; SET a 1").startswith("$-1 -MISCONF")
 
 
+@pytest.mark.main
 def test_circuits_stay_open_while_the_disk_is_low(host):
     async def set_disk_low(is_low):
         served.node.driver.post(DiskLow(is_low))

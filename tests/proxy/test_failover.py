@@ -46,6 +46,7 @@ WATCHES = [
 ]
 
 
+@pytest.mark.main
 def test_lost_replies_are_recovered_and_nothing_runs_twice():
     with Proxied(tls=True, require_token=True, no_pop_receipt_keys="tokens") as proxied:
         subscriber, publisher, reader, *conns = (proxied.connect() for _ in range(3 + len(LOST_REPLIES)))

@@ -286,6 +286,7 @@ def test_a_give_back_that_runs_again_on_another_key_has_more_keys(host, lone, co
     assert host.run(keys_after_each_run()) == [["a"], ["a", "b"]]
 
 
+@pytest.mark.main
 def test_a_new_leader_gives_back_the_last_pop_of_each_client_in_its_order(three, connect):
     first, second, third, fourth = [connect(three.leader) for _ in range(4)]
     first("RPUSH", "q", *"abcdef")

@@ -14,6 +14,8 @@ from tests.resp.psync import VALKEY, external_server, port_of
 from tests.resp.serving import Connect, Raw
 from tests.serving import Served, StartLeader
 
+pytestmark = pytest.mark.main
+
 INT = "ERR value is not an integer or out of range"
 SYNTAX = "ERR syntax error"
 
@@ -228,6 +230,7 @@ OUR_OWN = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("version", ["2", "3"])
 def test_valkey_gives_the_same_replies(
     start_leader: StartLeader, connect: Connect, tmp_path: Path, version: str

@@ -29,6 +29,8 @@ from tests.resp.serving import encoded
 from tests.serving import WAIT_S
 from tests.waiting import until
 
+pytestmark = pytest.mark.main
+
 
 class SlowStore(Store):
     """A store on a slow disk, so that commits run in a thread."""

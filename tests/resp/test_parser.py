@@ -15,6 +15,8 @@ from retinue.resp.protocol.parser import (
 from tests.fuzz.redis_requests import check_fast_paths, check_round_trip
 from tests.resp.serving import encoded
 
+pytestmark = pytest.mark.main
+
 PING = b"*1\r\n$4\r\nPING\r\n"
 
 words = st.binary(max_size=40) | st.sampled_from([b"\r\n", b"*1\r\n$4\r\n", b"+\r\n", b"+", b"", b"$0\r\n\r\n", PING])

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from retinue import tokens
 from tests.resp.serving import Connect, Raw, encoded, in_threads
 from tests.serving import Cluster, StartLeader
 from tests.waiting import wait_until
+
+pytestmark = pytest.mark.main
 
 ABORTED = "-EXECABORT Transaction discarded because of previous errors."
 

@@ -142,6 +142,7 @@ SCRIPTED = {"reads-stale-patches", "fence-commits-nothing"}
 """This file and `test_fence.py` have a script for each."""
 
 
+@pytest.mark.main
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [range(20), *campaign_seeds(20, 20_000, 200)], ids=str)
 def test_no_seed_violates_an_invariant(seeds: range) -> None:

@@ -297,6 +297,7 @@ def test_the_view_log_names_what_happened(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.full
 @pytest.mark.skipif(shutil.which("sqlite3") is None, reason="the sqlite3 shell is not installed")
 def test_the_shell_reads_a_store_that_is_open(tmp_path: Path) -> None:
     with closing(Store(tmp_path)) as store:

@@ -46,6 +46,7 @@ for version in (1, 2):
 """
 
 
+@pytest.mark.full
 @pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
 @pytest.mark.parametrize(
     ("code", "outcomes"), [(errno.EDQUOT, ["DiskFull", "[2]"]), (errno.EIO, ["SyncFailed", "SyncFailed"])]

@@ -120,6 +120,7 @@ def home_made(tmp_path):
     return tmp_path
 
 
+@pytest.mark.full
 def test_a_ca_that_fails_strict_verification_can_be_reissued(start, home_made, monkeypatch):
     def as_in_python_3_13(*arguments, **options):
         context = create(*arguments, **options)
@@ -137,6 +138,7 @@ def test_a_ca_that_fails_strict_verification_can_be_reissued(start, home_made, m
         assert client.put("a", 1).committed
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("encoding", "key_file"), [("ascii", "node.key"), ("utf-16", "all.pem")])
 def test_a_chain_that_was_joined_without_newlines(start, home_made, encoding, key_file):
     parts = [(home_made / name).read_text().rstrip() for name in ("node.crt", "ca.crt", "node.key")]
@@ -145,6 +147,7 @@ def test_a_chain_that_was_joined_without_newlines(start, home_made, encoding, ke
     assert ssl.get_server_certificate(("127.0.0.1", served.http.port)).rstrip() == parts[0]
 
 
+@pytest.mark.full
 def test_an_incomplete_chain_is_not_blamed_on_the_key(home_made):
     chain = home_made / "chain.pem"
     chain.write_text((home_made / "node.crt").read_text() + CA[:200])
@@ -152,6 +155,7 @@ def test_an_incomplete_chain_is_not_blamed_on_the_key(home_made):
         operator_context(chain, home_made / "node.key")
 
 
+@pytest.mark.full
 def test_a_signing_request_beside_the_certificate_is_ignored(home_made):
     certificate, key, joined = home_made / "node.crt", home_made / "node.key", home_made / "joined.pem"
     run("openssl", "req", "-new", "-key", str(key), "-subj", "/CN=node", "-out", str(joined))
@@ -197,6 +201,7 @@ def test_the_command_line(pair, capsys, monkeypatch):
     assert pair.token not in str(capsys.readouterr())
 
 
+@pytest.mark.full
 def test_curl_redis_cli_and_openssl(pair):
     ca, port = str(pair.ca_file), str(pair.leader.resp.port)
     assert run("redis-cli", "--tls", "--cacert", ca, "-p", port, "-a", pair.token, "set", "tool", "yes") == "OK\n"
