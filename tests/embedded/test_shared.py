@@ -186,6 +186,31 @@ def test_a_forked_child_holds_the_store_which_inherits_no_socket(directory, befo
         assert parent.stdout.readline() == "True\n"
 
 
+REOPENING = """
+import os, sys, retinue
+with retinue.LocalCluster(directory=sys.argv[1]):
+    print(flush=True), input()
+    fork = os.fork()
+for _ in range(5):
+    retinue.LocalCluster(directory=sys.argv[1]).start().stop()
+os.write(1, b"%d\\n" % os.getpid()), sys.stdin.read()
+if fork:
+    os.waitpid(fork, 0)
+"""
+
+
+def test_however_often_a_program_opens_its_store_one_thread_remains_to_reap_the_nodes(directory):
+    with program(directory, REOPENING) as first:
+        first.stdout.readline()
+        started, parent = processes_of(directory), psutil.Process(first.pid)
+        with LocalCluster(directory=directory):
+            print(file=first.stdin, flush=True)
+            (fork,) = {psutil.Process(int(first.stdout.readline())) for _ in range(2)} - {parent}
+            wait_until(lambda: (parent.num_threads(), fork.num_threads()) == (2, 1), "the other threads have ended")
+        wait_until(lambda: not any(each.is_running() for each in started), "no zombie is left")
+        wait_until(lambda: parent.num_threads() == 1, "that thread has ended too")
+
+
 @pytest.mark.slow
 def test_a_store_moves_with_a_warning_if_its_port_is_taken(directory, caplog):
     with LocalCluster(directory=directory) as store:

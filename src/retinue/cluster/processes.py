@@ -105,9 +105,22 @@ def signals_blocked(signals: Iterable[int]) -> Iterator[None]:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def reap_children(directory: Path) -> int:
-    """Reap the exited processes whose logs are in this directory, and return the number of the others."""
-    return sum(alive(child) for child, place in _children.copy().items() if place == directory and child.is_running())
+def reap_children(directory: Path) -> None:
+    """Reap the exited processes whose logs are in this directory."""
+    for child in _children_in(directory):
+        alive(child)
+
+
+def take_children(directory: Path) -> list[psutil.Process]:
+    """The processes whose logs are in this directory, which the caller must now reap. Only one caller gets each."""
+    return [child for child in _children_in(directory) if _children.pop(child, None)]
+
+
+def _children_in(directory: Path) -> Iterator[psutil.Process]:
+    for child, place in _children.copy().items():
+        with suppress(psutil.Error):
+            if place == directory and child.is_running() and child.ppid() == os.getpid():  # A fork has none of them.
+                yield child
 
 
 def _inheritable_descriptors() -> Iterator[int]:

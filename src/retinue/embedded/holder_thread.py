@@ -37,7 +37,8 @@ def _start_thread(nodes: HeldCluster, ended: threading.Event, delay_s: float) ->
         ended.wait(delay_s)
         lifetime.watch(nodes.data_dir, nodes.is_held, ended)
         _sessions.pop(nodes, None)
-        while processes.reap_children(nodes.data_dir):  # Other holders may go on using them.
+        children = processes.take_children(nodes.data_dir)
+        while children := list(filter(processes.alive, children)):  # Other holders may go on using them.
             threading.Event().wait(lifetime.WATCH_POLL_S)  # The application's tests may patch `time.sleep`.
 
     _sessions[nodes] = {os.getsid(0), os.getpid()}
