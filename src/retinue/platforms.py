@@ -122,3 +122,14 @@ def file_system_type(path: Path) -> str | None:
         return None
     types = {Path(mount.mountpoint): mount.fstype.removeprefix("fuse.") for mount in mounts}
     return next((types[folder] for folder in (place, *place.parents) if folder in types), None)
+
+
+def python_of(process: psutil.Process, link: str) -> str:
+    """The path that starts the Python of a process: the `link` of its environment, or else the program that it runs.
+
+    `uv run` deletes its environment at the end, but neither that program nor the packages.
+    """
+    if os.access(link, os.F_OK):
+        return link
+    program = process.exe()
+    return program if Path(program).name.lower().startswith("python") else link  # It may be uWSGI.

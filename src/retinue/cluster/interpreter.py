@@ -11,6 +11,8 @@ from pathlib import Path
 
 import psutil
 
+from retinue.platforms import python_of
+
 
 def _find_python() -> str:
     """A server that embeds Python, such as uWSGI, gives its own program as `sys.executable`."""
@@ -28,7 +30,7 @@ PYTHON = _find_python()
 def real_python() -> str:
     """`PYTHON` without the links above its environment, such as a deployment's link to the current release."""
     python = Path(PYTHON)
-    return str(python.parent.parent.resolve() / python.parent.name / python.name)
+    return python_of(psutil.Process(), str(python.parent.parent.resolve() / python.parent.name / python.name))
 
 
 def with_import_path(environment: Mapping[str, str]) -> dict[str, str]:
@@ -59,6 +61,7 @@ class Installation:
     folder: Path
     """That of the interpreter, which has several names there."""
     package: Path | None
+    """`None` if retinue is gone, or its dependencies are. An editable install has them in different places."""
 
     @classmethod
     def own(cls) -> Installation:
@@ -69,14 +72,15 @@ class Installation:
     def of(cls, process: psutil.Process) -> Installation | None:
         """That of a process of a local cluster; `None` if it cannot be inspected."""
         with suppress(psutil.Error, LookupError):
-            return cls._find(process.cmdline()[0], process.environ()["PYTHONPATH"])
+            return cls._find(python_of(process, process.cmdline()[0]), process.environ()["PYTHONPATH"])
         return None
 
     @classmethod
     def _find(cls, python: str, import_path: str) -> Installation:
-        packages = (Path(entry, "retinue") for entry in import_path.split(os.pathsep))
-        package = next((each for each in packages if os.access(each / "cluster", os.F_OK)), None)
-        return cls(python, Path(python).parent, package)
+        folders = [Path(entry) for entry in import_path.split(os.pathsep)]
+        packages = (each / "retinue" for each in folders if os.access(each / "retinue/cluster", os.F_OK))
+        has_dependencies = any(os.access(each / "psutil", os.F_OK) for each in folders)
+        return cls(python, Path(python).parent, next(packages, None) if has_dependencies else None)
 
     @property
     def exists(self) -> bool:

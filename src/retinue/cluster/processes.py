@@ -148,7 +148,7 @@ os.execv(sys.argv[2], sys.argv[2:])
 
 def as_user(user: str | int, command: Sequence[str]) -> list[str]:
     """Wrap `command` to run as another user, which requires root. An empty `user` leaves it unchanged."""
-    return [PYTHON, "-ISc", _AS_USER, str(user), *command] if user else [*command]
+    return [real_python(), "-ISc", _AS_USER, str(user), *command] if user else [*command]
 
 
 def started_s(process: psutil.Process) -> float:

@@ -14,6 +14,7 @@ import psutil
 
 from retinue import clock
 from retinue.links import watcher_program
+from retinue.platforms import python_of
 
 if TYPE_CHECKING:
     from retinue.core.messages import LongStep
@@ -67,7 +68,7 @@ class Watcher:
         self._start_s, self._targets = clock.node_s() + RESTART_S, []
         arguments = os.getpid(), self._limit_s, Path(psutil.__file__).parents[1]
         self._process = subprocess.Popen(
-            [sys.executable, "-P", "-S", watcher_program.__file__, *map(str, arguments)],
+            [python_of(psutil.Process(), sys.executable), "-P", "-S", watcher_program.__file__, *map(str, arguments)],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
