@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -19,6 +20,11 @@ from retinue.embedded.access import EmbeddedCluster
 from retinue.embedded.network import SimulatedNetwork
 from retinue.errors import ClusterError, Conflict, RetinueError
 from retinue.status import Status
+
+log = logging.getLogger("retinue")
+
+_logged_losses: set[tuple[int | None, str]] = set()
+"""Each with the process id of its node. A program may open its store for every request."""
 
 
 class ControlledCluster(EmbeddedCluster):
@@ -50,6 +56,15 @@ class ControlledCluster(EmbeddedCluster):
         self._wait_for_ports(self.nodes.names)
         self.apply_write_quorum()
         self._wait_for_all()
+
+    def warn_of_lost_writes(self) -> None:
+        """Log it once in this program if a node serves without writes that it had. Nobody reads the node's own log."""
+        for name, status in self._statuses().items():
+            if status.damage is not None and status.damage.first_missing_version is not None:
+                loss = self.nodes.pid(name), status.damage.message
+                if loss not in _logged_losses:
+                    _logged_losses.add(loss)
+                    log.warning("%s", status.damage.message)
 
     def apply_write_quorum(self) -> None:
         """Put the setting into effect: a node that led last keeps its stored write quorum."""
@@ -91,6 +106,7 @@ class ControlledCluster(EmbeddedCluster):
         if self.nodes.launch([name]) or self._may_be_starting(name):
             self._wait_for_ports([name])
             self._catch_up()
+            self.warn_of_lost_writes()
 
     def _may_be_starting(self, name: str) -> bool:
         """Whether another program, such as the supervisor, has launched a node that is not ready yet."""

@@ -53,6 +53,7 @@ class SharedCluster(ControlledCluster):
             holder_thread.start(nodes)
             if running and cluster._is_undisturbed():
                 cluster.wait_for_serving_leader()
+            cluster.warn_of_lost_writes()
         except BaseException:
             nodes.end()
             raise
@@ -100,6 +101,7 @@ class SharedCluster(ControlledCluster):
 
     def _restart(self, *, with_proxy: bool) -> None:
         """The records stay, so the supervisor finishes this if the program is killed."""
+        self.warn_of_lost_writes()  # A node forgets them when it stops.
         with self.nodes.locked():
             recorded = lifetime.recorded_processes(self.nodes.data_dir)
             if not with_proxy:
