@@ -1,6 +1,7 @@
 """The ports of a private store admit only the users who may use its directory."""
 
 import os
+import pwd
 import socket
 import ssl
 import struct
@@ -8,6 +9,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 
+import psutil
 import pytest
 
 from retinue.cluster import processes
@@ -108,6 +110,20 @@ def test_the_present_mode_decides_even_after_a_move(served, directory):
             os.chown(moved, owner, group)
             moved.chmod(mode)
             assert is_admitted(served.resp.port) == ((owner, group, mode) in admitting)
+
+
+def test_a_member_of_the_group_is_admitted_as_advised_although_the_node_sees_no_process_of_it(
+    served, directory, caplog
+):
+    """That is so under `hidepid`."""
+    visible = {each.info["uids"].effective for each in psutil.process_iter(["uids"])}
+    member = next(each for each in pwd.getpwall() if each.pw_uid not in visible)
+    assert exchange(served.resp.port, b"PING\r\n", member.pw_uid).startswith("-NOAUTH")
+    assert "chgrp and chmod" in caplog.text
+    os.chown(directory, -1, member.pw_gid)
+    directory.chmod(0o770)
+    assert exchange(served.resp.port, b"PING\r\n", member.pw_uid) == "+PONG\r\n"
+    assert not is_admitted(served.resp.port)
 
 
 @pytest.mark.parametrize("how", ["open", "mapped"])

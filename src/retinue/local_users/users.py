@@ -83,8 +83,13 @@ class Users:
 
 
 def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
-    """Whether a process of this user holds the store, and if none does, the groups of its processes."""
+    """Whether a process of this user holds the store, and if none does, the groups of the user and its processes."""
+    import pwd  # not at the top, because Windows lacks it
+
     groups: set[int] = set()
+    with suppress(KeyError):  # The user of a container may have only a number.
+        account = pwd.getpwuid(uid)
+        groups.update(os.getgrouplist(account.pw_name, account.pw_gid))  # /proc may hide the user's processes.
     for pid in psutil.pids():
         with suppress(OSError, psutil.Error):
             if (process := Path(f"/proc/{pid}")).stat().st_uid == uid:
