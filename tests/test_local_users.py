@@ -22,7 +22,7 @@ from tests.serving import PEER_SECRET, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root, to act as two users")
 
-USER, GROUP = 100_000 + os.getpid(), 54_321
+OWNER, USER, GROUP = os.geteuid(), 100_000 + os.getpid(), 54_321
 GET = b"GET /kv/color HTTP/1.1\r\nHost: localhost\r\n\r\n"
 WORKER = """
 import mmap, os, sys
@@ -75,6 +75,10 @@ def exchange(port, request, user=USER, ca=None):
 
 def is_admitted(port):
     return {"+PONG\r\n": True, f"-NOAUTH {REFUSAL}\r\n": False}[exchange(port, b"PING\r\n")]
+
+
+def is_acknowledged(sock):
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\5"  # FIN_WAIT2
 
 
 @contextmanager
@@ -146,9 +150,6 @@ def test_a_node_that_may_not_inspect_workers_recognises_forks_of_a_holder(direct
 
 @pytest.mark.parametrize("end", ["orphan", "time-wait", "reset"])
 def test_a_client_that_has_closed_does_not_pass_as_root(served, host, caplog, end):
-    def is_acknowledged(sock):
-        return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1) == b"\5"  # FIN_WAIT2
-
     async def send_before_the_node_accepts():
         if end == "time-wait":  # as in a sandbox that forbids socket filters
             sockets.accept_fins(served.resp._server.sockets[0])
@@ -167,13 +168,27 @@ def test_a_client_that_has_closed_does_not_pass_as_root(served, host, caplog, en
 
 def test_the_owner_may_close_its_sending_side_at_once(served, host):
     async def send_before_the_node_accepts():
-        sock = connect(served.resp.port, 0)
+        sock = connect(served.resp.port, OWNER)
         sock.sendall(b"SET color red\r\n")
         sock.shutdown(socket.SHUT_WR)
         return sock
 
     with host.run(send_before_the_node_accepts()) as sock:
         assert sock.recv(100) == b"+OK\r\n"
+
+
+def test_the_owner_is_advised_to_wait_for_a_reply_if_its_client_has_closed_too_early(served, host, caplog):
+    async def send_before_the_node_accepts():
+        sockets.accept_fins(served.resp._server.sockets[0])  # Only root has a filter.
+        with connect(served.resp.port, OWNER) as sock:
+            sock.sendall(b"SET color red\r\n")
+            sock.shutdown(socket.SHUT_WR)
+            wait_until(lambda: is_acknowledged(sock))
+
+    host.run(send_before_the_node_accepts())
+    assert "blue" in exchange(served.resp.port, b"SET color green GET\r\n", OWNER)
+    assert "wait for a reply, or pass require_token=True" in caplog.text
+    assert "green" in exchange(served.resp.port, b"GET color\r\n", OWNER)
 
 
 def test_a_write_of_a_closed_client_does_not_wait_for_its_dropped_fin(served, host):

@@ -54,7 +54,9 @@ def test_other_directories_stay_open(directory, reason):
 
 
 @pytest.mark.parametrize("port", ["url", "redis_url", "proxy_url"])
-@pytest.mark.parametrize("require_token", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "require_token", [False, pytest.param(True, marks=pytest.mark.slow(unless=["True-redis_url"]))]
+)
 def test_the_owner_may_send_and_close_while_the_store_is_stalled(directory, port, require_token):
     require_token |= not sockets.names_orphans()  # That is the log's advice on an older kernel.
     with LocalCluster(directory=directory, require_token=require_token) as store:

@@ -36,7 +36,10 @@ def guarded(
 
 
 def keep_users_of_closed_clients(listeners: Iterable[socket.socket]) -> None:
-    """Let a `guarded` port name the user of a client that sends and closes before its connection is accepted."""
+    """Let a `guarded` port name the user of a client that sends and closes before its connection is accepted.
+
+    This may need privileges. Without them, such a client is refused if it waits for longer than a delayed ACK, 40 ms.
+    """
     if (users := _own_users()) and users.names_orphans:
         for listener in listeners:
             sockets.drop_fins(listener)

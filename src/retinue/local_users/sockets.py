@@ -72,7 +72,7 @@ def drop_fins(listener: socket.socket) -> None:
     """Let the connections of a listener drop each FIN until `accept_fins`. The client's kernel sends it again."""
     program = array("B", b"".join(struct.pack("HBBI", *instruction) for instruction in _DROP_FIN))
     address, _ = program.buffer_info()
-    with suppress(OSError):  # A sandbox may forbid filters.
+    with suppress(OSError):  # Recent kernels require CAP_NET_ADMIN, and a sandbox may forbid filters.
         listener.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(_DROP_FIN), address))
 
 

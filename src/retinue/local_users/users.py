@@ -66,7 +66,10 @@ class Users:
             who, cure = f"user {uid}", "To admit that user, let it write to the directory, with chgrp and chmod"
             if uid is None:
                 who = "an unknown user"
-                cure = "For clients on other machines, or that close before any reply, pass require_token=True"
+                cure = (
+                    "Its client is on another machine, or has closed before the store could see its user. Let it wait "
+                    "for a reply, or pass require_token=True and give it the token"
+                )
             log.warning("Refused a connection of %s, because %s is private. %s.", who, self._directory.resolve(), cure)
         return False
 
