@@ -20,7 +20,7 @@ from retinue.local_users.gate import LINGERING_LIMIT, REFUSAL
 from tests.proxy.process import ProxyProcess
 from tests.serving import PEER_SECRET, wait_until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root, to act as two users")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user of a connection")
 
 OWNER, USER, GROUP = os.geteuid(), 100_000 + os.getpid(), 54_321
 GET = b"GET /kv/color HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -89,6 +89,7 @@ def worker(directory, how):
         yield
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("served", ["plain", "tls"], indirect=True)
 def test_another_user_gets_an_error_and_no_data(served, nodes, caplog):
     ca = nodes.access(0)["ca"]
@@ -100,12 +101,14 @@ def test_another_user_gets_an_error_and_no_data(served, nodes, caplog):
     assert caplog.text.count(f"Refused a connection of user {USER}") == 1
 
 
+@pytest.mark.root
 def test_the_proxy_refuses_another_user(served):
     with ProxyProcess([served.http.url]) as proxy:
         assert "blue" in exchange(proxy.port, b"GET color\r\n", 0)
         assert not is_admitted(proxy.port)
 
 
+@pytest.mark.root
 def test_the_present_mode_decides_even_after_a_move(served, directory):
     moved = directory.rename(directory.with_name("moved"))
     admitting = [(USER, 0, 0o700), (0, GROUP, 0o770), (0, 0, 0o707)]
@@ -116,6 +119,7 @@ def test_the_present_mode_decides_even_after_a_move(served, directory):
             assert is_admitted(served.resp.port) == ((owner, group, mode) in admitting)
 
 
+@pytest.mark.root
 def test_a_member_of_the_group_is_admitted_as_advised_although_the_node_sees_no_process_of_it(
     served, directory, caplog
 ):
@@ -130,6 +134,7 @@ def test_a_member_of_the_group_is_admitted_as_advised_although_the_node_sees_no_
     assert not is_admitted(served.resp.port)
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("how", ["open", "mapped"])
 def test_a_worker_that_has_dropped_root_is_admitted_while_it_holds_the_store(served, directory, how):
     with worker(directory, how):
@@ -137,6 +142,7 @@ def test_a_worker_that_has_dropped_root_is_admitted_while_it_holds_the_store(ser
     wait_until(lambda: not is_admitted(served.resp.port))
 
 
+@pytest.mark.root
 def test_a_node_that_may_not_inspect_workers_recognises_forks_of_a_holder(directory, tmp_path, monkeypatch):
     cluster = Cluster(tmp_path / "data", free_ports(1), {"write_quorum": "0"})
     as_in_docker = ["/usr/bin/setpriv", "--bounding-set=-sys_ptrace,-sys_admin,-perfmon", "--inh-caps=-all"]
@@ -148,6 +154,7 @@ def test_a_node_that_may_not_inspect_workers_recognises_forks_of_a_holder(direct
             wait_until(lambda: is_admitted(cluster.redis_port("leader")))
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("end", ["orphan", "time-wait", "reset"])
 def test_a_client_that_has_closed_does_not_pass_as_root(served, host, caplog, end):
     async def send_before_the_node_accepts():
@@ -191,6 +198,7 @@ def test_the_owner_is_advised_to_wait_for_a_reply_if_its_client_has_closed_too_e
     assert "green" in exchange(served.resp.port, b"GET color\r\n", OWNER)
 
 
+@pytest.mark.root
 def test_a_write_of_a_closed_client_does_not_wait_for_its_dropped_fin(served, host):
     """It would overwrite the writes of the next 200 ms."""
 
@@ -204,6 +212,7 @@ def test_a_write_of_a_closed_client_does_not_wait_for_its_dropped_fin(served, ho
     assert ("red" if sockets.names_orphans() else "blue") in old
 
 
+@pytest.mark.root
 def test_refused_connections_leave_the_slots_to_the_owner(directory, nodes):
     nodes.start(1, max_connections=2)
     with ExitStack() as stack:
@@ -212,6 +221,7 @@ def test_refused_connections_leave_the_slots_to_the_owner(directory, nodes):
         assert exchange(nodes[1].resp.port, b"PING\r\n", 0) == "+PONG\r\n"
 
 
+@pytest.mark.root
 def test_a_system_without_sock_diag_admits_every_user(directory, nodes, monkeypatch):
     monkeypatch.delattr(socket, "AF_NETLINK")
     nodes.start(1)

@@ -24,7 +24,7 @@ from tests.embedded.programs import HOLDER, processes_of, program
 from tests.test_local_users import is_admitted
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root, to act as two users")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user of a connection")
 
 OWNER = 54_320
 AS_OWNER = {"user": OWNER, "group": OWNER, "extra_groups": []}
@@ -34,6 +34,7 @@ def admits_others(store):
     return {is_admitted(urlsplit(url).port) for url in (store.redis_url, store.proxy_url)}
 
 
+@pytest.mark.root
 def test_a_new_directory_is_private_while_no_program_names_an_address(directory):
     with LocalCluster(directory=directory) as store:
         assert admits_others(store) == {False}
@@ -44,6 +45,7 @@ def test_a_new_directory_is_private_while_no_program_names_an_address(directory)
         assert admits_others(store) == {False}
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("reason", ["port", "mode"])
 def test_other_directories_stay_open(directory, reason):
     directory.mkdir()
@@ -55,7 +57,11 @@ def test_other_directories_stay_open(directory, reason):
 
 @pytest.mark.parametrize("port", ["url", "redis_url", "proxy_url"])
 @pytest.mark.parametrize(
-    "require_token", [False, pytest.param(True, marks=pytest.mark.slow(unless=["True-redis_url"]))]
+    "require_token",
+    [
+        pytest.param(False, marks=pytest.mark.root),  # The socket filter needs privileges.
+        pytest.param(True, marks=pytest.mark.slow(unless=["True-redis_url"])),
+    ],
 )
 def test_the_owner_may_send_and_close_while_the_store_is_stalled(directory, port, require_token):
     require_token |= not sockets.names_orphans()  # That is the log's advice on an older kernel.
@@ -87,6 +93,7 @@ def site():
         wait_until(lambda: not processes_of(data), "no process is left")
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("name", ["cluster.lock", "leader.log"])
 def test_root_writes_through_no_link_of_the_owner(site, name):
     (site / "data" / name).symlink_to(site / "elsewhere")
@@ -108,9 +115,10 @@ def public(site):
         command = ["/usr/bin/env", python, "-c", "import msgspec, psutil, retinue"]
         if subprocess.run(command, capture_output=True, check=False, **options, **AS_OWNER).returncode == 0:
             return {"python": python, **options}
-    return pytest.skip("needs root, and a Python of this version that another user may run")
+    return pytest.skip("needs a Python of this version that another user may run")
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("is_hidden", [False, True], ids=["the owner can run root's Python", "the owner cannot"])
 def test_the_owner_takes_over_the_store_that_root_has_opened(site, public, is_hidden):
     def users():
@@ -136,6 +144,7 @@ def test_the_owner_takes_over_the_store_that_root_has_opened(site, public, is_hi
     assert [each.name for each in data.rglob("*") if not each.is_symlink() and each.stat().st_uid == 0] == ["foreign"]
 
 
+@pytest.mark.root
 def test_a_script_of_root_leaves_no_process_of_root_in_a_running_store(site, public):
     data, roots = site / "data", public | {"python": site / "hidden/python"}
     os.chown(data, OWNER + 1, OWNER)  # The application writes as a member of the directory's group.
