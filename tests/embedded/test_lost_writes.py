@@ -5,8 +5,9 @@ import subprocess
 
 import pytest
 
-from retinue import LocalCluster
+from retinue import Client, LocalCluster
 from retinue.cluster.ports import free_ports
+from retinue.errors import Unauthorized
 from tests.embedded.programs import HOLDER, program, run_subcommand
 
 MISSING = "The writes of versions 1 to 1 are missing."
@@ -23,6 +24,17 @@ def test_each_program_is_warned_once_without_setting_up_logging(directory, caplo
         for arguments in "", ", max_data_bytes='64MiB'":  # The second program restarts the node.
             with program(directory, HOLDER.replace(").start", f"{arguments}).start"), stderr=subprocess.PIPE) as other:
                 assert other.communicate()[1].count(MISSING) == 1
+
+
+def test_a_store_without_its_database_keeps_tls_and_tokens(directory, caplog):
+    with LocalCluster(directory=directory, tls=True, require_token=True) as store:
+        store.client().put("a", 1)
+        url = store.leader.url
+    (directory / "leader/retinue.db").unlink()
+    with LocalCluster(directory=directory) as store:
+        assert (store.leader.url, url.startswith("https:"), caplog.text.count(MISSING)) == (url, True, 1)
+        with Client(url, ca=directory / "ca.pem") as stranger, pytest.raises(Unauthorized):
+            stranger.get("a")
 
 
 def test_a_node_that_starts_with_an_earlier_database_is_reported(directory, tmp_path, caplog):

@@ -21,6 +21,7 @@ from retinue.cluster.owner import LOCK_FILE as LOCK_FILE
 from retinue.decoding import decodable
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import PRIVATE, make_directory
+from retinue.storage.watermark import WATERMARK_NAME
 
 log = logging.getLogger("retinue")
 
@@ -132,6 +133,11 @@ def _follow_files(settings: dict[str, str], old: Path, new: Path) -> None:
     for name, text in settings.items():
         if name.endswith("_file") and Path(text).is_relative_to(old):
             settings[name] = str(new.resolve() / Path(text).relative_to(old))
+
+
+def has_had_data(data_dir: Path, node: str = "*") -> bool:
+    """Whether a node has a database, or the watermark by which it will notice that its database is missing."""
+    return any(any(data_dir.glob(f"{node}/{name}")) for name in ("*.db", WATERMARK_NAME))
 
 
 def mark_if_private(data_dir: Path) -> None:

@@ -95,7 +95,7 @@ class Supervisor:
         if state is None or not (state.members_changed or state.joining or self.joining):
             return
         ports = {record.name: record.port for record in state.nodes if is_member_name(record.name)}
-        if not state.stopped or any(any((self.data_dir / name).glob("*.db")) for name in ports):
+        if not state.stopped or any(cluster_state.has_had_data(self.data_dir, name) for name in ports):
             self.port_by_name, self.members_changed, self.joining = ports, state.members_changed, state.joining
             self.labels = state.labels
 

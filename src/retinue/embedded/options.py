@@ -102,7 +102,7 @@ class ClusterArguments:
         return self.settings | {name: text for name, text in recorded.items() if name in kept}
 
     def _state_of_data(self) -> ClusterState | None:
-        if self.directory is None or not any(self.directory.glob("*/*.db")):
+        if self.directory is None or not cluster_state.has_had_data(self.directory):
             return None
         return cluster_state.read(self.directory)
 
