@@ -219,7 +219,7 @@ marked() { # MARKER|MARKER...
 }
 
 run_tests() {
-    local option all='' quick='' tiers='' selected=() others=(--durations=15 --ignore=tests/{core,scenarios})
+    local option all='' quick='' tiers='' selected=() arguments=(tests examples)
     if (cd "$checkout" && names_only_the_integration_test "$@"); then
         run_integration_test "$@"
     fi
@@ -252,23 +252,26 @@ run_tests() {
         exec pytest "${selected[@]}"
     elif [[ -z $all ]]; then
         tiers=--tiers=quick,main
-        others=($(marked 'quick|main' | grep -vxE 'tests/(core|scenarios)'))
+        arguments=($(marked 'quick|main'))
     elif [[ -z ${RETINUE_LONG:-} ]]; then
         tiers=--tiers=quick,main,full
     fi
-    echo '1 of 3: style, types and import rules'
+    echo 'Style, types and import rules'
     ruff check .
     ruff format --check .
     # Meanwhile, compile the tests once on another core, or each worker would. Their errors are reported below.
-    pytest --collect-only "${others[@]}" >/dev/null 2>&1 &
+    pytest --collect-only "${arguments[@]}" >/dev/null 2>&1 &
     mypy
-    lint-imports
+    lint-imports --no-logo
     wait
-    echo '2 of 3: the replication protocol, with full branch coverage'
-    pytest -q -n 2 $tiers --cov --cov-report=term tests/core tests/scenarios
-    echo '3 of 3: the other tests, including real clusters'
+    if [[ -n $all${CI:-} ]]; then # Coverage makes these tests several times as slow.
+        echo 'Tests of the replication protocol, with full branch coverage'
+        pytest -q -n 2 $tiers --cov --cov-report=term tests/{core,scenarios}
+        arguments+=(--deselect=tests/{core,scenarios}/ --durations=15)
+    fi
+    echo 'Tests, also on real clusters'
     # Four workers on two cores, so that the cores stay busy while some tests wait for processes and timers.
-    exec pytest -q -n 4 --dist worksteal $tiers "${others[@]}"
+    exec pytest -q -n 4 --dist worksteal $tiers "${arguments[@]}"
 }
 
 subcommand=${1:-help}

@@ -9,25 +9,21 @@ import ssl
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import hypothesis
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from retinue.node.allocator import tune_allocator
+from tests.certificates import write_self_signed
 from tests.clusters import machines, nodes, retinue_cluster, retinue_node, start_cluster  # noqa: F401 - fixtures
 from tests.fast_forward import FastForwardHost
 from tests.forking.spawning import ForkServers, can_fork
 from tests.inherited import UMASK, reset_environment, reset_signals
-from tests.selection import IS_LONG, SKIP_REASONS, Share, mark_folders, parse_tiers, select
+from tests.selection import IS_LONG, SKIP_REASONS, Share, mark_folders, parse_tiers, select, tier_of
 from tests.serving import Host, Served, StartLeader, lone_leader
 
 reset_environment()
@@ -68,20 +64,21 @@ def pytest_runtest_setup() -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport():
-    return fail_if_skipped_in_ci((yield))
+def pytest_runtest_makereport(item):
+    # CI runs a main test only as an ordinary user, so a skip would take it out of CI.
+    return fail_if_skipped_in_ci((yield), () if tier_of(item) in ("quick", "main") else SKIPS_IN_CI)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_make_collect_report():
-    return fail_if_skipped_in_ci((yield))
+    return fail_if_skipped_in_ci((yield), SKIPS_IN_CI)
 
 
-def fail_if_skipped_in_ci(report):
+def fail_if_skipped_in_ci(report, allowed_reasons):
     """With CI=true, a test may be skipped only for a reason that no installation would remove."""
     if os.environ.get("CI") == "true" and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2]
-        if not any(allowed in reason for allowed in SKIPS_IN_CI):
+        if not any(allowed in reason for allowed in allowed_reasons):
             report.outcome = "failed"
             report.longrepr = f"{reason}. With CI=true this is a failure: install what is missing, as .ci/run does."
     return report
@@ -109,22 +106,9 @@ def _fork_servers(pytestconfig: pytest.Config) -> Iterator[None]:
 @pytest.fixture(scope="session")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, ssl.SSLContext]:
     """A certificate file for 127.0.0.1, and a server context that presents it."""
-    private, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
-    name = x509.Name.from_rfc4514_string("CN=retinue")
-    signed = (
-        x509.CertificateBuilder(name, name, private.public_key(), x509.random_serial_number())
-        .not_valid_before(now)
-        .not_valid_after(now + timedelta(days=2))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(private.public_key()), critical=False)
-        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), critical=False)
-        .sign(private, hashes.SHA256())
-    )
     folder = tmp_path_factory.mktemp("certificate")
     key, certificate = folder / "key.pem", folder / "certificate.pem"
-    key.touch(0o600)
-    key.write_bytes(private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    certificate.write_bytes(signed.public_bytes(Encoding.PEM))
+    write_self_signed(ec.generate_private_key(ec.SECP256R1()), certificate, key)
     server_side = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server_side.load_cert_chain(certificate, key)
     return certificate, server_side

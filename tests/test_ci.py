@@ -74,6 +74,13 @@ def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, outcome):
     assert ("    1  needs a C compiler\n" in done.stdout) != bool(ci)
 
 
+def test_no_reason_excuses_a_skipped_main_test_in_ci(tmp_path):
+    test = "import pytest\n@pytest.mark.{0}\ndef test_{0}(): pytest.skip('only root may mount')\n"
+    done = run_pytest(tmp_path, test.format("main") + test.format("full"), CI="true")
+    assert "FAILED test_some.py::test_main" in done.stdout
+    assert "1 failed, 1 skipped" in done.stdout
+
+
 @pytest.mark.parametrize(
     ("tiers", "wanted"),
     [("quick,main", ["of_the_folder", "quick", "slow[0]"]), ("full", ["unmarked", "full", "root"])],

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from retinue.core.events import DiskLow
 from tests.proxy.serving import ask, read, send
 from tests.resp.serving import Raw
 from tests.serving import Cluster, Host, Nodes
@@ -36,7 +37,6 @@ ELSEWHERE = {
     "the leader hangs": "cluster.test_elections:failover_when_the_leader_hangs_or_is_partitioned",
     "the leader is stopped": "cluster.test_shutdown:a_leader_transfers_the_leadership_before_it_stops",
     "the leader's disk is nearly full": "proxy.test_clients:circuits_stay_open_while_the_disk_is_low",
-    "a node with free space takes over": "cluster.test_disk_full:clients_follow_when_the_disk_of_the_leader_is_full",
     "files are damaged": "disks.test_campaign:damaged_files_lose_nothing_in_silence",
     "more than k disks are lost": (
         "home.test_repairs:the_survivor_with_most_data_recovers_and_the_old_cluster_stays_out"
@@ -106,6 +106,23 @@ def test_the_survivor_of_two_nodes_does_not_take_over(fast_forward):
         fast_forward.pass_time(1)
     assert not nodes.status(1)["writable"]
     assert nodes.send("GET", "/kv/color", number=1).json_object["value"] == "blue"
+
+
+def test_a_node_with_free_space_takes_over(fast_forward):
+    """tests/cluster/test_disk_full.py fills a real disk, which needs root."""
+
+    async def run_low():
+        nodes.node(0).driver.post(DiskLow(True))
+
+    nodes = Nodes(fast_forward)
+    nodes.start(2, 1, 0)
+    nodes.put("blue")
+    fast_forward.run(run_low())
+    assert nodes.send("PUT", "/kv/color", {"value": "red"}).json_object["outcome"] == "not_written"
+    fast_forward.speed_up(5)
+    nodes.at_leader("PUT", "/kv/other", {"value": 1})
+    (leader,) = (number for number in (1, 2) if nodes.status(number)["writable"])
+    assert nodes.send("GET", "/kv/color?read=strong", number=leader).json_object["value"] == "blue"
 
 
 @pytest.fixture

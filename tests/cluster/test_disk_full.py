@@ -120,7 +120,6 @@ def test_a_full_disk_of_a_follower_does_not_affect_the_others(tmp_path: Path) ->
         assert cluster.running("follower1")
 
 
-@pytest.mark.main
 def test_clients_follow_when_the_disk_of_the_leader_is_full(tmp_path: Path) -> None:
     with cluster_on_small_disk(tmp_path, "leader", 16, min_free_bytes=0, failover_ms=1500) as cluster:
         with Client(",".join(map(cluster.url, cluster.names))) as client:

@@ -1,8 +1,9 @@
-"""curl writes through followers that are real processes, while the leader dies, hangs or changes its certificate."""
+"""Writes go through followers that are real processes, while the leader dies, hangs or changes its certificate."""
 
 import json
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -13,15 +14,14 @@ from retinue.cluster.ports import free_ports
 from tests.releases.recorded import source_of
 from tests.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl"),
-    pytest.mark.retinue(forward_writes=True),
-]
+pytestmark = pytest.mark.retinue(forward_writes=True)
 PATIENT = pytest.mark.retinue(failover_ms=0, max_connections=12, peer_timeout_ms=60_000)
 """Nodes that never give up on their leader. Consecutive tests with this marker share their processes."""
 
 
 def begin(url, *options):
+    if shutil.which("curl") is None:
+        pytest.skip("needs curl")
     command = ["curl", "-sS", "--noproxy", "*", "-m", "60", "-X", "PUT", "-d", "blue", *options, url]
     return subprocess.Popen(command, stdout=subprocess.PIPE)
 
@@ -39,19 +39,18 @@ def test_a_leader_that_is_killed_leaves_an_unknown_outcome_which_a_retry_resolve
     leader, (near, far) = retinue_cluster.leader, retinue_cluster.followers
     slow = {"links": {far.name: {"min_ms": 50_000, "max_ms": 50_000}}}
     leader.client().request("PATCH", "/config", slow, timeout_s=30)
-    once = ("-H", "Idempotency-Key: once")
-    waiting = begin(f"{near.url}/kv/color?w=all&timeout_ms=50000", *once)
-    wait_until(lambda: call(near.url, "GET", "/kv/color").json().get("committed"))
-    leader.kill()
-    lost = end(waiting)
+
+    def put(node, query=""):
+        return call(node.url, "PUT", f"/kv/color{query}", b"blue", {"Idempotency-Key": "once"}, timeout_s=60).json()
+
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(put, near, "?w=all&timeout_ms=50000")
+        wait_until(lambda: call(near.url, "GET", "/kv/color").json().get("committed"))
+        leader.kill()
+    lost = waiting.result()
     assert (lost["status"], lost["outcome"], lost["key"]) == (504, "unknown", "color")
     assert "same Idempotency-Key" in lost["detail"]
-
-    def retry_is_replayed():
-        responses = [curl(f"{node.url}/kv/color", *once) for node in (near, far)]
-        return all(response.get("replayed") for response in responses)
-
-    wait_until(retry_is_replayed, timeout_s=60)
+    wait_until(lambda: all(put(node).get("replayed") for node in (near, far)), timeout_s=60)
 
 
 @PATIENT

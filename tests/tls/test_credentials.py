@@ -5,9 +5,11 @@ import ssl
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 import pytest
 from cryptography.hazmat.backends.openssl import backend
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from retinue import Client
 from retinue.client.blocking import call
@@ -15,6 +17,7 @@ from retinue.errors import SettingsError
 from retinue.settings import Settings
 from retinue.tls.credentials import Credentials
 from retinue.tls.identity import ca_hash
+from tests.certificates import write_self_signed
 from tests.tls.encrypted import CA, OTHER_CA, OTHER_SECRET, SECRET, secure, settings_in, wait_for_leader
 
 DAY_S = 86_400
@@ -82,9 +85,7 @@ def test_the_operators_certificate_is_for_clients_and_is_reloaded(start, certifi
     with pytest.raises(ssl.SSLCertVerificationError):
         secure(served.node.settings.peer_port, first)
 
-    new_key = ["-newkey", "ed25519", "-nodes", "-keyout", tmp_path / "new.key"]
-    names = ["-subj", "/CN=new", "-addext", "subjectAltName=IP:127.0.0.1"]
-    subprocess.run(["openssl", "req", "-x509", *new_key, *names, "-out", cert], check=True, capture_output=True)
+    write_self_signed(Ed25519PrivateKey.generate(), Path(cert), tmp_path / "new.key")
     for _ in range(2):
         call(served.http.url, "GET", "/ping", ca=first)
     assert caplog.text.count("The previous certificate stays in use") == 1
