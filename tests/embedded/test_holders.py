@@ -6,6 +6,7 @@ import signal
 import socket
 import sys
 import venv
+from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -215,3 +216,20 @@ def test_a_temporary_cluster_is_cleaned_up_by_a_replaced_supervisor(directory):
         wait_until(lambda: SUPERVISOR.running(temporary), "there is a supervisor again")
         os.kill(holder.pid, signal.SIGKILL)
         wait_until(lambda: not temporary.exists() and not processes_of(temporary), "nothing is left")
+
+
+def test_the_store_goes_on_for_a_program_that_opens_it_while_the_last_one_dies(directory):
+    def wants_lock():
+        return processes.alive(supervisor) and any(each.path == lock for each in supervisor.open_files())
+
+    with program(directory) as last, ExitStack() as stack:
+        last.stdout.readline()
+        supervisor, lock = psutil.Process(SUPERVISOR.running(directory).pid), str(directory / holders.LOCK_FILE)
+        with holders.locked(directory):
+            last.kill()
+            last.wait()
+            wait_until(wants_lock, "the supervisor has found no holder")
+            stack.callback(holders.Hold(directory, is_temporary=False).release, with_children=True)
+        wait_until(lambda: not wants_lock(), "the supervisor has decided")
+        assert "stopping the store" not in (directory / SUPERVISOR.log_name).read_text()
+        assert processes.alive(supervisor)
