@@ -4,12 +4,14 @@ import asyncio
 import json
 import socket
 from contextlib import contextmanager
+from urllib.parse import urlsplit
 
 import pytest
 
 from retinue import AsyncClient, Client, tokens
 from retinue.cluster.ports import free_ports
 from retinue.settings import MIB, Settings
+from tests.lab.serving import responding
 from tests.serving import PEER_SECRET, Cluster, Host, lone_leader
 from tests.waiting import wait_until
 
@@ -251,3 +253,14 @@ def test_the_leader_sees_the_callers_token(tmp_path):
         assert (unknown_to_leader.status, bool(unknown_to_leader.headers["retinue-leader"])) == (401, True)
     finally:
         host.close()
+
+
+@pytest.mark.parametrize("status", [502, 504])
+def test_the_error_page_of_a_proxy_before_the_leader_is_an_unknown_outcome(status):
+    with (
+        responding(lambda *_: (status, {"Content-Type": "text/html"}, b"<h1>No response</h1>")) as proxy,
+        follower_of_a_leader_at(urlsplit(proxy).port) as (follower, _),
+    ):
+        response = follower("DELETE", "/kv/k")
+        assert response.headers["content-type"] != "text/html"
+        assert outcome(response) == (504, "unknown")
