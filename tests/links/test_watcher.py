@@ -1,5 +1,6 @@
 """When the watcher speaks for a process. `test_announcements.py` has what it says."""
 
+import fcntl
 import marshal
 import os
 import select
@@ -7,6 +8,7 @@ import signal
 import socket
 import subprocess
 import sys
+import termios
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,7 +19,7 @@ import pytest
 from retinue.core import long_steps
 from retinue.links import watcher_program
 from retinue.links.watcher_program import WorkMeter
-from tests.serving import WAIT_S
+from tests.serving import WAIT_S, wait_until
 
 MACOS = {"PYTHONPATH": str(Path(__file__).parents[1] / "platforms" / "macos")}
 
@@ -41,14 +43,24 @@ class Processes(ExitStack):
         self.callback(process.kill)
         return process
 
-    def watch(self, process, late_s, *options):
+    def watch(self, process, late_s, *options, tls=None):
         """Start a watcher, and return the port of its peer."""
         peer = self.enter_context(socket.create_server(("127.0.0.1", 0)))
         peer.settimeout(WAIT_S)
-        message = marshal.dumps((time.monotonic() - late_s, [(peer.getsockname(), None, b"", b"", b"")]))
         watcher = self.start(*options, watcher_program.__file__, process.pid, 1000, Path(psutil.__file__).parents[1])
-        watcher.stdin.write(len(message).to_bytes(4) + message)
+        self._input, self._due_s = watcher.stdin, time.monotonic() - late_s
+        self._send([(peer.getsockname(), tls, b"", b"", b"")])
         return peer
+
+    def wait_for_readings(self, count):
+        """Wait until the last watcher has read the CPU time this often. It empties its input before each reading."""
+        for _ in range(count + 1):
+            self._send(None)
+            wait_until(lambda: fcntl.ioctl(self._input, termios.FIONREAD, bytes(4)) == bytes(4))
+
+    def _send(self, targets):
+        message = marshal.dumps((self._due_s, targets))
+        self._input.write(len(message).to_bytes(4) + message)
 
 
 @pytest.mark.slow(unless=["linux"])
@@ -70,6 +82,18 @@ def test_announcements_to_a_distant_peer_overlap():
         peer = processes.watch(processes.start("-c", "while True: pass"), 0, "-c", SLOW_CONNECT)
         connections = [processes.enter_context(peer.accept()[0]) for _ in range(3)]
         assert not select.select(connections, [], [], 0)[0], "none has timed out"
+
+
+def test_a_peer_that_reads_late_hears_nothing_of_a_process_that_has_frozen_since():
+    with Processes({}) as processes:
+        working = processes.start("-c", "while True: pass")
+        connection = processes.enter_context(processes.watch(working, 0).accept()[0])
+        connection.settimeout(WAIT_S)
+        working.send_signal(signal.SIGSTOP)
+        os.waitpid(working.pid, os.WUNTRACED)
+        processes.wait_for_readings(3)
+        connection.sendall(b"challenge")
+        assert connection.recv(100) == b""
 
 
 def test_a_thread_that_wakes_now_and_then_is_no_work():
