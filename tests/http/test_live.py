@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import socket
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -22,7 +23,7 @@ from retinue.live.canvas import PAINTED
 from retinue.live.events import HelloEvent, LiveEvent, NoteEvent, TickEvent, WriteEvent
 from retinue.live.feed import UNREAD_LIMIT_BYTES, VIEWERS
 from retinue.live.traces import MINE_PER_TICK
-from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Secured, Served, StartLeader, event_stream
+from tests.serving import PEER_SECRET, WAIT_S, Cluster, EventReader, Host, Secured, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 
 Event = TypeVar("Event", HelloEvent, TickEvent, WriteEvent, NoteEvent)
@@ -46,8 +47,9 @@ class Viewer:
 
     def last(self) -> dict[str, Any]:
         """The error at the end of the stream."""
+        deadline_s = time.monotonic() + WAIT_S
         while (block := self.block())["event"] != "error":
-            pass
+            assert time.monotonic() < deadline_s, "the stream goes on"
         assert self.block() == {}
         error: dict[str, Any] = json.loads(block["data"])
         return error
@@ -319,7 +321,7 @@ def test_viewers_are_limited(start_leader: StartLeader) -> None:
 
 def test_a_cross_site_page_cannot_occupy_a_viewer_slot(alone: Served) -> None:
     """Any page can send this with `fetch` and `no-cors`, and keep the response open without reading it."""
-    assert alone("GET", "/events", headers={"Sec-Fetch-Site": "cross-site"}).status == 403
+    assert alone("HEAD", "/events", headers={"Sec-Fetch-Site": "cross-site"}).status == 403
 
 
 def test_a_node_that_stops_ends_its_events(host: Host, start_leader: StartLeader) -> None:

@@ -301,15 +301,16 @@ def test_a_revoked_token_ends_its_watches(fast_forward: FastForwardHost, tmp_pat
     token_file, peer_secret = tmp_path / "tokens", tmp_path / "peers"
     peer_secret.write_text(PEER_SECRET)
     peer_secret.chmod(0o600)
-    token = tokens.create(token_file, "read")
+    token, operator = tokens.create(token_file, "read"), tokens.operator_token(PEER_SECRET.encode())
     leader = lone_leader(fast_forward, token_file=token_file, peer_secret_file=peer_secret)
     assert leader("GET", "/watch").status == 401
     with watching(leader, Authorization=f"Bearer {token}") as watcher:
         token_file.write_text("")
         fast_forward.speed_up(50)
-        while (block := watcher.block()).keys() == {"id"}:
-            pass
-        assert json.loads(block["data"])["status"] == 401
+        wait_until(lambda: leader("GET", "/kv", headers={"Authorization": f"Bearer {token}"}).status == 401)
+        assert leader("PUT", "/kv/a", {"value": 1}, {"Authorization": f"Bearer {operator}"}).status == 200
+        block = next(block for block in iter(watcher.block, None) if block.keys() != {"id"})
+        assert json.loads(block["data"]).get("status") == 401, "the watch gets no write after the revocation"
         assert watcher.block() == {}
 
 
