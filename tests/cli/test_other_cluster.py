@@ -79,3 +79,21 @@ def test_three_nodes_that_survive_no_failure_warn_until_the_advice_is_followed(r
         assert "warning" not in run("nodes")
     finally:
         run("stop")
+
+
+def test_no_other_member_stands_in_for_a_caller_with_a_token(nodes, run, monkeypatch):
+    nodes.start(1, 2, 0, failover_ms=0)
+    nodes.wait_for(2)
+    nodes.stop(0)
+    parsed = cli.build_parser().parse_args(["get", "color"])
+    assert nodes.url(1) in destination.resolve(parsed).urls
+    monkeypatch.setenv("RETINUE_TOKEN", "token")
+    assert destination.resolve(parsed).urls == (nodes.url(0),)
+
+
+def test_the_members_of_an_earlier_cluster_do_not_count_for_the_node_at_the_default_address(nodes, run):
+    nodes.start(1, 2, 0, failover_ms=0)
+    nodes.wait_for(2)
+    nodes.wipe(0)
+    nodes.start(0, role="follower", followers=(), write_quorum=0)
+    assert list(lookup.cluster_at(nodes.ports[0])) == [nodes.url(0)]
