@@ -51,6 +51,10 @@ def test_the_dashboards_own_page_may_write_with_its_token(live: Live) -> None:
             assert (response.status, "whole address" in response.json_object["detail"]) == (401, True)
 
 
+def test_a_path_of_the_page_is_open_only_to_reads(live: Live) -> None:
+    assert live.client("POST", "/app.js", {}).status == 401
+
+
 def test_reads_need_no_token(live: Live) -> None:
     from_a_link = live.client("GET", "/", headers={"Sec-Fetch-Site": "cross-site"})
     assert (from_a_link.status, b"<title>retinue" in from_a_link.body) == (200, True)

@@ -11,9 +11,9 @@ from retinue import tokens
 from retinue.errors import BadRequest, Forbidden, Misdirected, SettingsError
 from retinue.http.access import Guard
 from retinue.http.routes import ROUTES, HttpRoute
-from retinue.settings import Settings
+from retinue.settings import Settings, load
 from retinue.tokens import Role
-from tests.serving import Secured, Served, make_request
+from tests.serving import Secured, Served, StartLeader, make_request
 from tests.waiting import wait_until
 
 CALLERS = (None, "wrong", "read", "write", "admin", "peer")
@@ -62,6 +62,52 @@ def test_list_of_public_routes() -> None:
     public = {route.path for route in ROUTES if route.role is Role.PUBLIC}
     probes = {"/", "/health", "/leader", "/livez", "/ping", "/readyz", "/replica"}
     assert public == probes | {"/ca.pem", "/openapi.json", "/join"}  # The body of /join has a ticket.
+
+
+def test_list_of_routes_above_the_read_role() -> None:
+    """The test of every route takes its expectations from the same table as the node."""
+
+    def with_role(role: Role) -> set[str]:
+        return {f"{route.method} {route.path}" for route in ROUTES if route.role is role}
+
+    assert {route.split()[0] for route in with_role(Role.READ)} == {"GET"}
+    assert "GET /tokens" in with_role(Role.ADMIN)
+    assert with_role(Role.PEER) == {"POST /replicate"}
+    of_keys = {f"{method} /kv/{{key}}" for method in ("PUT", "PATCH", "DELETE")}
+    assert with_role(Role.WRITE) == of_keys | {"POST /batch", "POST /set", "POST /write", "DELETE /delete/{key}"}
+
+
+def test_a_token_counts_only_as_a_bearer_token(secured: Secured) -> None:
+    for scheme, status in ("Basic", 401), ("bearer", 200):
+        assert (
+            secured.served("GET", "/kv", None, {"Authorization": f"{scheme} {secured.tokens['read']}"}).status == status
+        )
+
+
+def test_the_peer_route_needs_the_secret_on_a_node_without_tokens(start_leader: StartLeader, tmp_path: Path) -> None:
+    tokens.create_secret(tmp_path / "secret")
+    served = start_leader(peer_secret_file=tmp_path / "secret")
+    assert served("POST", "/replicate", {}).status == 401
+    assert "requires no token" in served("POST", "/tokens", {"name": "app", "role": "read"}).body.decode()
+
+
+def test_without_a_secret_the_peer_route_needs_an_admin_and_no_member_is_added(
+    start_leader: StartLeader, tmp_path: Path
+) -> None:
+    known = {role: tokens.create(tmp_path / "tokens", role) for role in ("write", "admin")}
+    secured = Secured(start_leader(token_file=tmp_path / "tokens"), known)
+    assert [secured(role, "POST", "/replicate", {}).status for role in known] == [403, 400]
+    assert "no peer_secret_file" in secured("admin", "POST", "/members", {"url": "http://127.0.0.1:1"}).body.decode()
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [({"require_token": "true"}, "needs peer_secret_file"), ({"role": "follower", "token_file": "t"}, "peer port")],
+    ids=["require_token", "follower"],
+)
+def test_tokens_without_a_peer_secret_fail_startup(changes: dict[str, str], message: str) -> None:
+    with pytest.raises(SettingsError, match=message):
+        load(changes, {})
 
 
 @pytest.mark.parametrize("header", ["", "Bearer", "Bearer ", "Bearer nonsense", "Basic eDp5", "Bearer \xff\xfe"])
