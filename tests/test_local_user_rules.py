@@ -1,0 +1,103 @@
+"""The rules for the users of a private store, each in a case where no other rule gives the same result."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+
+import psutil
+import pytest
+
+from retinue.local_users import sockets, users
+from tests.test_local_users import USER, connect, directory, is_admitted  # noqa: F401
+
+# ruff: noqa: F811
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+needs_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root, to act as two users")
+
+NAMES_A_HOLD = """
+import os, sys
+os.open("holders/1-0-0", os.O_PATH)
+os.setgroups([]), os.setgid(int(sys.argv[1])), os.setuid(int(sys.argv[1]))
+print(flush=True), sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def port(directory, nodes):
+    nodes.start(1, memory=True)
+    return nodes[1].resp.port
+
+
+@contextmanager
+def running_as(user):
+    os.seteuid(user)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+
+
+@needs_root
+@pytest.mark.parametrize("user", [0, USER], ids=["root", "its own"])
+def test_a_node_admits_this_user_to_the_directory_of_another(port, directory, user):
+    os.chown(directory, USER + 1, USER + 1)
+    with socket.socket() as sock:
+        os.fchown(sock.fileno(), user, -1)
+        sock.settimeout(20)
+        with running_as(USER):
+            sock.connect(("127.0.0.1", port))
+            sock.sendall(b"PING\r\n")
+            assert sock.recv(100) == b"+PONG\r\n"
+
+
+@needs_root
+def test_an_owner_who_may_not_write_is_refused(port, directory):
+    os.chown(directory, USER, 0)
+    directory.chmod(0o500)
+    assert not is_admitted(port)
+
+
+@needs_root
+def test_a_descriptor_that_only_names_a_hold_admits_nobody(port, directory):
+    (directory / "holders/1-0-0").touch(0o600)
+    command = [sys.executable, "-Sc", NAMES_A_HOLD, str(USER)]
+    with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline()
+        assert not is_admitted(port)
+
+
+def test_a_hold_belongs_only_to_the_process_that_has_made_it(tmp_path):
+    process = psutil.Process()
+    own, of_another = tmp_path / f"{process.pid}-0-0", tmp_path / f"{process.pid}0-0-0"
+    for hold in own, of_another:
+        hold.touch()
+        os.utime(hold, (0, process.create_time() + 60))
+    assert users._has_inherited(process, [own])
+    assert not users._has_inherited(process, [of_another])
+    os.utime(own, (0, 0))  # An earlier process had the same id.
+    assert not users._has_inherited(process, [own])
+
+
+def test_neither_a_listener_nor_an_error_passes_for_a_missing_client():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        with socket.create_server(("127.0.0.1", 0)) as listener, pytest.raises(ConnectionError):
+            sockets.find_client(address := listener.getsockname(), server.getsockname())
+        with pytest.raises(ConnectionError):
+            sockets.find_client(address, server.getsockname())
+
+
+def test_an_orphan_has_no_user_on_a_kernel_that_reports_it_as_roots(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+        with socket.create_connection(server.getsockname()) as client:
+            ends = {"peername": client.getsockname(), "sockname": server.getsockname()}
+            transport = asyncio.BaseTransport(ends)
+            stack.callback(os.close, descriptor := os.open(tmp_path, os.O_PATH))
+            on_old_kernel = users.Users(descriptor, names_orphans=False)
+            assert on_old_kernel.client_of(transport).uid == os.geteuid()
+            client.send(bytes(1 << 16), socket.MSG_DONTWAIT)  # The orphan lasts while it has unsent data.
+        assert on_old_kernel.client_of(transport) is None
