@@ -158,11 +158,11 @@ def test_a_token_goes_only_to_named_nodes() -> None:
     assert requests[-1].address.url == UNLISTED
 
 
-@pytest.mark.parametrize("scheme", ["https", "http"])
-def test_with_the_clusters_ca_a_token_goes_to_an_unnamed_leader_only_over_tls(scheme: str) -> None:
-    router = Router("https://a:8000,https://b:8000", has_token=True, timeout_s=5, retry=False, has_cluster_ca=True)
+@pytest.mark.parametrize(("scheme", "has_ca"), [("https", True), ("http", True), ("https", False)])
+def test_a_token_goes_to_an_unnamed_leader_only_over_tls_with_the_clusters_ca(scheme: str, has_ca: bool) -> None:
+    router = Router("https://a:8000,https://b:8000", has_token=True, timeout_s=5, retry=False, has_cluster_ca=has_ca)
     _, requests = play(put(router), [redirect(leader := f"{scheme}://unlisted:8000"), dict(RECEIPT)])
-    assert (requests[-1].address.url == leader) == (scheme == "https")
+    assert (requests[-1].address.url == leader) == (scheme == "https" and has_ca)
 
 
 def test_reads_carry_the_newest_session() -> None:

@@ -11,7 +11,7 @@ from retinue.client.pool import Pools
 from retinue.errors import ClusterError, NotLeader, SettingsError
 from retinue.lab.targets.retinue_discovery import _advertised, find_cluster
 from tests.lab.serving import responding, serving
-from tests.waiting import in_loop
+from tests.waiting import in_loop, wait_until
 
 
 @contextmanager
@@ -32,8 +32,8 @@ def test_neither_client_follows_a_follower_to_an_unnamed_leader(nodes):
         async with AsyncClient(nodes.url(1), token="token", retry=False) as client:
             await client.put("a", 1)
 
-    nodes.start(1, 2, 0)
-    nodes.wait_for(2)
+    nodes.start(1, 2, 0, failover_ms=0)
+    wait_until(nodes.node(1).leader_url)
     with pytest.raises(NotLeader, match="only to addresses that you list"):
         asyncio.run(put())
     with Client(nodes.url(1), token="token", retry=False) as client, pytest.raises(NotLeader, match="that you list"):
