@@ -18,6 +18,8 @@ from tests.resp.serving import encoded
 from tests.serving import PEER_SECRET
 from tests.waiting import in_loop, until, wait_until
 
+pytestmark = pytest.mark.main
+
 
 def open_link(leader, conn, **changes):
     cluster = leader.node.cluster

@@ -7,6 +7,8 @@ from retinue.resp.connections.idle import detach_idle
 from tests.resp.serving import encoded
 from tests.serving import PEER_SECRET, Nodes, wait_until
 
+pytestmark = pytest.mark.main
+
 
 @pytest.fixture
 def nodes(fast_forward, tmp_path):

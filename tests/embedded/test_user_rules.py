@@ -16,7 +16,6 @@ from tests.test_local_users import USER, connect, directory, is_admitted  # noqa
 # ruff: noqa: F811
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
-needs_root = pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root, to act as two users")
 
 NAMES_A_HOLD = """
 import os, sys
@@ -41,7 +40,7 @@ def running_as(user):
         os.seteuid(0)
 
 
-@needs_root
+@pytest.mark.root
 @pytest.mark.parametrize("user", [0, USER], ids=["root", "its own"])
 def test_a_node_admits_this_user_to_the_directory_of_another(port, directory, user):
     os.chown(directory, USER + 1, USER + 1)
@@ -54,14 +53,14 @@ def test_a_node_admits_this_user_to_the_directory_of_another(port, directory, us
             assert sock.recv(100) == b"+PONG\r\n"
 
 
-@needs_root
+@pytest.mark.root
 def test_an_owner_who_may_not_write_is_refused(port, directory):
     os.chown(directory, USER, 0)
     directory.chmod(0o500)
     assert not is_admitted(port)
 
 
-@needs_root
+@pytest.mark.root
 def test_a_descriptor_that_only_names_a_hold_admits_nobody(port, directory):
     (directory / "holders/1-0-0").touch(0o600)
     command = [sys.executable, "-Sc", NAMES_A_HOLD, str(USER)]
