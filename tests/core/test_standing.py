@@ -71,6 +71,20 @@ def test_a_first_node_yields_only_an_untouched_cluster_to_one_that_calls_it(own,
     assert judge(node(L, 0, **{"bootstrapped": True} | own), caller, called) is verdict
 
 
+def test_a_first_node_does_not_yield_to_a_caller_that_is_not_in_its_own_roster():
+    caller = Standing(F3, "other disk", "real", configuration=GROWN)
+    assert judge(node(L, 0, bootstrapped=True), caller, L) is None
+
+
+def test_a_node_without_a_cluster_gets_no_verdict_from_another_such_node():
+    assert judge(node(cluster_id=""), Standing(F2, "other disk", "", original="host:9000")) is None
+
+
+def test_the_addresses_of_another_cluster_prove_nothing():
+    other = Standing(F2, "other disk", "other", configured=5, configuration=Configuration(1, {F1: "new"}))
+    assert judge_address(node(), other, None) is None
+
+
 def test_the_followers_of_a_second_cluster_learn_it_from_its_first_node():
     first = standing_of(node(L, bootstrapped=True), {}, Verdict.SECOND_CLUSTER, "real")
     assert (judge(node(), first), first.authority) == (Verdict.SECOND_CLUSTER, "real")
