@@ -46,7 +46,7 @@ usage() {
   backup FILE               save all keys to a file, and verify it; a name that ends in .gz is compressed
   restore FILE              start a new local cluster from such a file
   test                      linters, type check and the main tests, in about four minutes
-  test --all                also the other tests of CI, which need more packages and programs (a quarter of an hour)
+  test --all                also the tests that need more packages, programs or time (a quarter of an hour)
   test --long, test --containers
                             like --all, with the slow tests and the campaigns (hours), or with the Compose tests
   test --share K/N          only the K-th of N parts of the slow tests; with --long, of all tests
@@ -215,7 +215,7 @@ run_integration_test() { # ARGUMENT...
 
 # The files and folders that use one of these markers. The others may import packages that are not installed.
 marked() { # MARKER|MARKER...
-    grep -rlE "^(pytestmark = |@)pytest\.mark\.($1)$" --include='*.py' tests | sed 's|/__init__\.py$||' | sort
+    grep -rlE "mark\.($1)" --include='test_*.py' --include=__init__.py tests examples | sed 's|/__init__\.py$||' | sort
 }
 
 run_tests() {

@@ -18,8 +18,6 @@ from docs.tools import generate
 from tests.manual import FENCE, ROOT, read_page
 from tests.releases.recorded import RELEASES
 
-pytestmark = pytest.mark.quick
-
 MAX_COLUMNS = 120
 
 CODE_SPAN = re.compile(r"`([^`]+)`")

@@ -7,12 +7,13 @@ import pytest
 
 from retinue import Client, LocalCluster
 from retinue.cluster.ports import free_ports
-from retinue.errors import Unauthorized
+from retinue.errors import ClusterError, Unauthorized
 from tests.embedded.programs import HOLDER, program, run_subcommand
 
 MISSING = "The writes of versions 1 to 1 are missing."
 
 
+@pytest.mark.main
 def test_each_program_is_warned_once_without_setting_up_logging(directory, caplog):
     with LocalCluster(directory=directory) as store:
         store.client().put("a", 1)
@@ -35,6 +36,17 @@ def test_a_store_without_its_database_keeps_tls_and_tokens(directory, caplog):
         assert (store.leader.url, url.startswith("https:"), caplog.text.count(MISSING)) == (url, True, 1)
         with Client(url, ca=directory / "ca.pem") as stranger, pytest.raises(Unauthorized):
             stranger.get("a")
+
+
+@pytest.mark.slow
+def test_three_nodes_without_their_databases_do_not_open(directory, caplog):
+    with LocalCluster(3, directory=directory) as store:
+        store.client().put("a", 1)
+    for database in directory.glob("*/retinue.db"):
+        database.unlink()
+    with pytest.raises(ClusterError, match="it is empty or missing"):
+        LocalCluster(directory=directory).start()
+    assert "is in use" not in caplog.text
 
 
 def test_a_node_that_starts_with_an_earlier_database_is_reported(directory, tmp_path, caplog):

@@ -11,7 +11,8 @@ import psutil
 import pytest
 
 from retinue.local_users import sockets, users
-from tests.test_local_users import USER, connect, directory, is_admitted  # noqa: F401
+from tests.cluster.test_disk_full import may_mount
+from tests.test_local_users import GROUP, USER, connect, directory, is_admitted  # noqa: F401
 
 # ruff: noqa: F811
 
@@ -22,6 +23,12 @@ import os, sys
 os.open("holders/1-0-0", os.O_PATH)
 os.setgroups([]), os.setgid(int(sys.argv[1])), os.setuid(int(sys.argv[1]))
 print(flush=True), sys.stdin.read()
+"""
+
+ASKS_FOR_NOBODY = """
+import os, sys
+from retinue.local_users.users import Users
+print(Users(os.open(sys.argv[1], os.O_PATH), names_orphans=True)._may_use(65534))
 """
 
 
@@ -67,6 +74,15 @@ def test_a_descriptor_that_only_names_a_hold_admits_nobody(port, directory):
     with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout.readline()
         assert not is_admitted(port)
+
+
+@pytest.mark.root
+@pytest.mark.skipif(not may_mount(), reason="only root may mount")
+def test_in_a_user_namespace_the_users_from_outside_are_not_members_of_a_group_from_outside(tmp_path):
+    os.chown(tmp_path, 0, GROUP)
+    tmp_path.chmod(0o770)
+    namespace = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc"]
+    assert subprocess.check_output([*namespace, sys.executable, "-c", ASKS_FOR_NOBODY, tmp_path]) == b"False\n"
 
 
 def test_a_hold_belongs_only_to_the_process_that_has_made_it(tmp_path):

@@ -22,6 +22,7 @@ log = logging.getLogger("retinue.local_users")
 
 SCAN_TTL_S, LOG_EVERY_S = 1.0, 60.0
 _PF_FORKNOEXEC = 0x40
+_ALL_IDS = ["0", "0", "4294967295"]
 
 
 @cache
@@ -87,12 +88,7 @@ class Users:
 
 def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
     """Whether a process of this user holds the store, and if none does, the groups of the user and its processes."""
-    import pwd  # not at the top, because Windows lacks it
-
-    groups: set[int] = set()
-    with suppress(KeyError):  # The user of a container may have only a number.
-        account = pwd.getpwuid(uid)
-        groups.update(os.getgrouplist(account.pw_name, account.pw_gid))  # /proc may hide the user's processes.
+    groups = set(_groups_of_account(uid))  # /proc may hide the user's processes.
     for pid in psutil.pids():
         with suppress(OSError, psutil.Error):
             if (process := Path(f"/proc/{pid}")).stat().st_uid == uid:
@@ -101,6 +97,20 @@ def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
                 if _holds(process, list(holders.iterdir())):
                     return True, groups
     return False, groups
+
+
+def _groups_of_account(uid: int) -> list[int]:
+    """Empty in a user namespace, where all users and groups from outside appear as the same account, `nobody`."""
+    import pwd  # not at the top, because Windows lacks it
+
+    id_map = Path("/proc/self/uid_map")
+    if id_map.exists() and id_map.read_text().split() != _ALL_IDS:
+        return []
+    try:
+        account = pwd.getpwuid(uid)
+    except KeyError:  # The user of a container may have only a number.
+        return []
+    return os.getgrouplist(account.pw_name, account.pw_gid)
 
 
 def _holds(process: Path, holds: list[Path]) -> bool:
