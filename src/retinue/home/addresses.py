@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from retinue import resolver
 from retinue.core.quorum import is_member_name
 from retinue.errors import SettingsError
 from retinue.home.files import Identity
@@ -69,7 +70,7 @@ def _routed_from(targets: tuple[str, ...]) -> str:
     from retinue.node.advertising import source_address  # not at the top: only a new node needs it
 
     families = (socket.AF_INET, socket.AF_INET6)
-    sources = (source_address(family, (target, DEFAULT_PORT)) for target in targets for family in families)
+    sources = (source_address(family, resolver.look_up(target)) for target in targets for family in families)
     return next(filter(None, sources), "")
 
 
@@ -81,21 +82,20 @@ def _listening_host(address: str) -> str:
 def is_own(address: str) -> bool:
     """Whether this machine has this IP address, or the one to which this name resolves."""
     with suppress(OSError, UnicodeError):
-        for *_, found in socket.getaddrinfo(address, None, type=socket.SOCK_STREAM):
+        for found in resolver.addresses(address):
             with suppress(OSError):
-                listen(str(found[0]), 0).close()
+                listen(found.text, 0).close()
                 return True
     return False
 
 
 def wildcard_for(address: str) -> str:
     """The wildcard on which a node is reached at this address: `::` if that is, or resolves to, one of IPv6."""
-    try:
-        socket.getaddrinfo(address, None, socket.AF_INET6)
-        listen("::", 0).close()
-    except (OSError, UnicodeError):
-        return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node
-    return "::"
+    with suppress(OSError, UnicodeError):
+        if any(found.family == socket.AF_INET6 for found in resolver.addresses(address)):
+            listen("::", 0).close()
+            return "::"
+    return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node
 
 
 def is_address_gone(identity: Identity) -> bool:

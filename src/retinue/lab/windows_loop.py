@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
-import socket
 import time
 from typing import Any
+
+from retinue import resolver
 
 _TIMER_PERIOD_MS = 1
 
@@ -23,12 +24,8 @@ class _Corrected(asyncio.BaseEventLoop):
         return time.perf_counter()
 
     async def getaddrinfo(self, host: bytes | str | None, *arguments: Any, **options: Any) -> Any:
-        """Put the IPv4 address of `localhost` first, because most local servers listen only there.
-
-        Windows puts ::1 first, and retries a refused connection for about two seconds, which would count as latency.
-        """
-        found = await super().getaddrinfo(host, *arguments, **options)
-        return sorted(found, key=lambda each: each[0] != socket.AF_INET) if host == "localhost" else found
+        """Order the addresses for libraries that look up names themselves, such as psycopg."""
+        return resolver.in_order(host, await super().getaddrinfo(host, *arguments, **options))
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         """Log no traceback if a socket cannot be shut down because its server has gone. Its request reports that."""

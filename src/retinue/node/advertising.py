@@ -10,10 +10,14 @@ import dataclasses
 import logging
 import os
 import socket
+from contextlib import suppress
 
+from retinue import resolver
 from retinue.settings import Settings, is_loopback, join_address, peer_address
 
 log = logging.getLogger("retinue.node.advertising")
+
+_ANY_PORT = 9
 
 
 def loopback_advice(settings: Settings) -> str:
@@ -53,22 +57,24 @@ def with_reachable_address(settings: Settings) -> Settings:
 
 
 def _address_towards_followers(settings: Settings) -> str | None:
-    """The source address of the route to the first follower on another machine; loopback if there is none."""
+    """The source address of the route to a follower on another machine; loopback if there is none."""
     family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
-    sources = []
-    for url in settings.followers:
-        source = source_address(family, peer_address(url))
-        if source is not None and not is_loopback(source):
-            return source
-        sources.append(source)
+    lookups = [resolver.look_up(peer_address(url)[0]) for url in settings.followers]
+    for timeout_s in (resolver.SLOW_S, None):  # A slow name is awaited only if the others do not help.
+        sources = []
+        for lookup in lookups:
+            source = source_address(family, lookup, timeout_s)
+            if source is not None and not is_loopback(source):
+                return source
+            sources.append(source)
     return None if None in sources else sources[0]
 
 
-def source_address(family: socket.AddressFamily, target: tuple[str, int]) -> str | None:
+def source_address(family: socket.AddressFamily, target: resolver.Lookup, timeout_s: float | None = None) -> str | None:
     """This machine's address on the route to `target`; `None` if there is no route."""
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(target)  # This only selects a route: nothing is sent.
-            return str(probe.getsockname()[0])
-    except (OSError, UnicodeError):
-        return None
+    with suppress(OSError, UnicodeError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        for address in target.wait(timeout_s):
+            if address.family == family:
+                probe.connect(address.at(_ANY_PORT))  # This only selects a route: nothing is sent.
+                return str(probe.getsockname()[0])
+    return None

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import psutil
 
+from retinue import resolver
 from retinue.errors import SettingsError
 from retinue.settings import Settings, is_ip_address
 from retinue.tls.certificates import Authority, expiry_s
@@ -104,7 +105,7 @@ def _names(settings: Settings) -> list[str]:
             names |= {each.address for found in interfaces for each in found if _is_ip(each.family)}
     elif not is_ip_address(settings.host):
         with suppress(OSError, UnicodeError):
-            names |= {str(found[4][0]) for found in socket.getaddrinfo(settings.host, None)}
+            names |= {address.text for address in resolver.addresses(settings.host)}
     return sorted(names.difference(_EVERY_ADDRESS))
 
 

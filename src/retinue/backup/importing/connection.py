@@ -10,6 +10,7 @@ from typing import Any
 
 from retinue.backup.format import BackupError
 from retinue.backup.importing.url import SourceUrl
+from retinue.client.trust import dial
 
 CONNECT_TIMEOUT_S, REPLY_TIMEOUT_S = 10.0, 60.0
 PERMISSIONS = "~* +@read +select +info"
@@ -104,8 +105,7 @@ def connect(url: SourceUrl) -> Iterator[Connection]:
     """Connect and authenticate. Raises `BackupError`."""
     with ExitStack() as stack:
         try:
-            opened = stack.enter_context(socket.create_connection((url.host, url.port), CONNECT_TIMEOUT_S))
-            opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            opened = stack.enter_context(dial(url.host, url.port, CONNECT_TIMEOUT_S))
             if url.tls is not None:
                 opened = stack.enter_context(url.tls.wrap_socket(opened, server_hostname=url.host))
         except ssl.SSLCertVerificationError as error:

@@ -9,6 +9,7 @@ from typing import Self, cast
 
 import hiredis
 
+from retinue import resolver
 from retinue.client.exchange import reason_of, tls_context
 from retinue.errors import ClusterError
 
@@ -31,9 +32,8 @@ class RedisConnection(asyncio.Protocol):
         `name`: the one that the server's certificate must have, if not `host`.
         """
         context = tls_context() if tls is True else tls or None
-        loop = asyncio.get_running_loop()
         try:
-            _, connection = await loop.create_connection(cls, host, port, ssl=context, server_hostname=name)
+            _, connection = await resolver.connect(cls, host, port, context, name or "")
         except OSError as error:
             raise ClusterError(
                 f"No server speaks the Redis protocol at {host}:{port} ({reason_of(error)}): start it, or give another "

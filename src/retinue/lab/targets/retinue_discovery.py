@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from retinue import resolver
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
 from retinue.client.trust import Trust
@@ -209,9 +210,8 @@ async def _own_status(pool: Pool, known: Mapping[str, object]) -> Mapping[str, o
 
 
 async def _resolves(url: str) -> bool:
-    address = parse_address(url)
     try:
-        await asyncio.get_running_loop().getaddrinfo(address.host, address.port)
+        await resolver.addresses_async(parse_address(url).host)
     except OSError:
         return False
     return True
