@@ -10,6 +10,7 @@ from retinue.core.events import (
     CloseLinks,
     ConfigureRequested,
     DiskLow,
+    FrameArriving,
     LinkFull,
     LinkUp,
     Outcome,
@@ -32,7 +33,18 @@ from retinue.core.events import (
     Tick,
     Write,
 )
-from retinue.core.messages import Ack, Append, Diverged, Heartbeat, Promise, Rejected, Seal, Snapshot
+from retinue.core.messages import (
+    Ack,
+    Append,
+    Confirm,
+    Confirmed,
+    Diverged,
+    Heartbeat,
+    Promise,
+    Rejected,
+    Seal,
+    Snapshot,
+)
 from retinue.core.progress import Progress
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster, silent
@@ -418,6 +430,61 @@ def test_the_timer_runs_on_when_more_is_sent_and_starts_again_with_progress() ->
     assert ranges(cluster) == [(0, 2), (1, 2)]
 
 
+@pytest.mark.parametrize("is_live", [True, False])
+def test_nothing_is_sent_again_while_a_slow_link_or_disk_holds_it(is_live: bool) -> None:
+    cluster = Cluster()
+    if not is_live:
+        cluster.stop(F5)
+        fill(cluster, 3)
+        cluster.start(F5)
+    cluster.hold(lambda sender, to, message: to == F5 and not isinstance(message, Seal))
+    cluster.run()
+    fill(cluster, 2)
+    cluster.advance(500, times=120)
+    cluster.release()
+    cluster.advance(100)
+    cluster.assert_converged()
+    assert ranges(cluster) == ([] if is_live else [(0, 3)])
+
+
+def test_only_what_was_sent_before_a_probe_counts_as_lost() -> None:
+    cluster = Cluster()
+    cluster.hold_appends(F5)
+    fill(cluster, 2)
+    cluster.lose()
+    cluster.hold(lambda sender, to, message: to == F5)
+    cluster.advance(1000)
+    fill(cluster, 2)
+    cluster.advance(100, times=5)
+    cluster.release()
+    assert ranges(cluster) == [(0, 2)], "each copy of the probe got its response"
+    cluster.advance(100)
+    cluster.assert_converged()
+
+
+def test_a_lost_probe_is_repeated_with_the_next_heartbeat() -> None:
+    cluster = Cluster()
+    cluster.hold(lambda sender, to, message: to == F5)
+    fill(cluster, 1)
+    cluster.advance(1000)
+    cluster.lose()
+    cluster.advance(100)
+    assert ranges(cluster) == [(0, 1)]
+
+
+def test_the_response_to_a_probe_confirms_no_strong_read() -> None:
+    cluster = Cluster()
+    cluster.hold(lambda sender, to, message: isinstance(message, Append | Confirmed))
+    cluster.propose(write(1, "other"))
+    cluster.advance(1000)
+    probed = [each for each in cluster.held if isinstance(each[2], Confirmed)]
+    assert len(probed) == len(FOLLOWERS)
+    cluster.step(L, StrongRead(2, "k", 1e9))
+    for sender, _, response in probed:
+        cluster.step(L, Received(sender, response))
+    assert 2 not in cluster.replies
+
+
 def test_a_slow_simulated_network_makes_the_leader_wait_longer() -> None:
     cluster = Cluster()
     cluster.step(L, Paced(3000.0))
@@ -473,7 +540,7 @@ def needing_a_snapshot(*, links_are_fast: bool = False, wiped: bool = False) -> 
     cluster.advance(1, times=6)
     assert cluster[L].log.floor == 10
     cluster.links_are_fast = links_are_fast
-    cluster.hold(lambda sender, to, message: isinstance(message, Snapshot))
+    cluster.hold(lambda sender, to, message: isinstance(message, Snapshot | Confirm))  # A probe is behind it.
     if wiped:
         cluster.wipe(F5)
     cluster.start(F5)
@@ -524,13 +591,26 @@ def test_a_snapshot_may_take_as_long_as_the_link_and_the_follower_need() -> None
     assert snapshots(cluster) == 1
 
 
-def test_a_follower_gets_no_heartbeat_while_its_snapshot_is_streaming() -> None:
-    """On a slow link its response would arrive after the last chunk is sent, as if the snapshot were lost."""
+def test_a_follower_gets_no_probe_while_its_snapshot_is_streaming() -> None:
     cluster = needing_a_snapshot()
     cluster.now += 5000
-    assert F5 not in [to for to, _ in sent(cluster.step(L, Tick()), Heartbeat)]
+    assert sent(cluster.step(L, Tick()), Confirm) == []
     cluster.step(L, SnapshotLeft(F5, 12, whole=True))
-    assert F5 in [to for to, _ in sent(cluster.step(L, Tick()), Heartbeat)]
+    cluster.now += 1000
+    assert [to for to, _ in sent(cluster.step(L, Tick()), Confirm)] == [F5]
+
+
+@pytest.mark.parametrize("is_in_snapshot", [False, True])
+def test_a_follower_that_knows_no_leader_yet_responds_while_a_message_arrives(is_in_snapshot: bool) -> None:
+    """The leader would close a silent link. Within a snapshot, an earlier release must get no acknowledgement."""
+    cluster = needing_a_snapshot(links_are_fast=True)
+    assert cluster[F5].leader is None
+    progress_of(cluster, F5).silent = True
+    effects = cluster.step(F5, FrameArriving(L, is_in_snapshot))
+    assert [type(effect.message) for effect in effects] == [Confirmed if is_in_snapshot else Ack]
+    cluster.run()
+    assert not progress_of(cluster, F5).silent
+    assert snapshots(cluster) == 1
 
 
 def test_a_node_that_is_sent_a_snapshot_has_a_leader() -> None:
@@ -597,7 +677,7 @@ def test_an_idle_follower_gets_the_commit_point_and_the_chain_periodically() -> 
     assert cluster.step(L, Tick()) == []
     cluster.now += 1
     beats = sent(cluster.step(L, Tick()), Heartbeat)
-    assert beats == [(follower, Heartbeat(1, 1, 1, chain)) for follower in FOLLOWERS]
+    assert beats == [(follower, Heartbeat(1, 1, 1, chain, sent_ms=int(cluster.now))) for follower in FOLLOWERS]
 
 
 def test_a_follower_that_cannot_be_reached_is_sent_nothing() -> None:

@@ -165,6 +165,20 @@ def test_a_frame_that_is_arriving_counts_as_a_heartbeat():
     assert not any(node.long_steps.is_active for node in cluster.nodes.values())
 
 
+def test_an_election_outlasts_a_promise_that_arrives_slowly():
+    cluster = three()
+    cluster.hold(lambda sender, to, message: isinstance(message, Promise))
+    cluster.stop(L)
+    while not cluster.held:
+        run_for(cluster, 50)
+    for _ in range(100):
+        cluster.step(F1, FrameArriving(F2))
+        run_for(cluster, 100)
+    assert len(cluster.held) == 1
+    cluster.release()
+    assert cluster[F1].serving
+
+
 def test_arriving_frames_do_not_excuse_a_leader_that_cannot_write():
     cluster = three()
     cluster.step(L, DiskLow(True))

@@ -1,0 +1,80 @@
+"""Freshness: when a follower knows that it is seconds behind its leader."""
+
+import itertools
+
+import msgspec
+import pytest
+
+from retinue.core.events import DiskLow, Paced, Received
+from retinue.core.messages import Append, Heartbeat
+from tests.core.cluster import Cluster
+from tests.core.parts import F1, F5, L, write
+
+CALL_IDS = itertools.count(1)
+
+
+def is_stale(cluster, name=F5):
+    return cluster[name].freshness.is_stale(cluster.now)
+
+
+def running():
+    cluster = Cluster()
+    cluster.advance(100, times=2)
+    assert not is_stale(cluster)
+    return cluster
+
+
+def keep_writing(cluster, seconds, delay_ms, kind=object):
+    """Write ten times a second. The messages of this kind take `delay_ms` to F5. Returns when F5 was stale, in s."""
+    cluster.hold(lambda sender, to, message: to == F5 and isinstance(message, kind))
+    on_the_way, stale_at = [], []
+    for tenth in range(10 * seconds):
+        cluster.propose(write(next(CALL_IDS)))
+        cluster.advance(100)
+        on_the_way += [(cluster.now + delay_ms, message) for _, _, message in cluster.held]
+        cluster.held.clear()
+        while on_the_way and on_the_way[0][0] <= cluster.now:
+            cluster.step(F5, Received(L, on_the_way.pop(0)[1]))
+        stale_at += [tenth / 10] * is_stale(cluster)
+        assert not is_stale(cluster, F1)
+    cluster.held += [(L, F5, message) for _, message in on_the_way]
+    return stale_at
+
+
+@pytest.mark.parametrize("kind", [object, Append])
+def test_a_follower_is_stale_as_long_as_its_entries_are_late_even_if_they_arrive_steadily(kind):
+    cluster = running()
+    stale_at = keep_writing(cluster, 20, 6000, kind)
+    assert 3 < stale_at[0] < 5
+    assert len(stale_at) == round(10 * (20 - stale_at[0]))
+    cluster.release()
+    cluster.advance(100)
+    assert not is_stale(cluster)
+
+
+def test_a_distant_follower_is_not_stale():
+    assert keep_writing(running(), 10, 1500) == []
+
+
+def test_a_simulated_delay_makes_no_follower_stale():
+    cluster = running()
+    for name in L, F5:
+        cluster.step(name, Paced(6200.0))
+    assert keep_writing(cluster, 30, 5000, Append) == []
+
+
+def test_the_heartbeats_of_a_leader_that_cannot_write_prove_nothing():
+    cluster = running()
+    cluster.step(L, DiskLow(True))
+    cluster.advance(100, times=50)
+    assert is_stale(cluster)
+
+
+@pytest.mark.parametrize("rate", [0, 0.995], ids=["an earlier release", "a slower clock"])
+def test_the_leaders_clock_makes_no_follower_stale(rate):
+    cluster = running()
+    beat = next(message for _, _, message in cluster.delivered if isinstance(message, Heartbeat))
+    for _ in range(3000):
+        cluster.now += 1000
+        cluster.step(F5, Received(L, msgspec.structs.replace(beat, sent_ms=int(rate * cluster.now))))
+        assert not is_stale(cluster)
