@@ -1,13 +1,16 @@
 """The default of `max_data_bytes`, and when the heap is trimmed."""
 
 import os
+import re
 import subprocess
 import sys
 
 import pytest
+import yaml
 
 from retinue.links.handshake import Member
 from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, STEP_BYTES, Trimmer, trim_step
+from retinue.node.driver.addresses import members_of, with_own_url
 from retinue.node.memory import (
     MAPPED_BYTES,
     cgroup_limits,
@@ -15,7 +18,8 @@ from retinue.node.memory import (
     data_bytes_within,
     default_max_data_bytes,
 )
-from retinue.settings import MIB, Settings
+from retinue.settings import MIB, Settings, load
+from tests.manual import ROOT
 
 V2 = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw\n"
 V1 = (
@@ -74,10 +78,34 @@ def test_the_default_leaves_room_for_the_rest():
 
 def test_nodes_on_one_machine_share_it():
     def count(*hosts):
-        return count_local_nodes("0", [Member(str(n), "", f"http://{host}:80") for n, host in enumerate(hosts)])
+        return count_local_nodes(
+            "0", [Member(str(n), f"{host}:1080", f"http://{host}:80") for n, host in enumerate(hosts)]
+        )
 
     assert (count(), count("a", "b", "c"), count("a", "a", "b"), count("a", "127.0.0.1", "[::1]")) == (1, 1, 2, 3)
     assert default_max_data_bytes(Settings(), 6) < default_max_data_bytes(Settings(), 1) / 5
+
+
+@pytest.mark.parametrize(
+    ("peer_hosts", "url_hosts"),
+    [(("a", "b"), ("balancer", "balancer")), (("127.0.0.1", "127.0.0.1"), ("a", "b"))],
+    ids=["clients use a load balancer", "peers use tunnels"],
+)
+def test_one_shared_address_does_not_divide_the_memory(peer_hosts, url_hosts):
+    members = [Member(str(n), f"{peer_hosts[n]}:900{n}", f"http://{url_hosts[n]}:800{n}") for n in range(2)]
+    assert [count_local_nodes(member.name, members) for member in members] == [1, 1]
+
+
+def test_each_node_of_the_compose_file_has_the_memory_of_its_container():
+    services = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+
+    def settings_of(name):
+        environment = services[name]["environment"]
+        return load({}, {key: re.sub(r"\$\{\w+:-(.*?)\}", r"\1", str(text)) for key, text in environment.items()})
+
+    founders = members_of(settings_of("leader"))
+    known = {each.name: with_own_url(settings_of(each.name), each.name, founders) for each in founders}
+    assert [count_local_nodes(name, members) for name, members in known.items()] == [1] * 6
 
 
 TRIM = """
