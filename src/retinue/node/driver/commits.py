@@ -14,6 +14,7 @@ import asyncio
 import logging
 import math
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -24,6 +25,7 @@ from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
 from retinue.links.watcher_program import WorkMeter
 from retinue.node.driver.commit_thread import CommitThread, Work
+from retinue.node.driver.sync_times import LAST_COMMITS, TimedCommit, median_wait_ms
 from retinue.storage.memory import AnyStore
 from retinue.storage.space import STEP_BYTES
 
@@ -73,6 +75,7 @@ class GroupCommit:
         self._in_flight: asyncio.Future[None] | None = None
         self._thread = CommitThread()
         self._average_ms = self._begun_s = 0.0
+        self._last_commits: deque[TimedCommit] = deque(maxlen=LAST_COMMITS)
         self._work: Work[object] | None = None  # what the thread does for the store
         self._work_bytes, self._meter = 0.0, WorkMeter()
         self._stopped = False
@@ -82,6 +85,11 @@ class GroupCommit:
     def is_slow(self) -> bool:
         """Whether recent commits took longer than `SLOW_MS`."""
         return self._average_ms > SLOW_MS
+
+    @property
+    def sync_ms(self) -> float | None:
+        """How long the last commits have waited for the disk; `None` if too few are recent."""
+        return median_wait_ms(self._last_commits.copy(), time.perf_counter())  # The thread may append meanwhile.
 
     def is_stuck(self, limit_ms: float) -> bool:
         """Whether the transaction in flight waits for space or a fresh store, or has taken longer than this."""
@@ -171,7 +179,7 @@ class GroupCommit:
                 size_bytes = math.inf
         if size_bytes >= SLOWEST_BYTES_PER_S or self.is_slow:
             self._commit_in_thread(saves, then, size_bytes)
-        elif (error := self._save(saves)) is None and not self.disk_full:
+        elif (error := self._save(saves, size_bytes)) is None and not self.disk_full:
             then()
         else:
             self._on_done(error, saves, then)
@@ -196,7 +204,7 @@ class GroupCommit:
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None], size_bytes: float) -> None:
         self._in_flight = self._in_thread = self._loop.create_future()
         self.busy = True
-        work = Work(partial(self._save, saves))
+        work = Work(partial(self._save, saves, size_bytes, in_thread=True))
         self._submit(work, lambda: self._on_done(work.result(), saves, then), size_bytes)
 
     def _share_gil(self, work: Work[object], cpu_at_rest_s: float) -> None:
@@ -211,15 +219,22 @@ class GroupCommit:
         if not work.is_done:
             self._loop.call_later(REST_AFTER_S, self._share_gil, work, cpu_at_rest_s)
 
-    def _save(self, saves: Sequence[Save]) -> Exception | None:
-        """Commit, and return the error if that fails."""
+    def _save(self, saves: Sequence[Save], size_bytes: float, *, in_thread: bool = False) -> Exception | None:
+        """Commit, and return the error if that fails.
+
+        The thread also waits for the GIL, so the time in which the process computes is not blamed on the disk.
+        """
+        began_cpu_s = time.process_time() if in_thread else 0.0
         began_s = time.perf_counter()
         try:
             self._store.commit(saves)
         except Exception as error:
             return error
         if saves:
-            self._average_ms += ((time.perf_counter() - began_s) * 1000 - self._average_ms) * WEIGHT
+            taken_ms = (time.perf_counter() - began_s) * 1000
+            cpu_ms = (time.process_time() - began_cpu_s) * 1000 if in_thread else 0.0
+            self._average_ms += (taken_ms - self._average_ms) * WEIGHT
+            self._last_commits.append((began_s, taken_ms - cpu_ms, size_bytes))
         return None
 
     def _on_done(self, error: Exception | None, saves: Sequence[Save], then: Callable[[], None]) -> None:
