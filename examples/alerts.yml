@@ -51,6 +51,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full: free some space."
 
+      # The threshold of retinue doctor. The metric is a median, and a node without recent commits has none.
+      - alert: RetinueDiskSlow
+        expr: retinue_sync_seconds > 0.1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a sync: run retinue doctor."
+
       - alert: RetinueDataNearlyFull
         expr: max by (job) (retinue_data_bytes / (retinue_max_data_bytes > 0)) >= 0.8
         for: 1m

@@ -87,6 +87,25 @@ tests:
             exp_annotations:
               summary: "The disk of a is nearly full: free some space."
 
+  # The disk of a is slow until it recovers, that of b until b is idle, and that of c only for a moment.
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_sync_seconds{job="retinue",instance="a"}', values: "0.002 0.7x3 0.002x2"}
+      - {series: 'retinue_sync_seconds{job="retinue",instance="b"}', values: "0.002 0.2x3 stale"}
+      - {series: 'retinue_sync_seconds{job="retinue",instance="c"}', values: "0.09x2 3 0.09x3"}
+    alert_rule_test:
+      - {alertname: RetinueDiskSlow, eval_time: 2m}
+      - alertname: RetinueDiskSlow
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The disk of a takes 700ms for a sync: run retinue doctor."
+          - exp_labels: {job: retinue, instance: b, severity: warning}
+            exp_annotations:
+              summary: "The disk of b takes 200ms for a sync: run retinue doctor."
+      - {alertname: RetinueDiskSlow, eval_time: 5m}
+
   - interval: 1m
     input_series:
       - {series: 'retinue_leader_changes_seen_total{job="retinue",instance="a"}', values: "1x10 2 3x3 4"}

@@ -9,6 +9,7 @@ import pytest
 
 from retinue import LocalCluster, __version__
 from retinue.client.blocking import call
+from retinue.node.driver.sync_times import MIN_COMMITS
 
 HERE = Path(__file__).parent
 RULES = HERE.parents[1] / "examples" / "alerts.yml"
@@ -28,7 +29,9 @@ def test_every_rule_has_a_case():
 
 
 def test_a_node_exports_every_metric_of_the_rules():
-    with LocalCluster(nodes=2, tls=True) as cluster:
+    with LocalCluster(nodes=2, tls=True) as cluster, cluster.client() as client:
+        for number in range(MIN_COMMITS):
+            client.put("key", number)
         text = call(cluster.url, "GET", "/metrics", ca=str(cluster.ca_file)).body.decode()
     exported = re.findall(r"^(\w+)(\S*) ", text, re.MULTILINE)
     # A counter must exist with its label before its first increase, or Prometheus misses that.

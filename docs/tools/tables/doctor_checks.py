@@ -5,6 +5,7 @@ import inspect
 import re
 
 from docs.tools.markup import table
+from retinue import status
 from retinue.cli.doctor import availability, risks
 from retinue.cli.doctor.checks import Check
 
@@ -18,5 +19,5 @@ def render() -> str:
 
 
 def _with_values(text: str) -> str:
-    constants = vars(availability) | vars(risks)
+    constants = vars(availability) | vars(risks) | vars(status)
     return re.sub(r"`([A-Z_]+)`", lambda name: f"{constants[name[1]]:,}", text)

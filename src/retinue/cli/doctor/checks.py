@@ -32,6 +32,8 @@ class Check(StrEnum):
     """A follower is catching up, or is more than `MAX_LAG_VERSIONS` versions or `MAX_LAG_MS` ms behind."""
     DISK = auto()
     """A node's free space is below `DISK_RESERVES` times `min_free_bytes`."""
+    SLOW_DISK = auto()
+    """A node's disk takes more than `SLOW_SYNC_MS` ms for most of its recent syncs."""
     DATA_LIMIT = auto()
     """The data has reached `DATA_LIMIT_SHARE` times `max_data_bytes`."""
     WORKERS = auto()

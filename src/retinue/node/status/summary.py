@@ -89,12 +89,16 @@ def _stall(node: Node) -> str | None:
 
 
 def _risks(status: Status, stall: str | None) -> str | None:
-    """What may soon stop writes."""
+    """What slows writes, or may soon stop them."""
     warnings = [stall, status.failures_survivable.warning if status.failures_survivable else None]
     if status.is_full:
         warnings.append(
             f"The data is at {status.data_share:.0%} of max_data_bytes, and writes that do not fit are refused. Delete "
             "keys, or raise the limit on every node."
+        )
+    if status.has_slow_disk:
+        warnings.append(
+            f"The disk of {status.own_label} is slow: a sync takes {status.sync_ms:.0f} ms. Run `retinue doctor`."
         )
     return " ".join(filter(None, warnings)) or None
 
