@@ -55,7 +55,7 @@ class Strikes:
 
     def _is_traced(self, frame):
         while frame is not None:
-            if frame.f_globals.get("__name__", "").startswith("retinue.client."):
+            if frame.f_globals.get("__name__", "").startswith(("retinue.client.", "retinue.resolver")):
                 return True
             frame = frame.f_back if self._libraries else None
         return False

@@ -1,10 +1,12 @@
-"""Default reads leave a node that has lost its leader: real processes, with TLS and tokens."""
+"""Default reads leave a stale node: real processes, with TLS and tokens."""
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from retinue import LocalCluster
+from retinue import AsyncClient, Client, LocalCluster
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import KeyNotFound
@@ -53,3 +55,29 @@ def test_reads_leave_an_isolated_leader_and_use_it_when_it_is_the_last_node(clus
     for node in others:
         node.kill()
     assert cluster.client(retry=False).get("color").value == "blue"
+
+
+def test_reads_and_watches_leave_a_follower_that_hears_its_leader_but_lags(cluster):
+    leader, lagging, other = cluster.nodes
+    access = {"token": cluster.token, "ca": cluster.ca_file}
+    urls = [lagging.url, other.url]
+    cluster.client().put("color", "blue", w=2)
+
+    async def watch_async():
+        async with AsyncClient(urls, **access) as client:
+            async for change in client.watch("color", since=0, timeout=10):
+                begun.set()
+                if change.value == "red":
+                    return True
+
+    begun = threading.Event()
+    with Client(urls, **access) as reader, Client(urls, **access) as watcher, ThreadPoolExecutor() as threads:
+        changes, async_change = watcher.watch("color", since=0, timeout=10), threads.submit(asyncio.run, watch_async())
+        assert next(changes).value == reader.get("color").value == "blue"
+        assert begun.wait(10)
+        call(lagging.url, "PATCH", "/config", {"held_back": True}, **access).checked()
+        leader.client().put("color", "red")
+        wait_until(lambda: reader.get("color").value == "red", timeout_s=5)
+        assert next(changes).value == "red"
+        assert async_change.result()
+    assert lagging.client().get("color").value == "blue"

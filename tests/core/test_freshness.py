@@ -45,7 +45,7 @@ def keep_writing(cluster, seconds, delay_ms, kind=object):
 def test_a_follower_is_stale_as_long_as_its_entries_are_late_even_if_they_arrive_steadily(kind):
     cluster = running()
     stale_at = keep_writing(cluster, 20, 6000, kind)
-    assert 3 < stale_at[0] < 5
+    assert 1.5 < stale_at[0] < 2.5
     assert len(stale_at) == round(10 * (20 - stale_at[0]))
     cluster.release()
     cluster.advance(100)
@@ -53,7 +53,7 @@ def test_a_follower_is_stale_as_long_as_its_entries_are_late_even_if_they_arrive
 
 
 def test_a_distant_follower_is_not_stale():
-    assert keep_writing(running(), 10, 1500) == []
+    assert keep_writing(running(), 10, 700) == []
 
 
 def test_a_simulated_delay_makes_no_follower_stale():
@@ -61,6 +61,15 @@ def test_a_simulated_delay_makes_no_follower_stale():
     for name in L, F5:
         cluster.step(name, Paced(6200.0))
     assert keep_writing(cluster, 30, 5000, Append) == []
+
+
+def test_a_long_step_of_the_leader_makes_no_follower_stale():
+    cluster = running()
+    cluster.now += 5000
+    assert is_stale(cluster)
+    cluster.announce(L, cluster[L].long_steps.announcement(cluster.now))
+    cluster.run()
+    assert not is_stale(cluster)
 
 
 def test_the_heartbeats_of_a_leader_that_cannot_write_prove_nothing():

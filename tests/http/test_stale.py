@@ -10,8 +10,7 @@ def is_stale(nodes, name):
 
 
 @pytest.mark.parametrize("failover_ms", [0, 60_000], ids=["no elections", "late elections"])
-def test_a_follower_is_stale_while_it_has_no_leader(nodes, failover_ms, monkeypatch):
-    monkeypatch.setattr("retinue.node.view.STALE_MS", 300.0)
+def test_a_follower_is_stale_while_it_has_no_leader(nodes, failover_ms):
     nodes.start(1, failover_ms=failover_ms)
     assert is_stale(nodes, 1)
     nodes.start(0, failover_ms=failover_ms, followers=(nodes.url(1),))

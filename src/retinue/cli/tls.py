@@ -8,7 +8,7 @@ from retinue.cli import destination, output
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import call
 from retinue.client.exchange import NotSent, explained, parse_address
-from retinue.client.trust import download_cas
+from retinue.client.trust import download_cas, wait_for_names
 from retinue.errors import RetinueError, SettingsError, Unreachable
 from retinue.tls.identity import ca_hash, split_certificates
 
@@ -43,6 +43,7 @@ def _certificates(url: str, ca: str | None, *, unverified: bool) -> list[str]:
     address = parse_address(url)
     if not address.tls:
         raise SettingsError(f"{address.url} is not encrypted: give the https:// address of a node with tls=true.")
+    wait_for_names([url])
     if unverified:
         try:
             return list(download_cas(address, TIMEOUT_S).values())

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from retinue.client.blocking import call
+from retinue.client.trust import wait_for_names
 from retinue.errors import RetinueError
 from retinue.home import process
 from retinue.home.files import Home, Identity
@@ -85,6 +86,7 @@ def survey(home: Home) -> MemberSurvey:
 
     def status(url: str) -> Status:
         with suppress(RetinueError):
+            wait_for_names([url])
             return call(url, "GET", "/status", token=token, ca=home.ca_file, timeout_s=TIMEOUT_S).checked().json_object
         return {}
 

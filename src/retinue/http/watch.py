@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from starlette.responses import Response
 
+from retinue import clock
 from retinue.core.collection import HASH
 from retinue.errors import BadRequest, NotServing, RetinueError
 from retinue.http.collections import type_of
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
     from retinue.node.watches import WatchUpdate
+
+STALE_FIELD_S = 1.0
+"""A stream of a stale node says so at most this often, because a client may reconnect each time."""
 
 
 async def watch(request: NodeRequest) -> Response:
@@ -56,7 +60,7 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
     A partitioned node would send bookmarks for ever, so it ends a watch that has become idle. `cluster` is the id in
     the response headers. A node that joins later sends it as a field of the stream.
     """
-    has_begun = False
+    has_begun, stale_field_s = False, clock.node_s() + STALE_FIELD_S
     try:
         async for update in request.node.watches.follow(prefix, since, request.db):
             request.app.guard.check_role(Role.READ, request)
@@ -66,6 +70,9 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
             if has_begun and not update.changes and request.node.cluster.misses_leader:
                 raise NotServing("This node has lost contact with a leader that can write: watch another node.")
             has_begun = True
+            if request.node.cluster.is_stale and clock.node_s() >= stale_field_s:
+                stale_field_s = clock.node_s() + STALE_FIELD_S
+                yield b"stale: true\n\n"
     except RetinueError as error:
         yield error_event(error)
 

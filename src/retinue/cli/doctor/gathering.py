@@ -17,7 +17,7 @@ import msgspec
 from retinue.cli.doctor.reports import Failure, Machine, Report
 from retinue.client.blocking import call
 from retinue.client.exchange import NotSent, Response, parse_address
-from retinue.client.trust import Ca
+from retinue.client.trust import Ca, wait_for_names
 from retinue.core.origin import supersedes
 from retinue.decoding import decodable
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
@@ -176,6 +176,7 @@ def _ask(
     tokens: Mapping[str, str], ca: Ca, *, listed: bool = False, withheld: bool = False
 ) -> dict[str, Report | Failure]:
     """Ask these addresses concurrently, each with its token."""
+    wait_for_names(tokens)
     calls = {url: [_begin(partial(_get, url, path, token, ca)) for path in _PATHS] for url, token in tokens.items()}
     wait([future for futures in calls.values() for future in futures], TIMEOUT_S)
     results: dict[str, Report | Failure] = {}
@@ -214,7 +215,7 @@ def _unreachable(url: str, error: Unreachable) -> Failure:
 
 
 def _begin(function: Callable[[], _T]) -> Future[_T]:
-    """Run a function in a daemon thread: a slow resolver or a trickling response must not delay the exit."""
+    """Run a function in a daemon thread: a trickling response must not delay the exit."""
     future: Future[_T] = Future()
 
     def run() -> None:
