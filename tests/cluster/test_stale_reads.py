@@ -69,6 +69,7 @@ def test_reads_and_watches_leave_a_follower_that_hears_its_leader_but_lags(clust
                 begun.set()
                 if change.value == "red":
                     return True
+        return False
 
     begun = threading.Event()
     with Client(urls, **access) as reader, Client(urls, **access) as watcher, ThreadPoolExecutor() as threads:
