@@ -7,6 +7,7 @@ import os
 import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from retinue.client.blocking import call
@@ -51,6 +52,7 @@ class Project:
     def __init__(self, name: str, image: str, ports: Sequence[int], **settings: str) -> None:
         self.name = name
         self.image = image
+        self.overrides: list[Path] = []
         self._ports = dict(zip(SERVICES, ports, strict=True))
         given = {f"PORT{index}": str(port) for index, port in enumerate(ports)} | settings
         inherited = {name: text for name, text in os.environ.items() if name not in _SETTINGS}
@@ -60,7 +62,8 @@ class Project:
 
     def run(self, *arguments: str, timeout_s: float = 60, with_stderr: bool = False) -> str:
         """Run `docker compose` with these arguments, ignoring any .env file in the checkout."""
-        options = ("--project-name", self.name, "--file", str(self.file), "--env-file", os.devnull)
+        files = [f"--file={file}" for file in (self.file, *self.overrides)]
+        options = ("--project-name", self.name, *files, "--env-file", os.devnull)
         return docker(
             "compose", *options, *arguments, timeout_s=timeout_s, environ=self.environ, with_stderr=with_stderr
         )

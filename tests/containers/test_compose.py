@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from contextlib import closing
 from typing import Any
 
 import pytest
 import redis
 
+from retinue import Client
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
-from tests.containers.compose import SERVICES, Project, until
+from tests.containers.compose import SERVICES, Project, docker, until
 from tests.containers.conftest import MAX_DELAY_MS, MIN_DELAY_MS
 from tests.containers.engine import ROOT
 from tests.dashboard.watching import Watching, states
@@ -155,6 +157,37 @@ def test_a_client_of_the_proxy_does_not_see_a_failover(project: Project) -> None
         assert connection.incr("through the proxy") == 1
         project.run("kill", "leader")
         assert connection.incr("through the proxy") == 2
+
+
+SILENT_NAME_SERVER = """
+import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("", 53))
+while True:
+    print(server.recv(512), flush=True)
+"""
+
+
+def test_writes_resume_within_five_seconds_although_the_name_server_is_silent(project: Project, tmp_path) -> None:
+    """Docker forwards the name of a stopped container to that server."""
+    run = ("run", "--detach", "--user=0", f"--network={project.network}", "--entrypoint=python")
+    server = docker(*run, project.image, "-c", SILENT_NAME_SERVER)
+    try:
+        address = docker("inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", server)
+        project.overrides = [tmp_path / "dns.json"]
+        project.overrides[0].write_text(json.dumps({"services": {each: {"dns": [address]} for each in SERVICES}}))
+        project.heal()
+        with Client([project.url(service) for service in SERVICES]) as client:
+            client.put("color", "blue")
+            begun_s = time.monotonic()
+            project.run("kill", "leader")
+            assert client.put("color", "red").committed
+            print(f"Writes resumed after {(taken_s := time.monotonic() - begun_s):.1f} s.")
+        assert taken_s < 5
+        until(lambda: "leader" in docker("logs", server), "the name server is asked for the dead leader")
+    finally:
+        project.overrides = []
+        docker("rm", "--force", server)
 
 
 def test_a_restart_of_everything_keeps_the_data(project: Project) -> None:
