@@ -42,7 +42,7 @@ A write with `ttl` stores a value that expires. Responses give the time as `expi
 `Retinue-Expires-Ms`. A write without `ttl` removes an earlier TTL.
 Operations that may need a token return the cluster's id in the header `Retinue-Cluster`. A request with that header is
 refused with 409 by a node of another cluster.
-A node that has lost contact with a leader that can write, or has not caught up, still serves reads. Its responses to
+A node that has lost contact with a leader that can write, or lags by seconds, still serves reads. Its responses to
 them have the header `Retinue-Stale: true`: prefer a node whose responses lack it.
 """
 
