@@ -9,29 +9,22 @@ A seed determines the faults, but not the timing. Each schedule has its own user
 
 from __future__ import annotations
 
-import argparse
-import os
 import random
 import re
-import shutil
-import subprocess
 import sys
-import tempfile
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from retinue.client.cluster_url import parse_cluster_url
 from retinue.core.origin import supersedes
 from tests.repair.application import Application
 from tests.repair.faults import Faults
+from tests.repair.isolation import campaign_parser, run_seeds
 from tests.repair.jobs import Jobs
 from tests.repair.machines import Site, log
 from tests.repair.repairing import Operator
 from tests.waiting import wait_until
 
 ROUNDS = 2
-ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
-_INIT = 'mount -t tmpfs tmpfs /run && "$@"; exit $?'  # The shell reaps the nodes. Without /run there is no systemd.
 
 
 def _grow(site: Site, size: int) -> None:
@@ -105,56 +98,16 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str, 
     )
 
 
-def run_isolated(seed: int, folder: Path, *options: str, quiet: bool = True) -> subprocess.CompletedProcess[str]:
-    """Run a schedule in new namespaces. The last line of its output is the summary, or the failure."""
-    command = [sys.executable, "-m", __spec__.name, str(seed), "--inside", str(folder), *options]
-    return subprocess.run(
-        [*ISOLATED, "sh", "-c", _INIT, "sh", *command],
-        cwd=Path(__file__).parents[2],
-        env={name: value for name, value in os.environ.items() if not name.startswith("RETINUE_")},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE if quiet else None,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-    )
-
-
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("seed", type=int)
-    parser.add_argument("--count", type=int, default=1)
-    parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--faults", nargs="+", default=[], help="the faults of each round, instead of random ones")
-    parser.add_argument("--source", default="", help="the src directory of the release to run")
+    parser = campaign_parser(__doc__)
     parser.add_argument("--whole-disks", action="store_true", help="draw no damaged files")
-    parser.add_argument("--logs", type=Path, help="a directory for the steps of all schedules")
-    parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     parsed = parser.parse_args()
     if parsed.inside:
         rounds = [each.split(",") for each in parsed.faults] or [[] for _ in range(ROUNDS)]
         log(run_schedule(parsed.seed, parsed.inside, rounds, parsed.source, whole_disks=parsed.whole_disks))
         return 0
-
-    def passes(seed: int) -> bool:
-        folder = Path(tempfile.mkdtemp(prefix=f"retinue-repair-{seed}-"))
-        options = ["--source", parsed.source, *(["--faults", *parsed.faults] if parsed.faults else [])]
-        options += ["--whole-disks"] if parsed.whole_disks else []
-        done = run_isolated(seed, folder, *options, quiet=parsed.count > 1)
-        (folder / "schedule.log").write_text(done.stdout or "")
-        if parsed.logs:
-            parsed.logs.mkdir(parents=True, exist_ok=True)
-            shutil.copy(folder / "schedule.log", parsed.logs / f"{seed}.log")
-        last = (done.stdout or "\n").splitlines()[-1][:300]
-        print(f"{seed}: {f'FAILED, see {folder}' if done.returncode else 'passed'} {last}", flush=True)
-        if not done.returncode:
-            shutil.rmtree(folder)
-        return not done.returncode
-
-    with ThreadPoolExecutor(parsed.jobs) as pool:
-        passed = sum(pool.map(passes, range(parsed.seed, parsed.seed + parsed.count)))
-    print(f"{passed} of {parsed.count} schedules passed")
-    return int(passed < parsed.count)
+    runs = run_seeds("repair", parsed, *(["--whole-disks"] if parsed.whole_disks else []))
+    return int(any(done.returncode for done in runs.values()))
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from retinue import tokens
 from retinue.client.blocking import call
@@ -50,6 +50,8 @@ class Machine:
         self.site, self.name, self.home = site, name, site.folder / name / "home"
         self.is_lost = self.is_cut_off = self.is_stale = False
         self.address = ""
+        self.number = len(site.machines) + 1
+        """The last byte of its Ethernet address."""
         self.home.parent.mkdir()
         self._holder = subprocess.Popen(
             ["unshare", "--net", "--uts", "sh", "-c", f"hostname {name} && echo && exec sleep infinity"],
@@ -57,7 +59,8 @@ class Machine:
         )
         self._holder.stdout.readline()
         self._enter = ("nsenter", f"--target={self._holder.pid}", "--net", "--uts")
-        shell(f"ip link add to-{name} up master lan type veth peer name eth0 netns {self._holder.pid}")
+        card = f"name eth0 address 02:00:00:00:01:{self.number:02x} netns {self._holder.pid}"
+        shell(f"ip link add to-{name} up master lan type veth peer {card}")
         shell("ip link set lo up; ip link set eth0 up", *self._enter)
         self.take_address(site.new_address())
 
@@ -84,7 +87,7 @@ class Machine:
         line = f"{nowhere}; ip route replace {NET}.0/25 via {NET}.253" if is_cut_off else f"ip route flush {NET}.0/25"
         shell(line, *self._enter)
 
-    def _pids(self) -> list[int]:
+    def pids(self) -> list[int]:
         own, found = Path(f"/proc/{self._holder.pid}/ns/net").readlink(), []
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):
@@ -93,12 +96,12 @@ class Machine:
         return found
 
     def signal(self, number: int) -> None:
-        for pid in self._pids():
+        for pid in self.pids():
             with suppress(ProcessLookupError):
                 os.kill(pid, number)
 
     def kill(self) -> None:
-        wait_until(lambda: self.signal(signal.SIGKILL) or not self._pids(), f"the end of {self.name}'s processes")
+        wait_until(lambda: self.signal(signal.SIGKILL) or not self.pids(), f"the end of {self.name}'s processes")
 
     def switch(self, *, on: bool) -> None:
         self.is_lost = not on
@@ -118,18 +121,23 @@ class Machine:
             shutil.copytree(self.home, target, ignore=shutil.ignore_patterns("pid", "*-shm"))
         return target
 
+    def spawn(self, words: list[str], out: IO[str], err: IO[str], **variables: str) -> subprocess.Popen[bytes]:
+        """Start `python -m WORDS`, with the site's release of retinue."""
+        variables |= {"PATH": os.environ["PATH"], "HOME": str(self.home.parent), "RETINUE_HOME": str(self.home)}
+        paths = self.site.source or os.environ.get("PYTHONPATH"), str(Path(__file__).parents[2])
+        variables |= {"PYTHONPATH": os.pathsep.join(filter(None, paths)), **self.site.variables}
+        command = [*self._enter, sys.executable, "-Pm", *words]
+        return subprocess.Popen(
+            command, env=variables, cwd=self.home.parent, stdin=subprocess.DEVNULL, stdout=out, stderr=err
+        )
+
     def run(self, line: str, interruption: Interruption | None = None) -> Done:
         """Run a command line of `retinue`, as it was printed."""
         program, *words = shlex.split(line)
         assert program == "retinue", line
-        variables = {"PATH": os.environ["PATH"], "HOME": str(self.home.parent), "RETINUE_HOME": str(self.home)}
-        variables["PYTHONPATH"] = self.site.source or os.environ.get("PYTHONPATH", "")
         files = [self.site.folder / name for name in ("out", "err")]
         with files[0].open("w") as out, files[1].open("w") as err:
-            command = [*self._enter, sys.executable, "-Pm", "retinue", *words]
-            process = subprocess.Popen(
-                command, env=variables, cwd=self.home.parent, stdin=subprocess.DEVNULL, stdout=out, stderr=err
-            )
+            process = self.spawn([program, *words], out, err)
         began_s = time.monotonic()
         while process.poll() is None:
             taken_s = time.monotonic() - began_s
@@ -149,12 +157,18 @@ class Machine:
         assert done.code == 0, f"{self.name}$ {line}: {done.err}"
         return done.out
 
+    def request(
+        self, method: str, path: str, body: object = None, headers: dict | None = None, *, timeout_s: float = 2
+    ) -> dict:
+        """Send one request from the switch, as the operator."""
+        token = tokens.operator_token(tokens.read_secret(self.home / "secret"))
+        url, ca = f"https://{self.address}:8000", self.home / "ca.pem"
+        return call(url, method, path, body, headers, token=token, ca=ca, timeout_s=timeout_s).checked().json_object
+
     def status(self) -> dict:
         """What the node reports; empty if it does not respond."""
         with suppress(RetinueError):
-            token = tokens.operator_token(tokens.read_secret(self.home / "secret"))
-            url = f"https://{self.address}:8000"
-            return call(url, "GET", "/status", token=token, ca=self.home / "ca.pem", timeout_s=2).checked().json_object
+            return self.request("GET", "/status")
         return {}
 
     def edit_identity(self, **fields: str) -> None:
@@ -167,6 +181,8 @@ class Site:
 
     def __init__(self, folder: Path, source: str = "") -> None:
         self.folder, self.source = folder, source
+        self.variables: dict[str, str] = {}
+        """Further environment variables of all programs."""
         self.machines: dict[str, Machine] = {}
         self.first_at: dict[str, Machine] = {}
         """The machine that first had each address."""
@@ -177,8 +193,8 @@ class Site:
     def new_address(self) -> str:
         return f"{NET}.{next(self._hosts)}"
 
-    def spare(self) -> Machine:
-        name = f"m{len(self.machines) + 1}"
+    def spare(self, name: str = "") -> Machine:
+        name = name or f"m{len(self.machines) + 1}"
         self.machines[name] = Machine(self, name)
         return self.machines[name]
 

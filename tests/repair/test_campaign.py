@@ -1,11 +1,8 @@
 """Schedules of the repair campaign: one in every run, and a hundred with `--long`."""
 
-import shutil
-import subprocess
-
 import pytest
 
-from tests.repair.campaign import ISOLATED, run_isolated
+from tests.repair.isolation import obstacle, run_isolated
 from tests.selection import scaled
 
 pytestmark = pytest.mark.timeout(900)
@@ -13,11 +10,8 @@ pytestmark = pytest.mark.timeout(900)
 
 @pytest.fixture(scope="module", autouse=True)
 def namespaces():
-    if missing := [name for name in ("ip", "unshare", "nsenter", "hostname") if not shutil.which(name)]:
-        pytest.skip(f"needs {', '.join(missing)}")
-    trial = [*ISOLATED, "sh", "-c", "mount -t tmpfs tmpfs /run && ip link add lan type bridge"]
-    if subprocess.run(trial, capture_output=True, check=False).returncode:
-        pytest.skip("only root may mount in namespaces of its own, and not in every container")
+    if reason := obstacle():
+        pytest.skip(reason)
 
 
 @pytest.mark.long(unless=["3-wipe"])
@@ -34,19 +28,19 @@ def namespaces():
     ],
 )
 def test_the_printed_advice_repairs(tmp_path, seed, faults):
-    done = run_isolated(seed, tmp_path, "--faults", faults)
+    done = run_isolated("repair", seed, tmp_path, "--faults", faults)
     assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [5059, 5097])
 def test_a_schedule_that_has_found_a_fault(tmp_path, seed):
-    done = run_isolated(seed, tmp_path, "--whole-disks")
+    done = run_isolated("repair", seed, tmp_path, "--whole-disks")
     assert done.returncode == 0, done.stdout
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1000, 1000 + scaled(100)))
 def test_a_random_schedule(tmp_path, seed):
-    done = run_isolated(seed, tmp_path)
+    done = run_isolated("repair", seed, tmp_path)
     assert done.returncode == 0, done.stdout
