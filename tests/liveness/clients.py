@@ -154,7 +154,7 @@ def start_watch(url: str, recorder: Recorder) -> None:
 
 
 def start_lock(url: str, recorder: Recorder) -> None:
-    """Two clients take turns. An acquisition is a write whose version is the fencing token."""
+    """Two clients take turns. Acquisitions and releases are writes, and a fencing token is the version of one."""
     name, holders = f"lock/{recorder.machine}", set()
 
     def take_turn(lock) -> None:
@@ -166,7 +166,7 @@ def start_lock(url: str, recorder: Recorder) -> None:
             holders.add(lock)
             time.sleep(PAUSE_S)
             holders.remove(lock)
-            with suppress(LockLost):
+            with recorder.operation(LOCKS, key=f"{name}/released"), suppress(LockLost):
                 lock.release()
 
     for _ in range(2):
