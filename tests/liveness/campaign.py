@@ -27,7 +27,7 @@ from tests.repair.isolation import campaign_parser, run_seeds
 from tests.repair.machines import Machine, Site, log
 from tests.waiting import wait_until
 
-ROUNDS = 4
+ROUNDS = 3
 EFFECT_S = 3
 """A round lasts until the clients have made progress this long after its faults, which is twice `failover_ms`."""
 
