@@ -193,7 +193,7 @@ class Stalls:
         """Check linearizability, sessions, fencing tokens and the final value, and that no watch skipped a write."""
         found = leader.request("GET", f"/kv/{KEY}?read=strong")
         final = {KEY: Cell(found["value"], found["version"])}
-        news = [first, *(each for each in self.history.values() if each.key == KEY)]
+        news = [first, *(_with_own_version(each) for each in self.history.values() if each.key == KEY)]
         results = [
             check_outcome(news, final, time.monotonic() * 1000, STRONG_ONLY),
             check_history([each for each in self.history.values() if each.key != KEY and each.ok]),
@@ -201,11 +201,21 @@ class Stalls:
         for result in results:
             assert (result.linearizable, [*map(str, [*result.violations, *result.lost])]) == (True, []), result
         for probe in self._probes.values():
-            seen = [each.version for each in self.history.values() if each.client == probe.name and each.ok]
             if probe.activity == WATCHES:
-                assert seen == sorted(set(seen)), f"{probe.name}: changes are repeated or out of order"
-                skipped = {each.version for each in self._writes if seen[0] < each.version < seen[-1]} - set(seen)
-                assert not skipped, f"{probe.name}: versions {sorted(skipped)} are missing"
+                self._check_watch(probe.name)
+
+    def _check_watch(self, name: str) -> None:
+        changes = [each for each in self.history.values() if each.client == name and each.ok]
+        versions = [each.version for each in changes]
+        assert versions == sorted(versions), f"{name}: changes are out of order"
+        assert len({each.observed for each in changes}) == len(changes), f"{name}: a change is repeated"
+        skipped = {each.version for each in self._writes if versions[0] < each.version < versions[-1]} - set(versions)
+        assert not skipped, f"{name}: versions {sorted(skipped)} are missing"
+
+
+def _with_own_version(operation: Operation) -> Operation:
+    """Redis writes that arrive together may share a version, so a read of their values counts as having none."""
+    return msgspec.structs.replace(operation, version=0) if "redis-py" in (operation.observed or "") else operation
 
 
 def _invoked_s(operation: Operation) -> float:
