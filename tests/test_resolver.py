@@ -236,6 +236,13 @@ def test_a_certificate_is_verified_for_the_name_and_not_for_its_address(names, h
         host.stop(node)
 
 
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_client_looks_up_all_its_nodes_when_it_connects(names, alone, kind):
+    other = names.new()
+    assert put(kind, [alone.http.url, f"http://{other}:1"]).committed
+    wait_until(lambda: resolver.known_addresses(other))
+
+
 def named(node, name):
     return Member(node.name, f"{name}:{node.peers.port}", node.member.http_url)
 

@@ -157,9 +157,9 @@ def test_steps_without_end_do_not_hold_a_request_for_ever():
 def test_a_frame_that_is_arriving_counts_as_a_heartbeat():
     cluster = three()
     cluster.hold(lambda sender, to, message: to == F1 and isinstance(message, Heartbeat))
-    for _ in range(5):
+    for _ in range(50):
         cluster.step(F1, FrameArriving(L))
-        run_for(cluster, 1000)
+        run_for(cluster, 100)
     assert not has_pre_vote(cluster)
     assert cluster.leading().reach.able == (F1, F2)
     assert not any(node.long_steps.is_active for node in cluster.nodes.values())
@@ -177,6 +177,33 @@ def test_an_election_outlasts_a_promise_that_arrives_slowly():
     assert len(cluster.held) == 1
     cluster.release()
     assert cluster[F1].serving
+
+
+def stall_repeatedly(cluster: Cluster, times: int, ms: int, *stalled: str, pause_ms: int = 100) -> None:
+    for _ in range(times):
+        run_for(cluster, ms, *stalled)
+        cluster.release()
+        run_for(cluster, pause_ms)
+
+
+@pytest.mark.parametrize(("times", "ms"), [(3, 1300), (8, 700)])
+def test_a_leader_that_stalls_again_and_again_is_replaced(times, ms):
+    cluster = three()
+    stall_repeatedly(cluster, times, ms, L)
+    assert cluster[F1].serving
+
+
+@pytest.mark.parametrize(
+    ("ms", "pause_ms", "stalled"),
+    [(300, 100, [L]), (1200, 1500, [L]), (1200, 100, [L, F1, F2]), (1200, 100, [L, F2])],
+    ids=["short stalls", "rare stalls", "all disks are slow", "most disks are slow"],
+)
+def test_other_stalls_replace_no_leader(ms, pause_ms, stalled):
+    cluster = three()
+    stall_repeatedly(cluster, 30, ms, *stalled, pause_ms=pause_ms)
+    run_for(cluster, 1000)
+    assert cluster[L].serving
+    assert {node.heard_leader for node in cluster.nodes.values()} == {L}
 
 
 def test_arriving_frames_do_not_excuse_a_leader_that_cannot_write():

@@ -89,10 +89,10 @@ def is_own(address: str) -> bool:
     return False
 
 
-def wildcard_for(address: str) -> str:
+def wildcard_for(address: str, timeout_s: float | None = None) -> str:
     """The wildcard on which a node is reached at this address: `::` if that is, or resolves to, one of IPv6."""
     with suppress(OSError, UnicodeError):
-        if any(found.family == socket.AF_INET6 for found in resolver.addresses(address)):
+        if any(found.family == socket.AF_INET6 for found in resolver.addresses(address, timeout_s)):
             listen("::", 0).close()
             return "::"
     return "::" if ":" in address else "0.0.0.0"  # noqa: S104 - other machines must reach the node

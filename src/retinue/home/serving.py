@@ -18,6 +18,9 @@ log = logging.getLogger("retinue.home")
 
 REFRESH_S = 1.0
 
+LOOKUP_S = 1.0
+"""How long a start waits to learn whether the node's name has got an IPv6 address since the node was made."""
+
 
 def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], None] = lambda: None) -> int:
     """Run the node until a signal, and return the exit code."""
@@ -25,7 +28,7 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
     settings = home.settings(identity, flags)
     if settings.host == identity.host:
         addresses.check_address(identity)
-        if settings.listens_everywhere and addresses.wildcard_for(identity.address) == "::":  # DNS may have changed.
+        if settings.listens_everywhere and addresses.wildcard_for(identity.address, LOOKUP_S) == "::":
             settings = home.settings(identity, {**flags, "host": "::"})
 
     def prepare(node: Node) -> None:
