@@ -120,8 +120,9 @@ def test_a_changed_address_is_followed_at_once(names, addresses, patient):
 def test_an_address_outlasts_its_name_servers_but_not_its_name(names, addresses, patient):
     name = names.new()
     assert addresses(name) == LOOPBACK
-    names.records[name] = socket.EAI_AGAIN
-    assert addresses(name) == LOOPBACK
+    for failure in socket.EAI_AGAIN, socket.EAI_MEMORY:
+        names.records[name] = failure
+        assert addresses(name) == LOOPBACK
     names.records[name] = socket.EAI_NONAME
     with pytest.raises(socket.gaierror, match="no address"):
         addresses(name)
@@ -156,6 +157,7 @@ if sys.argv[1] == "late":
     import retinue.resolver
 import gevent, gevent.monkey
 gevent.monkey.patch_all(thread=sys.argv[1] != "sockets")
+import threading
 from retinue import resolver
 
 class NameServer:
@@ -164,6 +166,11 @@ class NameServer:
         self.lookups += 1
         gevent.sleep(3600 if host == "slow.test" else 0.01)
         return [(2, 1, 6, "", ("127.0.0.1", 0))]
+
+ended = threading.Thread(target=resolver.refresh, args=("localhost",))
+ended.start()
+ended.join()
+assert resolver.addresses("localhost", 30)
 
 gevent.get_hub().resolver = server = NameServer()
 slow = gevent.spawn(resolver.addresses, "slow.test")

@@ -18,8 +18,8 @@ pytestmark = pytest.mark.main
 
 
 @pytest.fixture
-def cluster():
-    with LocalCluster(3, tls=True, require_token=True) as started:
+def cluster(request):
+    with LocalCluster(3, tls=True, require_token=True, **getattr(request, "param", {})) as started:
         yield started
 
 
@@ -57,7 +57,8 @@ def test_reads_leave_an_isolated_leader_and_use_it_when_it_is_the_last_node(clus
     assert cluster.client(retry=False).get("color").value == "blue"
 
 
-def test_reads_and_watches_leave_a_follower_that_hears_its_leader_but_lags(cluster):
+@pytest.mark.parametrize("cluster", [{"failover_ms": 0}], indirect=True, ids=["no elections"])
+def test_reads_and_watches_leave_a_stale_follower_but_not_one_that_a_test_holds_back(cluster):
     leader, lagging, other = cluster.nodes
     access = {"token": cluster.token, "ca": cluster.ca_file}
     urls = [lagging.url, other.url]
@@ -76,9 +77,11 @@ def test_reads_and_watches_leave_a_follower_that_hears_its_leader_but_lags(clust
         changes, async_change = watcher.watch("color", since=0, timeout=10), threads.submit(asyncio.run, watch_async())
         assert next(changes).value == reader.get("color").value == "blue"
         assert begun.wait(10)
-        call(lagging.url, "PATCH", "/config", {"held_back": True}, **access).checked()
+        cluster.isolate(lagging)
         leader.client().put("color", "red")
         wait_until(lambda: reader.get("color").value == "red", timeout_s=5)
         assert next(changes).value == "red"
         assert async_change.result()
-    assert lagging.client().get("color").value == "blue"
+    assert marks(cluster, lagging) == {"true"}
+    call(lagging.url, "PATCH", "/config", {"held_back": True}, **access).checked()
+    assert marks(cluster, lagging) == {None}

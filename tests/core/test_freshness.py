@@ -79,11 +79,27 @@ def test_the_heartbeats_of_a_leader_that_cannot_write_prove_nothing():
     assert is_stale(cluster)
 
 
-@pytest.mark.parametrize("rate", [0, 0.995], ids=["an earlier release", "a slower clock"])
-def test_the_leaders_clock_makes_no_follower_stale(rate):
-    cluster = running()
+def hear(cluster, passed_ms, **fields):
     beat = next(message for _, _, message in cluster.delivered if isinstance(message, Heartbeat))
-    for _ in range(3000):
-        cluster.now += 1000
-        cluster.step(F5, Received(L, msgspec.structs.replace(beat, sent_ms=int(rate * cluster.now))))
-        assert not is_stale(cluster)
+    cluster.now += passed_ms
+    cluster.step(F5, Received(L, msgspec.structs.replace(beat, **fields)))
+    assert not is_stale(cluster)
+
+
+def test_a_follower_is_not_stale_after_the_leaders_clock_has_stood_still():
+    cluster = running()
+    hear(cluster, 9000, sent_ms=300)
+    for number in range(1, 10):
+        hear(cluster, 1000, sent_ms=300 + 1000 * number, follows_entries=True)
+
+
+def test_a_slower_clock_of_a_busy_leader_makes_no_follower_stale():
+    cluster = running()
+    for number in range(1, 3000):
+        hear(cluster, 1000, sent_ms=200 + 995 * number, follows_entries=True)
+
+
+def test_the_heartbeats_of_an_earlier_release_count_as_new():
+    cluster = running()
+    for _ in range(10):
+        hear(cluster, 1000, sent_ms=0)

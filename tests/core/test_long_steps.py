@@ -186,10 +186,25 @@ def stall_repeatedly(cluster: Cluster, times: int, ms: int, *stalled: str, pause
         run_for(cluster, pause_ms)
 
 
-@pytest.mark.parametrize(("times", "ms"), [(3, 1300), (8, 700)])
+@pytest.mark.parametrize(("times", "ms"), [(4, 1300), (8, 700)])
 def test_a_leader_that_stalls_again_and_again_is_replaced(times, ms):
     cluster = three()
     stall_repeatedly(cluster, times, ms, L)
+    assert cluster[F1].serving
+
+
+def test_two_stalls_replace_no_leader():
+    cluster = three()
+    stall_repeatedly(cluster, 2, 1350, L)
+    run_for(cluster, 2000)
+    assert not has_pre_vote(cluster)
+
+
+def test_announcements_between_its_stalls_do_not_excuse_a_leader():
+    cluster = three()
+    for _ in range(5):
+        announce(cluster, L)
+        stall_repeatedly(cluster, 1, 1400, L, pause_ms=0)
     assert cluster[F1].serving
 
 

@@ -29,6 +29,7 @@ from retinue.links.frames import (
     encode_entry,
     encode_frame,
     snapshot_frames,
+    split_append,
 )
 from retinue.links.snapshots import SnapshotAssembly
 from tests.fuzz.peer_frames import check_frame
@@ -227,3 +228,9 @@ def test_a_malformed_snapshot_chunk_raises_frame_error(chunk: bytes) -> None:
     assembly.feed(SnapshotHead(3, HEAD))
     with pytest.raises(FrameError, match="cannot be decoded"):
         assembly.feed(SnapshotSlice(3, chunk))
+
+
+@pytest.mark.parametrize("sizes", [[0], [0, 0], [2 * CHUNK_BYTES, 0], [1, CHUNK_BYTES, 0, 0, 1], []])
+def test_splitting_an_append_keeps_entries_without_a_value(sizes):
+    entries = [Entry(number + 1, 1, Kind.PUT, "k", bytes(size)) for number, size in enumerate(sizes)]
+    assert [entry for part in split_append(Append(1, 1, 0, entries)) for entry in part.entries] == entries

@@ -10,7 +10,7 @@ others' writes within 10 s.
   resolve the names of the others. No link is slower than 2 Mbit/s.
 - A client *reaches them* if it can resolve the name of that one, and of the node that leads. A client's links fail only
   to a machine that is cut off from all others.
-- A process *can resolve* a name if a name server responds for it, or has told this process the present address.
+- A process *can resolve* a name if a lookup takes at most 5 s, or has given this process the present address.
 
 Nothing is asked of the other nodes, and one of them may be the leader.
 """
@@ -25,10 +25,12 @@ from dataclasses import dataclass, field
 from functools import reduce
 
 from tests.liveness.hardware import Link
-from tests.liveness.names import NEVER, SERVERS, Delays, NameServers
+from tests.liveness.names import SERVERS, Delays, NameServers
 from tests.repair.machines import Machine
 
 MAX_LOSS = 0.02
+MAX_LOOKUP_S = 5
+"""The system's resolver also waits this long for the first name server, before it asks the second."""
 CATCH_UP_FACTOR = 1.3
 
 
@@ -70,8 +72,8 @@ class Conditions:
             self.caught_up_s[node] = max(self.caught_up_s[node], due_s)
 
     def _resolves(self, faults: list[Fault], asker: Machine, named: Machine) -> bool:
-        is_served = any(delay_under(faults, server, named) < NEVER for server in SERVERS)
-        return is_served or self.names.has_told(asker, named)
+        first_s, second_s = (delay_under(faults, server, named) for server in SERVERS)
+        return min(first_s, MAX_LOOKUP_S + second_s) <= MAX_LOOKUP_S or self.names.has_told(asker, named)
 
     def has_majority(self, faults: list[Fault], application: Machine, at_s: float = math.inf) -> bool:
         """Whether enough healthy nodes reach each other, and the application can resolve one that can lead them."""

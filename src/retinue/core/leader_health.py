@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
-STALLED_TIMEOUTS = 1.5
-"""A leader counts as silent while its stalls add up to this many election timeouts. One stall adds at most one."""
+STALLED_TIMEOUTS, LONGEST_STALL_TIMEOUTS = 1.5, 0.7
+"""A leader counts as silent while its stalls add up to so many election timeouts. That takes at least three stalls."""
 
 
 class LeaderHealth:
@@ -21,19 +21,22 @@ class LeaderHealth:
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
-        self.is_able = True
-        """The leader can write, by its last heartbeat."""
         self._stalled_ms = 0.0
         self._heard_ms, self._heard_ran_ms = replica.now, replica.election.ran_ms
 
-    def heard(self) -> None:
-        """Handle a heartbeat, or part of a message: reset the election timer if the leader is of use."""
+    @property
+    def keeps_stalling(self) -> bool:
+        """Whether the leader counts as silent, even if it announces long steps between its stalls."""
+        return self._stalled_ms > STALLED_TIMEOUTS * self.replica.limits.failover_ms
+
+    def heard(self, *, is_able: bool) -> None:
+        """Handle a sign of life of the leader: reset the election timer, unless that leader is of no use."""
         now, election, limits = self.replica.now, self.replica.election, self.replica.limits
         silence_ms = election.ran_ms - max(self._heard_ran_ms, election.heard_ms)  # A long step is no silence.
         stall_ms = silence_ms if silence_ms >= limits.heartbeat_ms + election.doubt_ms else 0.0
-        stalled_ms = self._stalled_ms + min(stall_ms, limits.failover_ms) - (now - self._heard_ms - stall_ms)
-        limit_ms = STALLED_TIMEOUTS * limits.failover_ms
-        self._stalled_ms = min(max(stalled_ms, 0.0), limit_ms + election.doubt_ms)
+        calm_ms = now - self._heard_ms - stall_ms
+        stalled_ms = self._stalled_ms + min(stall_ms, LONGEST_STALL_TIMEOUTS * limits.failover_ms) - calm_ms
+        self._stalled_ms = min(max(stalled_ms, 0.0), STALLED_TIMEOUTS * limits.failover_ms + election.doubt_ms)
         self._heard_ms, self._heard_ran_ms = now, election.ran_ms
-        if self.is_able and self._stalled_ms <= limit_ms:
+        if is_able and not self.keeps_stalling:
             election.reset_timer()
