@@ -66,7 +66,7 @@ def run_seeds(campaign: str, parsed: argparse.Namespace, *options: str) -> dict[
         if parsed.logs:
             parsed.logs.mkdir(parents=True, exist_ok=True)
             shutil.copy(folder / "schedule.log", parsed.logs / f"{seed}.log")
-        last = (done.stdout or "\n").splitlines()[-1][:600]
+        last = (done.stdout or "").rstrip().rpartition("\n")[2][:600]
         print(f"{seed}: {f'FAILED, see {folder}' if done.returncode else 'passed'} {last}", flush=True)
         if not done.returncode:
             shutil.rmtree(folder)

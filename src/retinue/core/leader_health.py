@@ -35,7 +35,7 @@ class LeaderHealth:
         silence_ms = election.ran_ms - max(self._heard_ran_ms, election.heard_ms)  # A long step is no silence.
         stall_ms = silence_ms if silence_ms >= limits.heartbeat_ms + election.doubt_ms else 0.0
         calm_ms = now - self._heard_ms - stall_ms
-        stalled_ms = self._stalled_ms + min(stall_ms, LONGEST_STALL_TIMEOUTS * limits.failover_ms) - calm_ms
+        stalled_ms = self._stalled_ms + min(stall_ms - calm_ms, LONGEST_STALL_TIMEOUTS * limits.failover_ms)
         self._stalled_ms = min(max(stalled_ms, 0.0), STALLED_TIMEOUTS * limits.failover_ms + election.doubt_ms)
         self._heard_ms, self._heard_ran_ms = now, election.ran_ms
         if is_able and not self.keeps_stalling:
