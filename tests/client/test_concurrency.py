@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 import uvloop
@@ -157,3 +158,30 @@ async def test_close_ends_an_asynchronous_watch(start_leader: StartLeader, monke
         change = asyncio.ensure_future(anext(changes, None))
         await client.status()  # Meanwhile the watch starts waiting.
     assert await asyncio.wait_for(change, 20) is None
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+@in_loop
+async def test_after_a_timeout_no_other_idle_connection_to_that_server_is_tried(kind) -> None:
+    """The connections of a machine that has vanished or moved stay open, and each would cost a timeout."""
+    connections = []
+
+    async def serve(reader, writer):
+        connections.append(writer)
+        await reader.readuntil(b"\r\n\r\n")
+        await until(lambda: len(connections) >= 3)
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}")  # It responds once, and is then silent.
+
+    def post(timeout_s):
+        request = partial(client.request, "POST", "/anything", timeout_s=timeout_s)
+        return request() if kind is AsyncClient else asyncio.to_thread(request)
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        client = kind(f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        await asyncio.gather(*(post(10) for _ in range(3)))
+        with pytest.raises(QuorumTimeout):
+            await post(0.1)
+        assert await post(10) == {}
+        await (client.close() if kind is AsyncClient else asyncio.to_thread(client.close))
+        for writer in connections:
+            writer.close()
