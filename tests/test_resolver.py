@@ -50,8 +50,9 @@ class Names:
         self._responds.set()
 
     def getaddrinfo(self, host, *arguments, **options):
+        is_slow = host in self.slow
         self.lookups[host] += 1
-        if host in self.slow:
+        if is_slow:
             self._responds.wait()
         record = self.records.get(host, (host,))
         if isinstance(record, int):
@@ -80,7 +81,8 @@ def addresses(request):
     )
 
 
-def test_slow_names_delay_no_other_name_and_have_one_lookup_each(names, addresses):
+def test_slow_names_delay_no_other_name_and_have_one_lookup_each(names, addresses, monkeypatch):
+    monkeypatch.setattr(resolver, "RETRY_S", WAIT_S)
     slow = [names.new(is_slow=True) for _ in range(50)]
     for name in slow * 3:
         with pytest.raises(TimeoutError, match="name lookup"):
@@ -89,6 +91,17 @@ def test_slow_names_delay_no_other_name_and_have_one_lookup_each(names, addresse
     names.respond()
     wait_until(lambda: all(map(resolver.known_addresses, slow)), "results that have outlived their callers")
     assert {names.lookups[name] for name in slow} == {1}
+
+
+def test_a_lost_query_is_repeated_for_a_new_caller_but_not_without_end(names, addresses, monkeypatch):
+    monkeypatch.setattr(resolver, "RETRY_S", 0)
+    lost, hanging = names.new(is_slow=True), names.new(is_slow=True)
+    for name in [lost] + [hanging] * 100:
+        resolver.refresh(name)
+    wait_until(lambda: names.lookups[lost] and names.lookups[hanging] >= resolver.MAX_ATTEMPTS)
+    names.slow.remove(lost)
+    assert addresses(lost) == LOOPBACK
+    assert names.lookups[hanging] == resolver.MAX_ATTEMPTS
 
 
 def test_all_waiters_get_the_result(names):
@@ -172,6 +185,7 @@ ended.start()
 ended.join()
 assert resolver.addresses("localhost", 30)
 
+resolver.RETRY_S = 3600
 gevent.get_hub().resolver = server = NameServer()
 slow = gevent.spawn(resolver.addresses, "slow.test")
 callers = [gevent.spawn(resolver.addresses, "fast.test", 30) for _ in range(100)]
@@ -226,7 +240,6 @@ def test_a_client_passes_over_a_slow_name_and_says_so_if_it_has_no_other(names, 
             put(kind, urls[0], ca=ca_hash(CA), timeout_s=0.2)
     finally:
         host.stop(node)
-    assert names.lookups[slow] == 1
 
 
 @pytest.mark.parametrize("kind", [Client, AsyncClient])
