@@ -2,7 +2,7 @@
 
     python -m tests.liveness.campaign 7                    one schedule, step by step
     python -m tests.liveness.campaign 7 --faults first_server_dead,kill_leader cut_off
-    python -m tests.liveness.campaign 1 --count 100 --jobs 5
+    python -m tests.liveness.campaign 1 --count 100 --jobs 3
 
 A seed determines the faults, but not the timing, and so not which node wins an election. A schedule that fails keeps
 its folder, with the home of each node and the reports of each client.
