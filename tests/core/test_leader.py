@@ -11,6 +11,7 @@ from retinue.core.events import (
     ConfigureRequested,
     DiskLow,
     FrameArriving,
+    LinkDown,
     LinkFull,
     LinkUp,
     Outcome,
@@ -445,6 +446,18 @@ def test_nothing_is_sent_again_while_a_slow_link_or_disk_holds_it(is_live: bool)
     cluster.advance(100)
     cluster.assert_converged()
     assert ranges(cluster) == ([] if is_live else [(0, 3)])
+
+
+def test_an_acknowledgement_that_arrives_after_its_link_is_lost_starts_no_range() -> None:
+    cluster = Cluster(limits=Limits(catch_up_batch=2))
+    cluster.stop(F5)
+    fill(cluster, 4)
+    cluster.hold(lambda sender, to, message: sender == F5 and isinstance(message, Ack))
+    cluster.start(F5)
+    cluster.run()
+    cluster.step(L, LinkDown(F5))
+    cluster.release()
+    assert (progress_of(cluster, F5).contiguous, ranges(cluster)) == (2, [(0, 2)])
 
 
 def test_only_what_was_sent_before_a_probe_counts_as_lost() -> None:
