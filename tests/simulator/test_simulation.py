@@ -7,6 +7,7 @@ import gc
 import json
 import random
 import weakref
+from itertools import permutations
 
 import msgspec
 import pytest
@@ -221,11 +222,40 @@ def test_a_run_is_freed_although_its_nodes_crashed_with_requests_in_flight() -> 
     assert cluster() is None
 
 
-@pytest.mark.parametrize(("seed", "verdict"), [(836, "removed"), (19310, "second_cluster")])
-def test_a_first_leader_that_is_removed_or_wiped_leaves_one_cluster(seed: int, verdict: str) -> None:
-    simulation = Simulation(seed, plan=draw_members(random.Random(f"plan {seed}")))
+def test_a_first_leader_that_is_removed_leaves_one_cluster() -> None:
+    simulation = Simulation(836, plan=draw_members(random.Random("plan 836")))
     assert not simulation.run().violations
-    assert simulation.oracle.verdicts["leader"] == verdict
+    assert simulation.oracle.verdicts["leader"] == "removed"
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_first_leader_that_is_wiped_leaves_one_cluster(seed: int) -> None:
+    """A cluster grows to five. Then its first node and another founder return blank, and are cut off for a while."""
+    drawn = draw_members(random.Random("plan 19310"))
+    plan = msgspec.structs.replace(drawn, write_quorum=1, founders=3, faults={"wipe": 1}, duration_ms=5000)
+    simulation = Simulation(seed, plan=plan)
+    cluster, faults, blank = simulation.cluster, simulation.faults, ["leader", "follower2"]
+    pairs = [pair for one in blank for other in cluster.nodes.keys() - blank for pair in permutations((one, other))]
+
+    def add_member(write_quorum: int) -> None:
+        faults._request(cluster.nodes[cluster.leader()], "", faults._new_location(), write_quorum)
+
+    def wipe() -> None:
+        cluster.network.cut(pairs)
+        for name in blank:
+            cluster.kill(name)
+            cluster.nodes[name].wipe()
+            cluster.start(name)
+
+    def schedule() -> None:
+        simulation.time.at(500, add_member, 2)
+        simulation.time.at(1500, add_member, 2)
+        simulation.time.at(2500, wipe)
+        simulation.time.at(3500, cluster.network.heal, pairs)
+
+    faults.schedule, faults._split = schedule, lambda leader: None
+    assert not simulation.run().violations
+    assert simulation.oracle.verdicts["leader"] == "second_cluster"
 
 
 def test_a_request_does_not_reach_a_process_that_started_after_its_link_was_opened() -> None:

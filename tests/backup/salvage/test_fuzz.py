@@ -83,7 +83,7 @@ def fuzz_members(seed: int) -> Counter[str]:
     ("run", "seeds"),
     [
         (fuzz_single_node, 3),
-        (fuzz_members, 1),
+        (fuzz_members, 3),
         pytest.param(fuzz_single_node, scaled(200), marks=pytest.mark.long),
         pytest.param(fuzz_members, scaled(100), marks=pytest.mark.long),
     ],
