@@ -10,7 +10,7 @@ from retinue.client.databases import router_for
 from retinue.client.exchange import Response
 from retinue.client.node_choice import CHECK_PATH
 from retinue.client.router import Router
-from retinue.client.watching import Watching
+from retinue.client.watching import SILENCE_S, Watching
 from tests.client.test_router import DOWN, SILENT, A, B, C
 
 CLUSTER = {"retinue-cluster": "one"}
@@ -80,7 +80,7 @@ class Network:
 @pytest.fixture
 def network(monkeypatch):
     made = Network()
-    for module in ("router", "node_choice"):
+    for module in ("router", "node_choice", "watching"):
         monkeypatch.setattr(f"retinue.client.{module}.now_s", lambda: made.clock_s)
     return made
 
@@ -174,6 +174,27 @@ def test_a_watch_that_its_stale_node_ends_follows_the_reads(network):
     assert network.get(router) == "new"
     watching.feed(b"event: error\ndata: {}\n\n")
     assert next(watching.connect()).address.url == C
+
+
+@pytest.mark.parametrize("nodes", [A, f"{A},{C}"])
+@pytest.mark.parametrize("options", [{}, {"retry": False}, {"timeout_s": 1}], ids=str)
+def test_a_watch_outlasts_a_pause_of_all_nodes_for_15_s_and_its_timeout_but_not_for_ever(network, nodes, options):
+    def reconnect_after(pause_s):
+        ends_s = network.clock_s + pause_s
+
+        def paused(request):
+            return serving("new")(request) if network.clock_s + request.timeout_s >= ends_s else SILENT
+
+        network.nodes[A] = network.nodes[C] = paused
+        network.clock_s += SILENCE_S
+        network.run(watching.connect())
+
+    router = new_router(nodes, **options)
+    watching = Watching(router, "", 3)
+    network.run(watching.connect())
+    reconnect_after(15 + router.timeout_s)
+    with pytest.raises(errors.Unreachable):
+        reconnect_after(60)
 
 
 def test_a_pickled_router_checks_at_once(network):
