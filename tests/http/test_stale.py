@@ -29,3 +29,11 @@ def test_a_leader_is_stale_while_it_cannot_write(nodes, failover_ms):
     assert not is_stale(nodes, 0)
     nodes.stop(1)
     wait_until(lambda: is_stale(nodes, 0))
+
+
+def test_a_follower_in_quarantine_is_stale(nodes):
+    nodes.start(1)
+    nodes.start(0, followers=(nodes.url(1),))
+    wait_until(lambda: not is_stale(nodes, 1))
+    nodes.node(1).replica.quarantined = True
+    assert is_stale(nodes, 1)

@@ -31,7 +31,9 @@ def test_a_leader_with_a_full_disk_ends_its_step_and_begins_no_other(host, three
 
     wait_until(lambda: host.run(announce()) or follower.cluster.leader_is_busy)
     host.run(limit_pages(1))
+    assert not leader.cluster.is_stale
     wait_until(lambda: host.run(write_and_announce()))
+    assert leader.cluster.is_stale
     wait_until(lambda: host.run(announce()) or not follower.cluster.leader_is_busy)
     assert leader.driver.now_ms <= leader.driver.due_ms
     host.run(limit_pages(1_000_000))
