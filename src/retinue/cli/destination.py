@@ -14,8 +14,9 @@ from retinue import tokens
 from retinue.cli import output, precedence
 from retinue.client.blocking import Client, call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
+from retinue.client.dialing import CONNECT_TO
 from retinue.client.exchange import parse_address
-from retinue.client.trust import CONNECT_TO, PROCESS_DIRECTORIES
+from retinue.client.trust import PROCESS_DIRECTORIES
 from retinue.cluster.lookup import (
     DEFAULT_DATA_DIR,
     DEFAULT_URL,

@@ -7,8 +7,9 @@ import argparse
 from retinue.cli import destination, output
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.client.blocking import call
+from retinue.client.dialing import wait_for_names
 from retinue.client.exchange import NotSent, explained, parse_address
-from retinue.client.trust import download_cas, wait_for_names
+from retinue.client.trust import download_cas
 from retinue.errors import RetinueError, SettingsError, Unreachable
 from retinue.tls.identity import ca_hash, split_certificates
 

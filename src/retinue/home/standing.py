@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from retinue.client.blocking import call
-from retinue.client.trust import wait_for_names
+from retinue.client.dialing import wait_for_names
 from retinue.errors import RetinueError
 from retinue.home import process
 from retinue.home.files import Home, Identity

@@ -10,7 +10,7 @@ from typing import Any
 
 from retinue.backup.format import BackupError
 from retinue.backup.importing.url import SourceUrl
-from retinue.client.trust import dial
+from retinue.client.dialing import dial
 
 CONNECT_TIMEOUT_S, REPLY_TIMEOUT_S = 10.0, 60.0
 PERMISSIONS = "~* +@read +select +info"

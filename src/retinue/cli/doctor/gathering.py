@@ -16,8 +16,9 @@ import msgspec
 
 from retinue.cli.doctor.reports import Failure, Machine, Report
 from retinue.client.blocking import call
+from retinue.client.dialing import wait_for_names
 from retinue.client.exchange import NotSent, Response, parse_address
-from retinue.client.trust import Ca, wait_for_names
+from retinue.client.trust import Ca
 from retinue.core.origin import supersedes
 from retinue.decoding import decodable
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable

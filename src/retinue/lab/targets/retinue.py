@@ -16,9 +16,10 @@ from urllib.parse import quote
 import msgspec
 
 from retinue.checking.replicas import Cell
+from retinue.client.dialing import dialed_host
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pools
-from retinue.client.trust import Trust, dialed_host
+from retinue.client.trust import Trust
 from retinue.cluster.held import HeldCluster
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
