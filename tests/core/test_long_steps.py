@@ -193,6 +193,20 @@ def test_a_leader_that_stalls_again_and_again_is_replaced(times, ms):
     assert cluster[F1].serving
 
 
+@pytest.mark.parametrize("announces", [False, True])
+def test_followers_keep_naming_a_stalling_leader_that_they_cannot_replace(announces):
+    cluster = Cluster(2, 2, Limits(failover_ms=1500, long_step_ms=10_000))
+    run_for(cluster, 200)
+    stall_repeatedly(cluster, 6, 1000, L)
+    if announces:
+        work_for(cluster, 2000, L)
+    assert has_pre_vote(cluster)
+    assert cluster[L].serving
+    for follower in (cluster[F1], cluster[F2]):
+        assert follower.heard_leader == L
+        assert not follower.election.has_lost_leader
+
+
 def test_two_stalls_replace_no_leader():
     cluster = three()
     stall_repeatedly(cluster, 2, 1350, L)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
 STALLED_TIMEOUTS, LONGEST_STALL_TIMEOUTS = 1.5, 0.7
-"""A leader counts as silent while its stalls add up to so many election timeouts. That takes at least three stalls."""
+"""A leader is missed while its stalls add up to so many election timeouts. That takes at least three stalls."""
 
 
 class LeaderHealth:
@@ -26,7 +26,7 @@ class LeaderHealth:
 
     @property
     def keeps_stalling(self) -> bool:
-        """Whether the leader counts as silent, even if it announces long steps between its stalls."""
+        """Whether the election timer runs on, even if the leader announces long steps between its stalls."""
         return self._stalled_ms > STALLED_TIMEOUTS * self.replica.limits.failover_ms
 
     def heard(self, *, is_able: bool) -> None:
@@ -38,5 +38,7 @@ class LeaderHealth:
         stalled_ms = self._stalled_ms + min(stall_ms - calm_ms, LONGEST_STALL_TIMEOUTS * limits.failover_ms)
         self._stalled_ms = min(max(stalled_ms, 0.0), STALLED_TIMEOUTS * limits.failover_ms + election.doubt_ms)
         self._heard_ms, self._heard_ran_ms = now, election.ran_ms
-        if is_able and not self.keeps_stalling:
+        if is_able and self.keeps_stalling:
+            election.heard_stalling_leader()
+        elif is_able:
             election.reset_timer()

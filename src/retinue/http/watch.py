@@ -67,7 +67,7 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
             if not cluster and (cluster := request.node.cluster.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
             yield _encoded(update)
-            if has_begun and not update.changes and request.node.cluster.misses_leader:
+            if has_begun and not update.changes and request.node.cluster.has_lost_leader:
                 raise NotServing("This node has lost contact with a leader that can write: watch another node.")
             has_begun = True
             if request.node.cluster.is_stale and clock.node_s() >= stale_field_s:
