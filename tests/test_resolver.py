@@ -279,6 +279,18 @@ async def test_a_node_links_with_members_whose_name_servers_have_failed_since_it
         await until(lambda: candidate.events_of(LinkUp))
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
+@in_loop
+async def test_a_node_passes_over_an_address_of_a_member_that_drops_all_packets(names, monkeypatch):
+    monkeypatch.setattr("retinue.links.peers.CONNECT_TIMEOUT_S", 0.2)
+    async with listening(LinkedNode("follower1"), LinkedNode("follower2")) as (candidate, voter):
+        silent = "127.0.0.2", voter.peers.port
+        with socket.create_server(silent, backlog=0), socket.create_connection(silent):  # That fills the backlog.
+            candidate.peers.set_members((candidate.member, named(voter, names.new("127.0.0.2", "127.0.0.1"))))
+            candidate.peers.open_links()
+            await until(lambda: candidate.events_of(LinkUp))
+
+
 @in_loop
 async def test_the_watcher_gets_ip_addresses(names):
     async with linked("leader", "follower1") as (leader, follower):
