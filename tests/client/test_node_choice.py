@@ -176,6 +176,18 @@ def test_a_watch_that_its_stale_node_ends_follows_the_reads(network):
     assert next(watching.connect()).address.url == C
 
 
+@pytest.mark.parametrize("has_better_node", [True, False])
+def test_a_watch_that_opens_on_a_stale_node_seeks_a_better_one_at_once_but_only_once(network, has_better_node):
+    network.nodes[C] = serving("new", CLUSTER if has_better_node else STALE)
+    router = new_router(f"{A},{C}")
+    watching = Watching(router, "", 3)
+    network.run(watching.connect())
+    assert watching.seeks_better_node
+    network.run(watching.connect())
+    assert not watching.seeks_better_node
+    assert router.reader.url == (C if has_better_node else A)
+
+
 @pytest.mark.parametrize("nodes", [A, f"{A},{C}"])
 @pytest.mark.parametrize("options", [{}, {"retry": False}, {"timeout_s": 1}], ids=str)
 def test_a_watch_outlasts_a_pause_of_all_nodes_for_15_s_and_its_timeout_but_not_for_ever(network, nodes, options):
