@@ -80,7 +80,7 @@ class Network:
 @pytest.fixture
 def network(monkeypatch):
     made = Network()
-    for module in ("router", "node_choice", "watching"):
+    for module in ("router", "node_choice", "watching", "deadlines"):
         monkeypatch.setattr(f"retinue.client.{module}.now_s", lambda: made.clock_s)
     return made
 
@@ -186,6 +186,12 @@ def test_a_watch_that_opens_on_a_stale_node_seeks_a_better_one_at_once_but_only_
     network.run(watching.connect())
     assert not watching.seeks_better_node
     assert router.reader.url == (C if has_better_node else A)
+
+
+def test_a_short_watch_stays_on_a_stale_node_for_its_backlog(network):
+    watching = Watching(new_router(f"{A},{C}"), "", 3, timeout=1)
+    network.run(watching.connect())
+    assert not watching.seeks_better_node
 
 
 @pytest.mark.parametrize("nodes", [A, f"{A},{C}"])
