@@ -40,7 +40,7 @@ def test_the_end_of_a_rotation_closes_the_clients_of_the_old_operator_token(node
     for stage in "begin", "finish":
         assert nodes[0].resp.connections
         nodes.send("POST", "/rotation", {"stage": stage}).checked()
-    assert all(connection.closed for connection in list(nodes[0].resp.connections.values()))
+    assert all(connection.transport.is_closing() for connection in list(nodes[0].resp.connections.values()))
 
 
 def test_a_revoked_client_learns_why_it_is_closed(nodes, login):
