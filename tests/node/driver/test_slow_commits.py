@@ -1,6 +1,10 @@
 """A wait for the disk is a long step, but only for as long as a slow disk needs for the bytes."""
 
 import asyncio
+import sys
+import time
+
+import pytest
 
 from retinue.core.events import DropLog
 from retinue.node.driver.commits import SLOWEST_BYTES_PER_S
@@ -40,3 +44,27 @@ def test_a_commit_that_shrinks_the_store_is_excused_although_it_adds_no_bytes(fa
                 return commits.is_at_work(1)
 
     assert fast_forward.run(shrink())
+
+
+def compute():
+    ends_s = time.thread_time() + 0.01
+    while time.thread_time() < ends_s:
+        pass
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a thread read the CPU clock of another")
+def test_the_work_of_other_threads_does_not_excuse_a_wait_for_the_disk(fast_forward, tmp_path):
+    driver = lone_leader(fast_forward, memory=False, data_dir=tmp_path).node.driver
+    commits = driver._commits
+
+    async def wait_beside_work():
+        async with commits.paused():
+            with driver.store._lock:
+                commits._commit_in_thread((), lambda: None, 0)
+                await asyncio.to_thread(time.sleep, 0.1)
+                for _ in range(5):
+                    await asyncio.to_thread(compute)  # As the lookups of names do.
+                    is_at_work = commits.is_at_work(0)
+                return is_at_work
+
+    assert not fast_forward.run(wait_beside_work())

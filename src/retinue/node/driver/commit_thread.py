@@ -7,7 +7,9 @@ to the CPU time of such a commit.
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
@@ -54,6 +56,17 @@ class CommitThread:
         self._queue: SimpleQueue[tuple[Work[object], Callable[[], None]] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._is_stopped = False
+
+    @property
+    def cpu_s(self) -> float:
+        """The CPU time of the thread. Call this in the event loop.
+
+        Only Linux lets one thread read the clock of another. Elsewhere, all threads but the loop's count.
+        """
+        if sys.platform == "linux" and self._thread is not None and self._thread.native_id is not None:
+            with suppress(OSError):  # `pthread_getcpuclockid` returns this too, but crashes if given a greenlet's id.
+                return time.clock_gettime(~self._thread.native_id << 3 | 6)
+        return time.process_time() - time.thread_time()
 
     def submit(self, work: Work[object], then: Callable[[], None]) -> None:
         """Run `work` in the thread, and afterwards `then` in the event loop. Raises `RuntimeError` after `stop`."""

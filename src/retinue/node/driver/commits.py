@@ -103,7 +103,7 @@ class GroupCommit:
         """
         if self._work is None or self._work.is_done:
             return False
-        uses_cpu = self._meter.shows_work(time.process_time() - time.thread_time())
+        uses_cpu = self._meter.shows_work(self._thread.cpu_s)
         taken_s = clock.node_s() - self._begun_s
         is_in_time = taken_s < self._work_bytes / SLOWEST_BYTES_PER_S
         return taken_s > longer_than_s and (is_in_time or uses_cpu)
