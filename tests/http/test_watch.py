@@ -179,6 +179,21 @@ def test_a_snapshot_ends_the_watches_of_a_follower(host: Host) -> None:
     cluster.stop()
 
 
+def test_an_idle_watch_learns_that_its_node_has_become_stale_and_goes_on(host, monkeypatch):
+    monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
+    cluster = Cluster(host, write_quorum=1, idle_timeout_s=3600)
+    leader, follower = cluster.leader, cluster.followers[0]
+    begin = put(leader, "k", 0)
+    wait_until(lambda: not follower.node.cluster.is_stale)
+    with watching(follower, f"?since={begin}") as watcher:
+        leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
+        assert [watcher.block(), watcher.block()] == [{"id": str(begin)}, {"stale": "true"}]
+        leader("PATCH", "/config", {"cut": []}).checked()
+        put(leader, "k", "after")
+        assert watcher.events(1)[0][2] == "after"
+    cluster.stop()
+
+
 def test_a_change_is_sent_once_it_is_durable(
     host: Host, start_leader: StartLeader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

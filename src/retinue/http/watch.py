@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from retinue.node.watches import WatchUpdate
 
 STALE_FIELD_S = 1.0
-"""A stream of a stale node says so at most this often, because a client may reconnect each time."""
+"""A stream repeats that its node is stale at most this often, because a client may reconnect each time."""
 
 
 async def watch(request: NodeRequest) -> Response:
@@ -67,10 +67,11 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
             if not cluster and (cluster := request.node.cluster.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
             yield _encoded(update)
-            if has_begun and not update.changes and request.node.cluster.has_lost_leader:
+            is_idle = has_begun and not (update.changes or update.has_become_stale)
+            if is_idle and request.node.cluster.has_lost_leader:
                 raise NotServing("This node has lost contact with a leader that can write: watch another node.")
             has_begun = True
-            if request.node.cluster.is_stale and clock.node_s() >= stale_field_s:
+            if update.has_become_stale or (request.node.cluster.is_stale and clock.node_s() >= stale_field_s):
                 stale_field_s = clock.node_s() + STALE_FIELD_S
                 yield b"stale: true\n\n"
     except RetinueError as error:

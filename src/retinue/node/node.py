@@ -160,7 +160,7 @@ class Node:
         self.limits: StepLimits = self.executor.limits
         self.workers = self.executor.workers
         self.note_progress = self.driver.announcer.note_progress
-        self.watches = Watches(self.driver)
+        self.watches = Watches(self.driver, lambda: self.cluster.is_stale)
         self.key_changes: KeyChanges = KeyChanges(self.driver)
         self.member_requests = MemberRequests(self.cluster, self.driver)
         self.tokens = ClusterTokens(self.cluster, self.driver, self._reads, self.member_requests)

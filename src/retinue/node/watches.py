@@ -12,7 +12,7 @@ are gone, and it ends with `Compacted`. So it does at a flush that does not list
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Container, Iterator
+from collections.abc import AsyncGenerator, Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
@@ -32,6 +32,9 @@ BOOKMARK_S = 5.0
 
 Bookmarks also keep the connection alive, so they are more frequent if the idle timeout is short.
 """
+
+STALE_CHECK_S = 0.5
+"""How often a node with watchers checks whether it has become stale. Its core may be waiting for the disk."""
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002
@@ -53,6 +56,8 @@ class WatchUpdate(NamedTuple):
 
     version: int
     changes: list[tuple[str, Row]]
+    has_become_stale: bool = False
+    """This update only reports that, so that a watcher need not wait for its next bookmark to leave."""
 
 
 class _Written(NamedTuple):
@@ -76,10 +81,11 @@ def _changes(entry: Entry) -> list[tuple[str, Row]]:
 class Watches:
     """The watchers of one node."""
 
-    def __init__(self, driver: Driver) -> None:
+    def __init__(self, driver: Driver, is_stale: Callable[[], bool]) -> None:
         self.count = 0
         """Number of watchers; at most half of `max_connections`."""
-        self._driver = driver
+        self._driver, self._is_stale = driver, is_stale
+        self._times_stale = 0
         self._max_watchers = max(1, driver.settings.max_connections // 2)
         self._bookmark_s = min(BOOKMARK_S, driver.settings.idle_timeout_s / 3)
         self._durable = 0
@@ -90,7 +96,8 @@ class Watches:
         self._turns = Turns(SLICE_S)
         self._stepped = asyncio.Event()
         self._advanced = asyncio.Event()
-        self._reading: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        """They run while there are watchers."""
         self._stopped = False
 
     # --- watcher lifecycle ---
@@ -111,7 +118,7 @@ class Watches:
                 f"This node has {self.count} watchers, half as many as connections: watch another node, or raise the "
                 "setting max_connections."
             )
-        if self._reading is None:
+        if not self._tasks:
             self._durable = durable
         if since is not None:
             self._refuse_compacted(since)
@@ -124,9 +131,9 @@ class Watches:
     def watcher(self) -> Iterator[None]:
         """Register a watcher. The log is tailed as long as there is one."""
         self.count += 1
-        if self._reading is None:
+        if not self._tasks:
             self._driver.after_step.add(self._stepped.set)
-            self._reading = asyncio.create_task(self._tail_log())
+            self._tasks = [asyncio.create_task(self._tail_log()), asyncio.create_task(self._check_staleness())]
         try:
             yield
         finally:
@@ -141,6 +148,7 @@ class Watches:
         their names, and with patches.
         Raises `Compacted` for a watcher that is too slow or at a large flush, and `NotServing` in quarantine.
         """
+        times_stale = self._times_stale
         yield WatchUpdate(since, [])
         key_of = str if db is None else self._driver.replica.log.names.databases[db].text_of
         reached, quiet_until_s = since, clock.node_s() + self._bookmark_s
@@ -162,6 +170,9 @@ class Watches:
             if changes or clock.node_s() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
                 quiet_until_s = clock.node_s() + self._bookmark_s
+            if times_stale < self._times_stale:
+                times_stale = self._times_stale
+                yield WatchUpdate(reached, [], has_become_stale=True)
             if reached < self._durable:
                 await asyncio.sleep(0)  # Yield to other tasks, however large the backlog.
             elif not self._stopped:
@@ -190,6 +201,16 @@ class Watches:
         self._stopped = True
         self._end_reading()
         self._wake()
+
+    async def _check_staleness(self) -> None:
+        """Wake the watchers each time that this node becomes stale."""
+        is_stale = self._is_stale()
+        while True:
+            await asyncio.sleep(STALE_CHECK_S)
+            was_stale, is_stale = is_stale, self._is_stale()
+            if is_stale and not was_stale:
+                self._times_stale += 1
+                self._wake()
 
     # --- reading the log ---
 
@@ -284,11 +305,10 @@ class Watches:
         self._advanced.clear()
 
     def _end_reading(self) -> None:
-        if self._reading is not None:
-            self._reading.cancel()
-            self._reading = None
-            self._driver.after_step.discard(self._stepped.set)
-            self._forget_recent()
+        while self._tasks:
+            self._tasks.pop().cancel()
+        self._driver.after_step.discard(self._stepped.set)
+        self._forget_recent()
 
     def _forget_recent(self) -> None:
         self._recent.clear()
