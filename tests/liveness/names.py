@@ -6,6 +6,7 @@ import math
 import socket
 import struct
 import threading
+import time
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
@@ -55,17 +56,28 @@ class NameServers:
             name, question = _question(query)
             named = next((each for each in list(self.site.machines.values()) if host_name(each) == name), None)
             if (delay_s := self.delays.get((address, named), 0)) < NEVER:
-                threading.Timer(delay_s, self._respond, (server, origin, query[:2], question, named)).start()
+                arguments = server, origin, query[:2], question, named, time.monotonic() + delay_s
+                threading.Thread(target=self._respond, args=arguments, daemon=True).start()
 
     def _respond(
-        self, server: socket.socket, origin: tuple[str, int], query_id: bytes, question: bytes, named: Machine | None
+        self,
+        server: socket.socket,
+        origin: tuple[str, int],
+        query_id: bytes,
+        question: bytes,
+        named: Machine | None,
+        due_s: float,
     ) -> None:
+        has_address = named and int.from_bytes(question[-4:-2]) == TYPE_A
+        asker = next((each for each in list(self.site.machines.values()) if each.address == origin[0]), None)
+        # This search takes seconds on a busy machine, which must not be added to the delay.
+        pid = has_address and asker and _process_with_port(asker, origin[1])
+        time.sleep(max(0, due_s - time.monotonic()))
         record = b""
-        if named and int.from_bytes(question[-4:-2]) == TYPE_A:
+        if has_address:
             record = struct.pack("!3HIH", 0xC000 | HEADER.size, TYPE_A, 1, 60, 4) + socket.inet_aton(named.address)
-            for asker in list(self.site.machines.values()):
-                if asker.address == origin[0] and (pid := _process_with_port(asker, origin[1])):
-                    self._told[asker, named][pid] = named.address
+            if pid and _has_port(pid, origin[1]):
+                self._told[asker, named][pid] = named.address
         header = HEADER.pack(int.from_bytes(query_id), FOUND if named else NO_SUCH_NAME, 1, bool(record), 0, 0)
         server.sendto(header + question + record, origin)
 
@@ -80,12 +92,15 @@ def _question(query: bytes) -> tuple[str, bytes]:
 
 
 def _process_with_port(machine: Machine, port: int) -> int | None:
-    for pid in machine.pids():
-        with suppress(OSError):
-            rows = [line.split() for line in Path(f"/proc/{pid}/net/udp").read_text().splitlines()]
-            sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
-            for descriptor in Path(f"/proc/{pid}/fd").iterdir():
-                with suppress(OSError):
-                    if str(descriptor.readlink()) in sockets:
-                        return pid
-    return None
+    return next((pid for pid in machine.pids() if _has_port(pid, port)), None)
+
+
+def _has_port(pid: int, port: int) -> bool:
+    with suppress(OSError):
+        rows = [line.split() for line in Path(f"/proc/{pid}/net/udp").read_text().splitlines()]
+        sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):
+                if str(descriptor.readlink()) in sockets:
+                    return True
+    return False
