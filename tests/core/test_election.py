@@ -154,7 +154,7 @@ def wait(node: Candidate, ms: float) -> list[Effect]:
         pytest.param(Seal(7, "c", "", True, 3), True, id="the first promise to a new epoch"),
         pytest.param(Seal(1, "c", "", True, 3), False, id="not the same seal again"),
         pytest.param(Seal(1, "c", "", True, 3, after=1), True, id="a candidate that has received a chunk of a promise"),
-        pytest.param(Fetch(1, 0), True, id="a candidate that fetches"),
+        pytest.param(Fetch(1, 0), False, id="not a candidate that fetches: its link may be slow"),
         pytest.param(SnapshotArriving(L), True, id="a snapshot chunk"),
     ],
 )
