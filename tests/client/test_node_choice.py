@@ -170,7 +170,9 @@ def test_concurrent_reads_neither_wait_for_a_check_nor_move_back(network):
 def test_a_watch_that_its_stale_node_ends_follows_the_reads(network):
     router = new_router(f"{A},{C}")
     watching = Watching(router, "", 3)
+    stale, network.nodes[A] = network.nodes[A], serving("old")
     network.run(watching.connect())
+    network.nodes[A] = stale
     assert network.get(router) == "new"
     watching.feed(b"event: error\ndata: {}\n\n")
     assert next(watching.connect()).address.url == C
@@ -182,16 +184,18 @@ def test_a_watch_that_opens_on_a_stale_node_seeks_a_better_one_at_once_but_only_
     router = new_router(f"{A},{C}")
     watching = Watching(router, "", 3)
     network.run(watching.connect())
-    assert watching.seeks_better_node
-    network.run(watching.connect())
     assert not watching.seeks_better_node
     assert router.reader.url == (C if has_better_node else A)
 
 
-def test_a_short_watch_stays_on_a_stale_node_for_its_backlog(network):
-    watching = Watching(new_router(f"{A},{C}"), "", 3, timeout=1)
+@pytest.mark.parametrize("has_better_node", [True, False])
+def test_a_short_watch_seeks_a_better_node_and_keeps_its_time_for_the_changes(network, has_better_node):
+    network.nodes[C] = serving("new") if has_better_node else failing(SILENT)
+    router = new_router(f"{A},{C}")
+    watching = Watching(router, "", 3, timeout=1)
     network.run(watching.connect())
-    assert not watching.seeks_better_node
+    assert router.reader.url == (C if has_better_node else A)
+    assert watching.deadline_s - network.clock_s == pytest.approx(1, abs=0.01)
 
 
 @pytest.mark.parametrize("nodes", [A, f"{A},{C}"])
