@@ -70,7 +70,7 @@ class NameServers:
     ) -> None:
         has_address = named and int.from_bytes(question[-4:-2]) == TYPE_A
         asker = next((each for each in list(self.site.machines.values()) if each.address == origin[0]), None)
-        # This search takes seconds on a busy machine, which must not be added to the delay.
+        # This search takes seconds on a busy machine, so it runs during the delay.
         pid = has_address and asker and _process_with_port(asker, origin[1])
         time.sleep(max(0, due_s - time.monotonic()))
         record = b""

@@ -2,7 +2,9 @@
 
 import asyncio
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -68,3 +70,23 @@ def test_the_work_of_other_threads_does_not_excuse_a_wait_for_the_disk(fast_forw
                 return is_at_work
 
     assert not fast_forward.run(wait_beside_work())
+
+
+def test_the_thread_is_at_work_while_it_computes(fast_forward, tmp_path):
+    commits = lone_leader(fast_forward, memory=False, data_dir=tmp_path).node.driver._commits
+    is_noticed = threading.Event()
+
+    def work():
+        while not is_noticed.is_set():
+            compute()
+
+    async def is_at_work():
+        return commits.is_at_work(0)
+
+    with ThreadPoolExecutor() as threads:
+        working = threads.submit(fast_forward.run, commits.run_between(work))
+        try:
+            wait_until(lambda: fast_forward.run(is_at_work()))
+        finally:
+            is_noticed.set()
+        working.result()
