@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 import socket
 import ssl
@@ -79,6 +80,7 @@ class Link(asyncio.Protocol):
         self.peer = peer  # the other node's name; empty until an inbound peer is authenticated
         self.remote = "an unknown address"  # the other node's host
         self.remote_port = 0
+        self._own_end: tuple[Any, ...] | None = None
         self.dialed = bool(peer)
         self.is_open = False
         self.is_closed = False
@@ -130,6 +132,18 @@ class Link(asyncio.Protocol):
     def is_backed_up(self) -> bool:
         """Whether as much as a large entry is still waiting for the peer to read it."""
         return self.queued_bytes - self.delayed_bytes >= LARGE_BYTES
+
+    @property
+    def has_lost_address(self) -> bool:
+        """Whether this machine no longer has the IP address of the link's own end. TCP would keep trying."""
+        if self._own_end is not None:
+            host, _, *scope = self._own_end
+            try:
+                with socket.socket(socket.AF_INET6 if scope else socket.AF_INET) as probe:
+                    probe.bind((host, 0, *scope))
+            except OSError as error:
+                return error.errno == errno.EADDRNOTAVAIL
+        return False
 
     @property
     def protocol(self) -> int | None:
@@ -361,6 +375,7 @@ class Link(asyncio.Protocol):
         self._transport.set_write_buffer_limits(high=TRANSPORT_BUFFER_BYTES)
         if address := transport.get_extra_info("peername"):
             self.remote, self.remote_port = str(address[0]), address[1]
+        self._own_end = transport.get_extra_info("sockname")
         raw_socket = transport.get_extra_info("socket")
         if raw_socket is not None:
             with contextlib.suppress(OSError):  # macOS refuses options on a connection that was already reset
