@@ -165,6 +165,14 @@ def test_which_events_reset_the_election_timer(event: Request | SnapshotArriving
     assert (only(wait(node, 1400), OpenLinks) == []) == ends
 
 
+def test_a_donor_waits_for_a_fetching_node_that_an_operator_promotes() -> None:
+    node = member()
+    node.receive(L, Seal(1, "c", "", True, 3, mode="promote"))
+    for _ in range(5):
+        node.receive(L, Fetch(1, 0))
+        assert only(wait(node, 1400), OpenLinks) == []
+
+
 def test_clients_are_not_sent_to_a_leader_that_is_silent_or_gone() -> None:
     node = member()
     assert node.node.heard_leader == L
