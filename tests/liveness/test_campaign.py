@@ -14,7 +14,10 @@ def namespaces():
         pytest.skip(reason)
 
 
-@pytest.mark.parametrize(("seed", "rounds"), [(49, "cut_off first_server_dead,kill_leader"), (32, "catch_up")])
+@pytest.mark.parametrize(
+    ("seed", "rounds"),
+    [(49, "cut_off first_server_dead,kill_leader"), (32, "catch_up"), (4, "kill,first_server_dead,new_address")],
+)
 def test_a_healthy_majority_serves(tmp_path, seed, rounds):
     done = run_isolated("liveness", seed, tmp_path, "--faults", *rounds.split())
     assert done.returncode == 0, done.stdout

@@ -43,6 +43,9 @@ RETRY_S, MAX_RETRY_S = 0.02, 0.32
 SILENT_S = 5.0
 """A link is replaced if it is silent for so long while its leader responds. That sends a frame each second."""
 
+MOVED_S = 1.5
+"""It is replaced after so long a silence if the leader's address has changed."""
+
 UNLINKED_S = 1.0
 """A client that has waited so long for a link, while no leader accepts links, is in an outage."""
 
@@ -409,6 +412,8 @@ class Relay(asyncio.Protocol):
             self.close(f"no leader has served it for {OUTAGE_S:g} s ({self._problem or 'none responds'})")
         elif link is not None and is_silent and expects_frames and now_s > responding_s + SILENT_S:
             self.lose_link(f"nothing has arrived for {SILENT_S:g} s")
+        elif link is not None and expects_frames and now_s > link.heard_s + MOVED_S and link.has_leader_moved:
+            self.lose_link("the leader's address has changed")
         elif link is None and has_no_leader and not self._problem and now_s > self._served_s + UNLINKED_S:
             self._begin_outage("none responds")
 
