@@ -179,7 +179,7 @@ def test_a_snapshot_ends_the_watches_of_a_follower(host: Host) -> None:
     cluster.stop()
 
 
-def test_an_idle_watch_learns_that_its_node_has_become_stale_and_goes_on(host, monkeypatch):
+def test_an_idle_watch_is_told_again_and_again_that_its_node_is_stale_and_goes_on(host, monkeypatch):
     monkeypatch.setattr("retinue.node.watches.BOOKMARK_S", 3600)
     cluster = Cluster(host, write_quorum=1, idle_timeout_s=3600)
     leader, follower = cluster.leader, cluster.followers[0]
@@ -187,7 +187,7 @@ def test_an_idle_watch_learns_that_its_node_has_become_stale_and_goes_on(host, m
     wait_until(lambda: not follower.node.cluster.is_stale)
     with watching(follower, f"?since={begin}") as watcher:
         leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
-        assert [watcher.block(), watcher.block()] == [{"id": str(begin)}, {"stale": "true"}]
+        assert [watcher.block() for _ in range(4)] == [{"id": str(begin)}, {"stale": "true"}] * 2
         leader("PATCH", "/config", {"cut": []}).checked()
         put(leader, "k", "after")
         assert watcher.events(1)[0][2] == "after"

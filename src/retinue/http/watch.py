@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 import msgspec
 from starlette.responses import Response
 
-from retinue import clock
 from retinue.core.collection import HASH
 from retinue.errors import BadRequest, NotServing, RetinueError
 from retinue.http.collections import type_of
@@ -27,9 +26,6 @@ if TYPE_CHECKING:
     from retinue.core.entries import Row
     from retinue.http.requests import NodeRequest
     from retinue.node.watches import WatchUpdate
-
-STALE_FIELD_S = 1.0
-"""A stream repeats that its node is stale at most this often, because a client may reconnect each time."""
 
 
 async def watch(request: NodeRequest) -> Response:
@@ -60,20 +56,18 @@ async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -
     A partitioned node would send bookmarks for ever, so it ends a watch that has become idle. `cluster` is the id in
     the response headers. A node that joins later sends it as a field of the stream.
     """
-    has_begun, stale_field_s = False, clock.node_s() + STALE_FIELD_S
+    has_begun = False
     try:
         async for update in request.node.watches.follow(prefix, since, request.db):
             request.app.guard.check_role(Role.READ, request)
             if not cluster and (cluster := request.node.cluster.cluster_id):
                 yield b"cluster: %b\n\n" % cluster.encode()
             yield _encoded(update)
-            is_idle = has_begun and not (update.changes or update.has_become_stale)
-            if is_idle and request.node.cluster.has_lost_leader:
+            if update.is_stale_notice:
+                yield b"stale: true\n\n"
+            elif has_begun and not update.changes and request.node.cluster.has_lost_leader:
                 raise NotServing("This node has lost contact with a leader that can write: watch another node.")
             has_begun = True
-            if update.has_become_stale or (request.node.cluster.is_stale and clock.node_s() >= stale_field_s):
-                stale_field_s = clock.node_s() + STALE_FIELD_S
-                yield b"stale: true\n\n"
     except RetinueError as error:
         yield error_event(error)
 

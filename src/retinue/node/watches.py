@@ -33,8 +33,8 @@ BOOKMARK_S = 5.0
 Bookmarks also keep the connection alive, so they are more frequent if the idle timeout is short.
 """
 
-STALE_CHECK_S = 0.5
-"""How often a node with watchers checks whether it has become stale. Its core may be waiting for the disk."""
+STALE_CHECK_S, STALE_NOTICE_S = 0.5, 2.0
+"""How often a node with watchers checks whether it is stale, and how often it tells them: they may reconnect."""
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002
@@ -56,8 +56,8 @@ class WatchUpdate(NamedTuple):
 
     version: int
     changes: list[tuple[str, Row]]
-    has_become_stale: bool = False
-    """This update only reports that, so that a watcher need not wait for its next bookmark to leave."""
+    is_stale_notice: bool = False
+    """This update only reports that the node is stale."""
 
 
 class _Written(NamedTuple):
@@ -85,7 +85,7 @@ class Watches:
         self.count = 0
         """Number of watchers; at most half of `max_connections`."""
         self._driver, self._is_stale = driver, is_stale
-        self._times_stale = 0
+        self._stale_notices = 0
         self._max_watchers = max(1, driver.settings.max_connections // 2)
         self._bookmark_s = min(BOOKMARK_S, driver.settings.idle_timeout_s / 3)
         self._durable = 0
@@ -148,7 +148,7 @@ class Watches:
         their names, and with patches.
         Raises `Compacted` for a watcher that is too slow or at a large flush, and `NotServing` in quarantine.
         """
-        times_stale = self._times_stale
+        stale_notices = self._stale_notices
         yield WatchUpdate(since, [])
         key_of = str if db is None else self._driver.replica.log.names.databases[db].text_of
         reached, quiet_until_s = since, clock.node_s() + self._bookmark_s
@@ -170,9 +170,9 @@ class Watches:
             if changes or clock.node_s() >= quiet_until_s:
                 yield WatchUpdate(reached, changes)
                 quiet_until_s = clock.node_s() + self._bookmark_s
-            if times_stale < self._times_stale:
-                times_stale = self._times_stale
-                yield WatchUpdate(reached, [], has_become_stale=True)
+            if stale_notices < self._stale_notices:
+                stale_notices = self._stale_notices
+                yield WatchUpdate(reached, [], is_stale_notice=True)
             if reached < self._durable:
                 await asyncio.sleep(0)  # Yield to other tasks, however large the backlog.
             elif not self._stopped:
@@ -203,14 +203,13 @@ class Watches:
         self._wake()
 
     async def _check_staleness(self) -> None:
-        """Wake the watchers each time that this node becomes stale."""
-        is_stale = self._is_stale()
+        """Tell the watchers while this node is stale. A timer does that, because the core may wait for the disk."""
         while True:
             await asyncio.sleep(STALE_CHECK_S)
-            was_stale, is_stale = is_stale, self._is_stale()
-            if is_stale and not was_stale:
-                self._times_stale += 1
+            if self._is_stale():
+                self._stale_notices += 1
                 self._wake()
+                await asyncio.sleep(STALE_NOTICE_S - STALE_CHECK_S)
 
     # --- reading the log ---
 
