@@ -188,6 +188,19 @@ def test_a_watch_that_opens_on_a_stale_node_seeks_a_better_one_at_once_but_only_
     assert router.reader.url == (C if has_better_node else A)
 
 
+def test_a_watch_keeps_its_stream_while_no_node_is_better_and_until_its_node_ends_it(network):
+    router = new_router(f"{A},{B}")
+    watching = Watching(router, "", 3)
+    network.run(watching.connect())
+    watching.feed(b'stale: true\n\nevent: put\ndata: {"key": "k", "value": 1, "version": 4, "epoch": 1}\n')
+    assert watching.seeks_better_node
+    network.run(watching.connect())
+    assert [change.version for change in watching.feed(b"id: 4\n\n")] == [4]
+    watching.feed(b"event: error\ndata: {}\n\n")
+    network.run(watching.connect())
+    assert network.asked[-1] == router.reader.url == B
+
+
 @pytest.mark.parametrize("has_better_node", [True, False])
 def test_a_short_watch_seeks_a_better_node_and_keeps_its_time_for_the_changes(network, has_better_node):
     network.nodes[C] = serving("new") if has_better_node else failing(SILENT)

@@ -34,7 +34,7 @@ Bookmarks also keep the connection alive, so they are more frequent if the idle 
 """
 
 STALE_CHECK_S, STALE_NOTICE_S = 0.5, 2.0
-"""How often a node with watchers checks whether it is stale, and how often it tells them: they may reconnect."""
+"""How often a node with watchers checks whether it is stale, and how often it tells them: they check others."""
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002
