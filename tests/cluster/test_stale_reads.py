@@ -85,3 +85,22 @@ def test_reads_and_watches_leave_a_stale_follower_but_not_one_that_a_test_holds_
     assert marks(cluster, lagging) == {"true"}
     call(lagging.url, "PATCH", "/config", {"held_back": True}, **access).checked()
     assert marks(cluster, lagging) == {None}
+
+
+@pytest.mark.parametrize("cluster", [{"failover_ms": 0}], indirect=True, ids=["no elections"])
+def test_a_watch_that_seeks_a_better_node_may_move_to_another_event_loop(cluster):
+    _, *followers = cluster.nodes
+    cluster.client().put("color", "blue", w=2)
+    client = AsyncClient([node.url for node in followers], token=cluster.token, ca=cluster.ca_file)
+    changes = client.watch("color", timeout=3)
+
+    async def next_value():
+        return getattr(await anext(changes, None), "value", None)
+
+    wait_until(lambda: all(node.client().get("color", read="local") for node in followers))
+    for node in followers:
+        cluster.isolate(node)
+    wait_until(lambda: all(marks(cluster, node) == {"true"} for node in followers))
+    assert asyncio.run(next_value()) == "blue"
+    changes._watching.feed(b"stale: true\n\n")  # As if it had come with that change.
+    assert asyncio.run(next_value()) is None
