@@ -37,6 +37,7 @@ OTHER_CLOCKS = {
     },
     "only real CPU time shows that a node works, and the watcher is another process": {
         *("node/driver/announcer.py:time.thread_time", "node/driver/commits.py:time.process_time"),
+        *(f"node/driver/commit_thread.py:time.{name}" for name in ("clock_gettime", "process_time", "thread_time")),
         *(f"links/watcher_program.py:time.{name}" for name in ("clock_gettime", "monotonic", "monotonic_ns")),
     },
     "it sets a timer of the loop for each request, and the loop keeps the same time in a cache": {
