@@ -77,7 +77,6 @@ class Directory:
         self._oldest_protocol = driver.peers.protocols.oldest  # It only rises, whatever becomes of an entry.
         driver.peers.on_roster = self.on_roster
         driver.peers.is_leader = lambda name: driver.replica.heard_leader == name
-        driver.peers.failover_ms = driver.settings.failover_ms
         driver.replica.log.names.set_mark(new_mark(os.urandom))
         self.sync()
         self._warn_of_settings()
