@@ -33,8 +33,11 @@ BOOKMARK_S = 5.0
 Bookmarks also keep the connection alive, so they are more frequent if the idle timeout is short.
 """
 
-STALE_CHECK_S, STALE_NOTICE_S = 0.5, 2.0
-"""How often a node with watchers checks whether it is stale, and how often it tells them: they check others."""
+STALE_CHECK_S = 0.5
+"""How often a node with watchers checks whether it is stale."""
+
+STALE_NOTICE_S = 2.0
+"""How often a stale node tells its watchers. After each notice, a client asks other nodes whether they are better."""
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002

@@ -44,7 +44,7 @@ SILENT_S = 5.0
 """A link is replaced if it is silent for so long while its leader responds. That sends a frame each second."""
 
 MOVED_S = 1.5
-"""It is replaced after so long a silence if the leader's address has changed."""
+"""A link is replaced if it is silent for so long and its leader's address has changed."""
 
 UNLINKED_S = 1.0
 """A client that has waited so long for a link, while no leader accepts links, is in an outage."""
