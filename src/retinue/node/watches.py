@@ -37,7 +37,7 @@ STALE_CHECK_S = 0.5
 """How often a node with watchers checks whether it is stale."""
 
 STALE_NOTICE_S = 2.0
-"""How often a stale node tells its watchers. After each notice, a client asks other nodes whether they are better."""
+"""How often a stale node tells its watchers. After each notice, a client that knows other nodes tries them."""
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002
