@@ -18,11 +18,13 @@ def seeds():
         frame(frames.Resume(3, 7, 9, b"state"), request(b"MULTI")),
         frame(frames.Round(3, True, 1.5, 8), get, get),
         frame(frames.Acknowledge(5)),
+        frame(frames.Reads(), get, get),
         frame(frames.EndOfInput()),
         frame(frames.End(5)),
     ]
     to_proxy = [
         frame(frames.Replies(3, 9, True, state=b"state", subscriptions={get: True}, retry_as=[b"WAIT", b"1"]), OK * 9),
+        frame(frames.ReadReplies(2, 9), OK * 2),
         frame(frames.Notice()),
         frame(frames.Closed("why"), b"x"),
     ]

@@ -60,7 +60,7 @@ def check_fast_paths(data):
     """Each fast path takes exactly the input that it is meant for, and reads it as the parser does."""
     requests = RequestParser(NO_LIMIT, NO_LIMIT).feed(data)
     is_usual = data == encoded(requests) and not any(b"\r\n" in word for each in requests for word in each)
-    is_short = len(data) <= SHORT_INPUT_BYTES and all(len(each) < 100 for each in requests)
+    is_short = len(data) <= SHORT_INPUT_BYTES and all(len(each) < 1000 for each in requests)
     assert whole_requests(data) == (requests if is_usual and is_short else None)
 
     lone = requests[0] if is_usual and len(requests) == 1 else []

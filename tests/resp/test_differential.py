@@ -364,6 +364,7 @@ def test_the_fast_paths_are_taken_and_give_the_same_replies(
         sys.setprofile(function)
 
     turns = [[request] for request in FAST_REQUESTS] + [[[b"SET", b"k", b"1"], [b"SET", b"k", b"2"]]]
+    turns.append([*map(bytes.split, (b"get \xff", b"GET k", b"GET k k", b"GET k"))])
     result = [[b"GET", b"k"], [b"TTL", b"k"]]
     steps = [step for state in FAST_STATES for turn in turns for step in ([state], turn, result)]
     host.run(profile(note_success))
@@ -375,7 +376,7 @@ def test_the_fast_paths_are_taken_and_give_the_same_replies(
             )
     finally:
         host.run(profile(None))
-    assert taken >= {"_try_get", "try_lone_put", "try_sets", "FastPaths.try_put", "_add_update"}
+    assert taken >= {"try_get", "try_gets", "try_lone_put", "try_sets", "FastPaths.try_put", "_add_update"}
 
 
 def test_the_type_is_checked_before_the_size(cluster: Cluster, valkey_port: int) -> None:

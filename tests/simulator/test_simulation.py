@@ -39,6 +39,7 @@ KILLED_BY = {
     "abandoned-pops-kept": 0,
     "acknowledges-before-durable": 7,
     "announcements-last": 1,
+    "answered-reads-repeated": 8,
     "any-disk-votes": 61,
     "batches-break": 8,
     "blocking-shares-round": 1,
@@ -55,24 +56,25 @@ KILLED_BY = {
     "first-slice-is-all": 4,
     "founds-with-the-fewest": 6,
     "holes-left-open": 73,
-    "horizons-not-awaited": 16,
+    "horizons-not-awaited": 0,
     "inherited-receipts-dropped": 2,
     "injected-entries-count": 21,
     "lane-goes-on": 0,
     "lost-pops-stay": 0,
+    "lost-reads-dropped": 0,
     "merge-takes-lowest-epoch": 35,
     "messages-horizon-ignored": 1,
-    "messages-not-replayed": 2,
+    "messages-not-replayed": 1,
     "no-collections-flag": 0,
     "no-epoch-check": 4,
     "no-loss-accepted": 2,
-    "no-ops-unrecorded": 3,
+    "no-ops-unrecorded": 6,
     "no-question": 99,
     "no-receipt": 2,
     "no-record": 0,
     "no-recovery-barrier": 15,
     "no-request-id-check": 1,
-    "older-link-stays": 2,
+    "older-link-stays": 1,
     "one-acknowledgement-too-few": 1,
     "one-promise-too-few": 31,
     "only-last-write-logged": 0,
@@ -85,33 +87,35 @@ KILLED_BY = {
     "promise-not-durable": 12,
     "reads-before-recovery": 12,
     "reads-give-no-token": 4,
+    "reads-overtake": 0,
     "reads-past-closed-batch": 2,
     "reads-past-holes": 1,
-    "receipts-have-no-owner": 0,
-    "records-horizon-ignored": 2,
+    "receipts-have-no-owner": 1,
+    "records-horizon-ignored": 5,
     "refused-retry-is-definite": 2,
     "renewed-values-expire": 5,
     "replies-before-entry": 13,
     "replies-unconfirmed": 3,
     "reproposals-keep-old-epoch": 0,
     "rollback-unnoticed": 0,
+    "rounds-follow-reads": 1,
     "runs-during-transfer": 27,
     "sessions-see-pending": 5,
     "snapshots-share-containers": 4,
     "strong-reads-judge-late": 67,
-    "timeout-cuts": 9,
+    "timeout-cuts": 43,
     "timeout-is-failure": 14,
     "transfers-undrained": 12,
     "trusts-any-prefix": 29,
     "unconfirmed-reads": 0,
     "unknown-pops-kept": 3,
-    "unsafe-fence-ignored": 2,
+    "unsafe-fence-ignored": 5,
     "versions-come-later": 3,
     "waiting-holds-nothing": 4,
     "wake-not-passed-on": 0,
     "watched-keys-forgotten": 10,
     "wiped-nodes-vote": 9,
-    "writes-follow-reads": 0,
+    "writes-follow-reads": 2,
     "youngest-waiter-first": 1,
 }
 """A quick seed that exposes each mutant. It is tried first; a change of the protocol may need another."""
@@ -186,13 +190,15 @@ def test_no_seed_with_busy_collections_violates_an_invariant(seeds: range) -> No
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [range(5), *campaign_seeds(5, 2_000, 50)], ids=str)
 def test_no_seed_with_circuits_violates_an_invariant(seeds: range) -> None:
-    replies = resumptions = 0
+    replies = resumptions = unpositioned_reads = 0
     for seed in seeds:
         simulation = Simulation(seed, plan=plan_of(seed, draw_circuits))
         assert not simulation.run().violations, f"./run.sh retinue simulate --circuits --seed {seed} --trace"
         replies += simulation.circuits.replies
         resumptions += simulation.circuits.resumptions
+        unpositioned_reads += simulation.circuits.unpositioned_reads
     assert replies > resumptions > 0
+    assert unpositioned_reads
 
 
 @pytest.mark.parametrize("seed", [5851, 6753])

@@ -18,10 +18,16 @@ import msgspec
 
 from retinue.resp.commands import COMMANDS
 from retinue.resp.protocol.frames import ROUND_BYTES
+from retinue.resp.protocol.parser import whole_requests
 from retinue.tokens import Role
 
 ROUND_REQUESTS = 1000
 REQUEST_OVERHEAD_BYTES = 200
+READS_BYTES = 64 << 10
+"""More input at once takes positions, even if it only reads."""
+
+_NAME_END = 32
+"""The name of a read ends within so many bytes of its request."""
 
 
 class Kind(Flag):
@@ -59,6 +65,10 @@ KINDS |= {name.encode(): kind for names, kind in _EXCEPTIONS.items() for name in
 _UNKNOWN = _BLOCKING_POP
 """A node of a later release may know the command."""
 
+_KEY_READS = {name for name, each in COMMANDS.items() if each.reads_keyspace and KINDS[name] is Kind.READS}
+_KEY_READS |= {name.upper() for name in _KEY_READS}
+"""They neither block nor change the client's state."""
+
 _NOT_QUEUED = {name for name, each in COMMANDS.items() if not each.queued} - {b"multi"}
 
 
@@ -80,6 +90,18 @@ class Request(msgspec.Struct, frozen=True):
     is_in_transaction: bool
     """Whether `MULTI` is open after it."""
     arrival: Arrival
+
+
+def count_reads(data: bytes) -> int:
+    """The number of requests in this input if all are whole and only read keys, and otherwise 0."""
+    first_lines = data[:_NAME_END].split(b"\r\n")
+    if len(first_lines) < 3 or first_lines[2] not in _KEY_READS:  # This spares most other input a second parse.
+        return 0
+    requests = whole_requests(data, READS_BYTES) or []
+    for arguments in requests:
+        if arguments[0] not in _KEY_READS:
+            return 0
+    return len(requests)
 
 
 def is_mixed(requests: Iterable[Request]) -> bool:

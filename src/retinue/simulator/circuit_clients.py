@@ -38,7 +38,7 @@ class CircuitWorkload:
     def __init__(self, cluster: SimulatedCluster, plan: SeedPlan) -> None:
         self.cluster, self.plan = cluster, plan
         self.stopped = False
-        self.replies = self.resumptions = self.closures = 0
+        self.replies = self.resumptions = self.closures = self.unpositioned_reads = 0
         self.proxies: list[_Proxy] = []
         self.links: dict[Executor, list[SimulatedLink]] = {}
         if plan.proxies:
@@ -161,6 +161,8 @@ class _Proxy:
         random, stopped = self.time.random, self.workload.stopped
         self.time.after(2 * THINK_MS * random.random(), self._act)
         if not stopped and len(self._writer.expecting) < 4:
+            if self.time.chance(0.5):
+                self._writer.send_reads([b"GET", self._counter_key.encode()], partial(self._counted, 0))
             for _ in range(random.randint(1, 6)):
                 self._write()
         if not self._worker.expecting and not (stopped and self._jobs.is_complete):
@@ -248,9 +250,13 @@ class _Connection:
         """On the node: a frame, or with an empty string the end of the connection."""
         if self.link is None or self.link.is_closed:
             return
-        if data:
+        if not data:
+            self.link.end.circuit.cut()
+            return
+        try:
             self.link.end.receive(data)
-        else:
+        except ValueError as refused:
+            self.node.cluster.oracle.report("the leader accepts the frames of a proxy", str(refused))
             self.link.end.circuit.cut()
 
 
@@ -267,6 +273,16 @@ class _Client:
     def send(self, words: list[bytes], model: Callable[[bytes], bytes]) -> None:
         self.expecting.append((words, model))
         self.circuit.waiting.add(words, request(*words), self.circuit.arrival)
+
+    def send_reads(self, words: list[bytes], model: Callable[[bytes], bytes]) -> None:
+        """Send a read, up to three times in one packet."""
+        count = self._time.random.randint(1, 3)
+        if self.circuit.try_reads(request(*words) * count):
+            self._workload.unpositioned_reads += count
+            self.expecting += [(words, model)] * count
+        else:
+            for _ in range(count):
+                self.send(words, model)
 
     # --- ports ---
 

@@ -199,6 +199,8 @@ class SimulatedLink:
         self._backlog += _requests(chunk)
         self.advance()
 
+    add_reads = add_input
+
     def go_on(self) -> None:
         """Start the requests behind a pause."""
         self.soon(self.advance)

@@ -13,9 +13,11 @@ from retinue.node.writes.commands import Command, Lane, LaneOwner, Writes
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.step import StepRunner
+from retinue.proxy.circuit import Circuit as ProxyCircuit
 from retinue.proxy.rounds import Kind, Rounds
 from retinue.resp.connections.leader_end import Fill, LeaderEnd
 from retinue.resp.protocol.frames import Resume
+from retinue.resp.protocol.parser import whole_requests
 from retinue.simulator.circuit_links import END, NULL
 from retinue.simulator.circuit_plans import draw_circuits, draw_forgetful
 from retinue.simulator.mutant_registry import mutant
@@ -34,6 +36,39 @@ class _BlockingSharesRound(Rounds):
     def kind_of(self, name: bytes) -> Kind:
         kind = super().kind_of(name)
         return kind & ~Kind.ALONE if Kind.BLOCKS in kind else kind
+
+
+# --- reads without a position ---
+
+
+@mutant("only the reads of an idle circuit take no position", draw_circuits)
+class _ReadsOvertake(ProxyCircuit):
+    def try_reads(self, data: bytes) -> bool:
+        waiting, self.waiting = self.waiting, self.rounds_class()
+        round_, self.round = self.round, []
+        is_sent = super().try_reads(data)
+        self.waiting, self.round = waiting, round_
+        return is_sent
+
+
+@mutant("nothing follows reads without a position before their replies", draw_circuits)
+class _RoundsFollowReads(ProxyCircuit):
+    def advance(self, *, continues: bool = False) -> None:
+        pending_reads, self.pending_reads = self.pending_reads, 0
+        super().advance(continues=continues)
+        self.pending_reads = pending_reads
+
+
+@mutant("after a lost link, the reads that have no reply are sent again", draw_circuits)
+class _LostReadsDropped(ProxyCircuit):
+    def _lost_reads(self) -> list[list[bytes]]:
+        return []
+
+
+@mutant("after a lost link, no read that has its reply is sent again", draw_circuits)
+class _AnsweredReadsRepeated(ProxyCircuit):
+    def _lost_reads(self) -> list[list[bytes]]:
+        return whole_requests(self._reads) or []
 
 
 # --- records ---

@@ -4,12 +4,13 @@ A fast path that declines has changed nothing, and the input takes the next one 
 
 | input | condition | route | saves |
 |---|---|---|---|
-| `GET key` | idle; the value is a short string | `_try_get` | parser, turn, dispatch, slot |
+| `GET key` | idle; the value is a short string | `try_get` | parser, turn, dispatch, slot |
 | `SET key value` | idle; see `lone_set` | `receive`, `Node.try_put` | parser, turn, dispatch, slot, lane |
 | `INCR`, `INCRBY` | idle; see `increment_of` | `_receive_short`, `Node.try_update` | parser, turn, dispatch, lane |
 | any other request | idle; at most `LONE_ARGUMENTS` | `_receive_short`, `dispatch.start` | parser, turn |
 | several requests | idle; see `whole_requests` | `_receive_short`, a turn | parser |
 | a pipeline of `SET`s | no reply is pending | a turn, `try_sets`, `Node.try_put_all` | parser, dispatch, lane |
+| a pipeline of `GET`s | no reply is pending; short strings | a turn, `try_gets` | dispatch |
 | a put such as `SET EX` | no other request | `dispatch.start`, `try_lone_put`, `Node.try_put` | lane |
 | the same, but large | no other request | `dispatch.start`, `try_lone_put`, `Node.submit_alone` | encoding as a batch |
 
@@ -36,7 +37,7 @@ from retinue.resp.connections import dispatch
 from retinue.resp.connections.slots import DeferredSlot, Slot
 from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
 from retinue.resp.execution.writes import KeySteps, StepsCommand
-from retinue.resp.protocol.parser import SHORT_INPUT_BYTES, whole_requests
+from retinue.resp.protocol.parser import SHORT_INPUT_BYTES, Oversized, whole_requests
 from retinue.resp.protocol.replies import ERROR_BYTE, NULLS, OK, CommandError, bulk
 from retinue.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
 
@@ -61,7 +62,7 @@ def receive(connection: RespConnection, data: bytes) -> None:
     if connection.state is not IDLE:
         connection.queue_input(data)
     elif (start := data[:SET_START_BYTES]) not in SET_STARTS:
-        if start not in GET_STARTS or (key := lone_get(data)) is None or not _try_get(connection, key):
+        if start not in GET_STARTS or (key := lone_get(data)) is None or not try_get(connection, key):
             _receive_short(connection, data)
     elif (size_bytes := len(data)) > connection.unchecked_bytes or (pair := lone_set(data)) is None:
         connection.queue_input(data)
@@ -85,7 +86,8 @@ def finish_set(connection: RespConnection, result: Result) -> None:
         connection.slots[0].resolve(result)
 
 
-def _try_get(connection: RespConnection, raw_key: bytes) -> bool:
+def try_get(connection: RespConnection, raw_key: bytes) -> bool:
+    """Reply to a `GET` that is the only request of its connection, if the value is a short string."""
     if connection.role < READ or connection.slowlog.closes_fast_paths or connection.node.is_syncing():
         return False
     view, is_usual = connection.view, raw_key and raw_key.isascii() and raw_key[0] != MARK_BYTE
@@ -146,6 +148,35 @@ def try_sets(connection: RespConnection) -> bool:
     connection.last_command = "set"
     connection.server.calls["set"] += len(sets)
     return True
+
+
+def try_gets(connection: RespConnection) -> bool:
+    """Reply to the `GET`s with which the backlog begins, as long as their values are short strings."""
+    backlog, view, proxied = connection.requests.backlog, connection.view, connection.proxied
+    if connection.role < READ or connection.slowlog.closes_fast_paths or connection.node.is_syncing():
+        return False
+    if connection.transaction.begun or connection.closing or (proxied is not None and proxied.circuit.unreplayed):
+        return False
+    count, null = 0, NULLS[connection.protocol]
+    while backlog and not (connection.slots or connection.write_paused):
+        arguments = backlog[0]
+        if arguments[0] not in GET_NAMES or len(arguments) != 2 or type(arguments) is Oversized:
+            break
+        try:
+            row = view.find(view.name_of(arguments[1]))
+        except CommandError:
+            break
+        if row is not None and (len(row.value) >= LARGE_BYTES or row.encoding >= HASH):
+            break
+        backlog.popleft()
+        connection.write(null if row is None else bulk(row.value))
+        count += 1
+    if count:
+        connection.last_command = "get"
+        connection.server.calls["get"] += count
+        if proxied is not None:
+            proxied.note_unrecorded()
+    return count > 0
 
 
 def try_lone_put(connection: RespConnection, change: Change) -> bool:
@@ -234,6 +265,7 @@ SET_START_BYTES = len(SET_STARTS[0])
 _SET_LINES = 7
 
 # `GET key`: the size of the key, by all lines before it.
+GET_NAMES = (b"GET", b"get")
 GET_STARTS = (b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n")
 _GET_KEY_SIZES = {start + b"$%d" % size: size for start in GET_STARTS for size in range(_SHORT_BYTES)}
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from retinue import clock
 from retinue.resp.commands.table import WRITE
 from retinue.resp.connections import dispatch
-from retinue.resp.connections.fast_path import SET_START_BYTES, SET_STARTS, try_sets
+from retinue.resp.connections.fast_path import GET_NAMES, SET_START_BYTES, SET_STARTS, try_gets, try_sets
 from retinue.resp.connections.requests import CHUNK_BYTES, NO_INPUT, PEEK_BYTES
 
 if TYPE_CHECKING:
@@ -26,6 +26,8 @@ def take_turn(connection: RespConnection, ends_s: float) -> None:
     requests = connection.requests
     backlog, parser = requests.backlog, requests.parser
     while not connection.closed:
+        if backlog and backlog[0][0] in GET_NAMES and try_gets(connection):
+            connection.scheduler.turn_ends_s = ends_s
         while backlog and dispatch.start(connection, backlog[0]):
             connection.scheduler.turn_ends_s = ends_s
             if backlog:  # Closing the connection empties the backlog.
