@@ -16,6 +16,7 @@ PIPELINES = {
     "a broken watch": "WATCH n; INCR n; MULTI; INCR n; EXEC; GET n; INCR n",
     "much input behind a pause": f"GET n; SET n {LARGE}; DBSIZE; SET m {LARGE}; STRLEN n; DEL n",
     "large reads": f"SET large {LARGE}; " + "APPEND large x; GET large; " * 6 + "DEL large",
+    "a recorded read behind a large reply": f"SET large {LARGE}; INCR n; SET large x GET; GET n; INCR n",
     "a rewind": f"RPUSH list {f'{LARGE} ' * 5}; LPOP list 4; INCR n; GET n; MULTI; INCR n; EXEC; GET n; INCR n",
 }
 

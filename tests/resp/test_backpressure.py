@@ -14,6 +14,7 @@ from retinue.core.entries import Change, Kind
 from retinue.node.limits import MIN_REPLY_BYTES
 from retinue.node.work import WINDOW_ITEMS
 from retinue.node.writes.commands import Lane
+from retinue.resp.connections.connection import OUTPUT_LIMIT_BYTES
 from retinue.resp.connections.fast_path import leading_sets
 from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.protocol.parser import first_chunk
@@ -68,6 +69,36 @@ def test_a_loop_iteration_serves_only_some_of_many_pipelines_of_reads(host, star
     done = host.run(samples_while_busy(ends, encoded("GET", "k") * 1000, lambda: served.resp.calls["get"]))
     assert max(after - before for before, after in zip([0, *done], done, strict=False)) < 20_000
     assert all(conn.read(5000) == b"$-1\r\n" * 1000 for conn in conns)
+
+
+def test_a_long_pipeline_of_reads_takes_several_loop_iterations(host, start_leader, connect):
+    served = start_leader()
+    _, ends = clients(served, connect, 1)
+    done = host.run(samples_while_busy(ends, encoded("GET", "k") * 40_000, lambda: served.resp.calls["get"]))
+    assert done[0] < 20_000
+
+
+def test_a_pipeline_of_gets_waits_until_its_client_reads(start_leader, connect):
+    served = start_leader()
+    (conn,), (end,) = clients(served, connect, 1)
+    assert conn("SET", "k", bytes(16_000)) == b"+OK"
+    conn.send(encoded("GET", "k") * 2000)
+    wait_until(lambda: end.write_paused)
+    assert connect(served)("PING") == b"+PONG"  # By now, the turn has ended.
+    assert end.transport.get_write_buffer_size() < 3 * OUTPUT_LIMIT_BYTES
+    assert {conn.reply()[:6] for _ in range(2000)} == {b"$16000"}
+
+
+def test_no_get_starts_on_a_connection_that_is_ending(host, start_leader, connect):
+    (conn,), (end,) = clients(start_leader(), connect, 1)
+    conn.send(encoded("BLPOP", "jobs", 0) + encoded("GET", "k"))
+    wait_until(lambda: end.blocked)
+
+    async def close():
+        end.end()
+
+    host.run(close())
+    assert b"$-1" not in conn.rest()
 
 
 def test_a_waiting_client_is_not_read_from_and_gets_all_replies_after_its_eof(host, start_leader, connect):

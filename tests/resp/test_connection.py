@@ -61,6 +61,7 @@ def test_an_oversized_argument_is_refused_and_the_connection_goes_on(start_leade
     assert conn("HSET", "h", "f", bytes(2 << 20), "g", "small") == refusal
     assert conn("EXEC").startswith(b"-EXECABORT")
     assert conn("EXISTS", "oversized", "h") == b":0"
+    assert conn("GET", bytes(2 << 20)) == refusal
 
 
 @pytest.mark.parametrize(
