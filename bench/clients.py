@@ -21,7 +21,7 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-from bench.harness.running import at_least, console, new_table, run_command
+from bench.harness.running import at_least, console, format_ratio, new_table, run_command
 from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
@@ -101,9 +101,7 @@ def main(argv: Sequence[str]) -> int:
         rates = measure(tools, arguments.seconds, arguments.rounds)
         table = new_table("load", "puts/s", "ratio (min-max)", right=())
         for name, own in rates.items():
-            ratios = [rate / plain for rate, plain in zip(own, rates[PLAIN], strict=True)]
-            spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
-            table.add_row(name, f"{statistics.median(own):,.0f}", spread)
+            table.add_row(name, f"{statistics.median(own):,.0f}", format_ratio(own, rates[PLAIN]))
         console().print(table)
         return EXIT_DONE
 

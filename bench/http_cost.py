@@ -1,88 +1,138 @@
-"""HTTP cost benchmark: CPU microseconds per request on one node without followers.
+"""The rate and the CPU time of HTTP requests, and of commands with and without the proxy, beside other commits.
 
-    python bench/http_cost.py [--source PATH/TO/OTHER/src ...]
+    python bench/http_cost.py 5cddc29a           # all loads beside a commit, in about six minutes
+    python bench/http_cost.py HEAD~1 --loads post-set proxy-get --clients 64
 
-The sources are measured in interleaved rounds, so that the results are comparable. The best round counts, because other
-load on the machine can only add time.
+Each source has six synced nodes with write quorum 3, and a proxy. The CPU time is that of all seven processes. The
+sources take turns in short rounds. A ratio compares a source with the first one in the same round, and the table gives
+the median and the range. Any error or missing key ends the run. It needs Linux.
 """
 
 from __future__ import annotations
 
 import argparse
-import os
-import subprocess
+import statistics
 import sys
-import time
-from http.client import HTTPConnection
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
-import psutil
+if __name__ == "__main__":
+    sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-ROUNDS, REQUESTS = 10, 2500
-HEADERS = {"Content-Type": "application/json"}
+from rich.table import Table
+
+from bench.commit.comparison import Comparison
+from bench.commit.systems import Running, running_retinue
+from bench.commit.workloads import Sample, Workload, generate
+from bench.harness.running import at_least, console, format_ratio, new_table, run_command
+from bench.harness.sources import sources_beside
+from bench.load.generator import Load
+from bench.systems.contract import Tools
+from retinue.errors import EXIT_DONE
+
+NODES, WARM_UP_S = 6, 0.1
 
 
-class MeasuredNode:
-    """A node that runs the program in `source`."""
+class Requests(NamedTuple):
+    """A row's title, the generator's mode, and where it connects: to `http`, or to the Redis port of a role."""
 
-    def __init__(self, source: Path, port: int) -> None:
-        ports = ["--port", str(port), "--peer-port", str(port + 1), "--no-resp"]
-        command = [sys.executable, "-m", "retinue", "serve", *ports, "--memory", "--write-quorum", "0"]
-        self.source = source
-        self.process = subprocess.Popen(
-            command, env=os.environ | {"PYTHONPATH": str(source)}, stderr=subprocess.DEVNULL
+    title: str
+    mode: str
+    server: str
+    pipeline: int = 1
+
+
+LOADS = {
+    "post-set": Requests("POST /set", "http-post-set", "http"),
+    "put-kv": Requests("PUT /kv/KEY", "http-put", "http"),
+    "get-get": Requests("GET /get/KEY", "http-get-get", "http"),
+    "get-kv": Requests("GET /kv/KEY", "http-get-kv", "http"),
+    "set": Requests("SET", "resp-set", "leader"),
+    "proxy-set": Requests("SET through the proxy", "resp-set", "proxy"),
+    "get": Requests("GET", "resp-get", "leader"),
+    "proxy-get": Requests("GET through the proxy", "resp-get", "proxy"),
+    "proxy-pipeline": Requests("pipelines of 100 GETs through the proxy", "resp-get", "proxy", 100),
+}
+
+
+@contextmanager
+def _new_clusters(sources: Mapping[str, Path], tools: Tools) -> Iterator[list[Running]]:
+    """A cluster for each source, with all keys."""
+    with ExitStack() as stack:
+        data, clusters = Path(stack.enter_context(TemporaryDirectory(dir=tools.data))), []
+        for number, (name, source) in enumerate(sources.items()):
+            start = running_retinue(name, source, data / str(number), {}, has_proxy=True, nodes=NODES)
+            clusters.append(cluster := stack.enter_context(start))
+            # In many small commits, which also fill SQLite's write-ahead log. While that grows, each sync is slower.
+            fill = Load(mode="resp-set", port=cluster.ports["leader"], connections=8, seconds=300, fill=True)
+            generate(tools.generator, fill, cluster)
+        yield clusters
+
+
+def _round(generator: Path, requests: Requests, clients: int, seconds: float, cluster: Running) -> Sample:
+    port = cluster.http_port if requests.server == "http" else cluster.ports[requests.server]
+    load = Load(
+        mode=requests.mode,
+        port=port,
+        connections=clients,
+        seconds=seconds,
+        pipeline=requests.pipeline,
+        warm_up=WARM_UP_S,
+    )
+    return generate(generator, load, cluster)
+
+
+def _table(comparisons: Mapping[tuple[Requests, int], Comparison], first: str) -> Table:
+    figures = "requests/s", "CPU, µs", "ratio of rates", "ratio of CPU"
+    table = new_table("load", "clients", "source", *figures, right=("clients", *figures))
+    for (requests, clients), comparison in comparisons.items():
+        times_s, cpu_s = comparison.times_s, comparison.cpu_times_s
+        for name in times_s:
+            cells = [f"{1 / statistics.median(times_s[name]):,.0f}", f"{statistics.median(cpu_s[name]) * 1e6:.1f}"]
+            if name != first:
+                cells += [format_ratio(times_s[first], times_s[name]), format_ratio(cpu_s[name], cpu_s[first])]
+            table.add_row(requests.title, str(clients), name, *cells)
+    return table
+
+
+def _run(parsed: argparse.Namespace, tools: Tools) -> int:
+    sources = {str(path): path.resolve() for path in parsed.source} | sources_beside(parsed.commits, tools.data)
+    comparisons = {
+        (requests, clients): Comparison(
+            requests.title, Workload(partial(_round, tools.generator, requests, clients, parsed.seconds))
         )
-        self.connection = HTTPConnection("127.0.0.1", port)
-        self.best_us: dict[str, float] = {}
-        while not self._responds("/health"):
-            time.sleep(0.1)
-
-    def _responds(self, path: str) -> bool:
-        try:
-            return self._request("GET", path) == 200
-        except OSError:
-            self.connection.close()
-            return False
-
-    def _request(self, method: str, path: str) -> int:
-        self.connection.request(method, path, b'{"value": "blue"}' if method == "PUT" else None, HEADERS)
-        response = self.connection.getresponse()
-        response.read()
-        return response.status
-
-    def measure(self, method: str) -> None:
-        """One round."""
-        process = psutil.Process(self.process.pid)
-        before = process.cpu_times()
-        for _ in range(REQUESTS):
-            assert self._request(method, "/kv/color") == 200
-        after = process.cpu_times()
-        taken_us = (after.user + after.system - before.user - before.system) / REQUESTS * 1e6
-        self.best_us[method] = min(taken_us, self.best_us.get(method, taken_us))
+        for requests in (LOADS[name] for name in parsed.loads)
+        for clients in parsed.clients
+    }
+    for number in range(parsed.starts):  # Two clusters of the same source can differ by a tenth for their whole life.
+        print(f"start {number + 1} of {parsed.starts}", file=sys.stderr)
+        with _new_clusters(sources, tools) as clusters:
+            for comparison in comparisons.values():
+                comparison.add_rounds(clusters, parsed.rounds)
+    console().print(_table(comparisons, next(iter(sources))))
+    return EXIT_DONE
 
 
-def main() -> None:
-    """Measure and print."""
-    parser = argparse.ArgumentParser(description="Measure a node's CPU time per HTTP request.")
-    parser.add_argument("--source", type=Path, action="append", default=[Path(__file__).parents[1] / "src"])
-    parser.add_argument("--port", type=int, default=31_700)
-    arguments = parser.parse_args()
-    nodes = [
-        MeasuredNode(source.resolve(), arguments.port + 2 * number) for number, source in enumerate(arguments.source)
-    ]
-    try:
-        for _ in range(ROUNDS):
-            for node in nodes:
-                for method in ("PUT", "GET"):
-                    node.measure(method)
-        for node in nodes:
-            print(*(f"{method} {best_us:.0f} µs" for method, best_us in node.best_us.items()), node.source, sep="   ")
-    finally:
-        for node in nodes:
-            node.connection.close()
-            node.process.terminate()
-            node.process.wait()
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark, and return the exit code."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("commits", nargs="*", metavar="COMMIT", help="to run beside this checkout")
+    parser.add_argument("--source", type=Path, action="append", default=[], help="the folder src of another checkout")
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=[*LOADS], help="(all)")
+    parser.add_argument("--clients", nargs="+", type=at_least(1), default=[1, 64], help="connections (1 64)")
+    parser.add_argument("--starts", type=at_least(1), default=3, help="how often all clusters are started anew (3)")
+    parser.add_argument("--rounds", type=at_least(1), default=4, help="of each load after each start (4)")
+    parser.add_argument("--seconds", type=at_least(0.2), default=0.4, help="of each measurement (0.4)")
+    parsed = parser.parse_args(arguments)
+    for source in parsed.source:
+        if not (source / "retinue").is_dir():  # Python would take the installed package instead.
+            parser.error(f"{source} has no package retinue: give the folder src of a checkout")
+    return run_command(partial(_run, parsed))
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

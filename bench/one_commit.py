@@ -28,7 +28,7 @@ from bench.commit.comparison import Comparison
 from bench.commit.systems import Running, running_floor, running_retinue, running_valkey
 from bench.commit.workloads import hset, workloads
 from bench.harness.running import at_least, console, run_command
-from bench.harness.sources import WORKING_TREE, source_of
+from bench.harness.sources import sources_beside
 from bench.load.generator import compile_c
 from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE
@@ -75,8 +75,7 @@ def _new_systems(
 
 def _run(parsed: argparse.Namespace, tools: Tools) -> int:
     variables = preload_variables(tools.data, sync_delay_ms=parsed.sync_delay_ms, has_timeline=parsed.timeline)
-    commits = enumerate([*parsed.commits, WORKING_TREE])
-    sources = {commit: source_of(commit, tools.data / f"source-{number}") for number, commit in commits}
+    sources = sources_beside(parsed.commits, tools.data)
     routes = [parsed.only] if parsed.only else [DIRECT, PROXY]
     if parsed.timeline:
         with _new_systems(sources, routes, tools.data, variables) as systems:

@@ -3,9 +3,9 @@
     python bench/peers.py                        # all goals, about twenty minutes
     python bench/peers.py --goals 1,2,4 --rounds 3 --seconds 2
 
-Missing programs are fetched from conda-forge into the Python environment. Everything listens on 127.0.0.1 and is
-stopped at the end. An unavailable system is reported as skipped, with a reason, and does not pass. The exit code is 0
-if all goals are met.
+Missing programs are fetched from conda-forge into the Python environment, but HAProxy must be installed. Everything
+listens on 127.0.0.1 and is stopped at the end. An unavailable system is reported as skipped, with a reason, and does
+not pass. The exit code is 0 if all goals are met.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 from retinue.lab.reports.folder import describe_host
 
-LAST_GOAL = 19
+LAST_GOAL = 20
 _COLOURS = {MET: "green", NOT_MET: "red", SKIPPED: "yellow", FAILED: "red"}
 _ALONE: dict[int, Callable[[Tools, Plan], list[Outcome]]] = {
     10: partial(delays.outcomes, 10),

@@ -1,4 +1,4 @@
-"""The compared systems, each with three synced nodes. `variables` are added to the environment of their processes."""
+"""The compared systems, by default with three synced nodes. `variables` are added to their processes' environment."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ REPLY_TIMEOUT_S = 30
 # This runs on the source of other commits too.
 _HOLDER = """
 import sys, retinue
-with retinue.LocalCluster(nodes=3, directory=sys.argv[1]) as cluster:
+with retinue.LocalCluster(nodes=int(sys.argv[3]), directory=sys.argv[1]) as cluster:
     urls = [node.redis_url for node in (cluster.leader, *cluster.followers)]
-    print(*([cluster.proxy_url] if sys.argv[2] == "proxy" else []), *urls, flush=True)
+    print(cluster.leader.url, *([cluster.proxy_url] if sys.argv[2] == "proxy" else []), *urls, flush=True)
     sys.stdin.read()
 """
 
@@ -47,6 +47,8 @@ class Running:
     ports: dict[str, int]
     pids: dict[str, int]
     client: socket.socket
+    http_port: int = 0
+    """That of the leader, if it serves HTTP."""
 
     @property
     def port(self) -> int:
@@ -88,18 +90,18 @@ def _await_listener(port: int) -> int:
 
 
 @contextmanager
-def _connected(name: str, ports: Sequence[int], pids: Sequence[int]) -> Iterator[Running]:
-    roles = NODES if len(ports) == len(NODES) else ("proxy", *NODES)
+def _connected(name: str, ports: Sequence[int], pids: Sequence[int], roles: Sequence[str] = NODES) -> Iterator[Running]:
     with connect(ports[0]) as client:
         yield Running(name, dict(zip(roles, ports, strict=True)), dict(zip(roles, pids, strict=True)), client)
 
 
 @contextmanager
 def running_retinue(
-    name: str, source: Path, folder: Path, variables: Mapping[str, str], *, has_proxy: bool
+    name: str, source: Path, folder: Path, variables: Mapping[str, str], *, has_proxy: bool, nodes: int = len(NODES)
 ) -> Iterator[Running]:
-    """A `LocalCluster` of the package in `source`. Raises `ClusterError`."""
-    command = [sys.executable, "-Pc", _HOLDER, str(folder), "proxy" if has_proxy else "direct"]
+    """A `LocalCluster` of the package in `source`. A write waits for a majority of its nodes. Raises `ClusterError`."""
+    roles = [*(["proxy"] if has_proxy else []), "leader", *(f"follower {number}" for number in range(1, nodes))]
+    command = [sys.executable, "-Pc", _HOLDER, str(folder), "proxy" if has_proxy else "direct", str(nodes)]
     environment = {**own_environment(), **variables, "PYTHONPATH": str(source)}
     holder = subprocess.Popen(
         command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
@@ -109,7 +111,9 @@ def running_retinue(
         ports = [urlsplit(url).port or 0 for url in holder.stdout.readline().split()]
         if not ports:
             raise ClusterError(f"The cluster of {name} has not started: see above. An old commit may lack the proxy.")
-        with _connected(name, ports, [_await_listener(port) for port in ports]) as system:
+        http_port, *ports = ports
+        with _connected(name, ports, [_await_listener(port) for port in ports], roles) as system:
+            system.http_port = http_port
             yield system
     finally:
         holder.communicate()  # After Ctrl-C, `with Popen` would not wait for the nodes.

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from bench.commit.systems import FLOOR, NODES, VALKEY, Running, connect
 from bench.load import generator
 from bench.systems.contract import HOST
@@ -29,13 +31,15 @@ class Sample(NamedTuple):
 
     operations: int
     each_s: float
+    cpu_each_s: float = 0.0
+    """The CPU time of the servers for one, if the workload measures that itself."""
 
 
 class Workload(NamedTuple):
     """A round, and the systems that can run it."""
 
     run: Callable[[Running], Sample]
-    suits: Callable[[Running], bool]
+    suits: Callable[[Running], bool] = lambda system: True
 
 
 def _exchange(connection: socket.socket, request: bytes, lines: int) -> bytes:
@@ -110,13 +114,18 @@ def _rq_jobs(system: Running) -> Sample:
     return Sample(JOBS, taken_s / JOBS)
 
 
+def generate(program: Path, load: generator.Load, system: Running) -> Sample:
+    """Run the load generator."""
+    result = generator.run(program, replace(load, server_pids=tuple(system.pids.values())))
+    if result.errors or not result.count:
+        raise ClusterError(f"The load {load.mode} has failed on {system.name}: {result.errors or 'no reply'}.")
+    return Sample(result.all, 1 / result.per_second, result.servers_cpu_us / 1e6)
+
+
 def _sets(program: Path, connections: int, system: Running) -> Sample:
     mode = "resp-set-wait" if system.name == VALKEY else "resp-set"
     load = generator.Load(mode=mode, port=system.port, connections=connections, seconds=LOAD_S, replicas=1)
-    result = generator.run(program, load)
-    if result.errors or not result.count:
-        raise ClusterError(f"Writes to {system.name} have failed: {result.errors or 'none has a reply'}.")
-    return Sample(result.all, 1 / result.per_second)
+    return generate(program, load, system)
 
 
 def _is_store(system: Running) -> bool:
@@ -130,7 +139,7 @@ def _is_direct(system: Running) -> bool:
 def workloads(load_generator: Path) -> dict[str, Workload]:
     """All workloads, by name."""
     return {
-        "hset": Workload(_hsets, lambda system: True),
+        "hset": Workload(_hsets),
         "rq": Workload(_rq_jobs, _is_store),
         "get": Workload(_gets, _is_store),
         "follower-read": Workload(_follower_reads, _is_direct),

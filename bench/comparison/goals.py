@@ -14,6 +14,7 @@ import msgspec
 from bench.systems.contract import System, Tools
 from bench.systems.encrypted import EncryptedRedis, EncryptedRetinue
 from bench.systems.etcd import Etcd
+from bench.systems.haproxy import DIRECT, HAPROXY, PROXY, BothProxies
 from bench.systems.postgres import Postgres
 from bench.systems.pysyncobj_cluster import PySyncObj
 from bench.systems.redis import Redis, Valkey
@@ -23,6 +24,7 @@ from bench.systems.three_nodes import ProxiedRetinues, ThreeRetinues, ThreeValke
 OURS_MEMORY, OURS_SYNCED, OURS_HTTP = "retinue memory resp", "retinue synced resp", "retinue synced http"
 OURS_THREE, VALKEY_THREE = "retinue, three nodes", "Valkey, three nodes"
 OURS_PROXIED = "retinue, three nodes and a proxy"
+BOTH_PROXIES = "retinue, three nodes, a proxy and HAProxy"
 
 SYSTEMS: dict[str, Callable[[Tools], System]] = {
     OURS_MEMORY: lambda tools: Retinue(tools, synced=False),
@@ -33,6 +35,7 @@ SYSTEMS: dict[str, Callable[[Tools], System]] = {
     "Valkey WAITAOF": Valkey,
     OURS_THREE: ThreeRetinues,
     OURS_PROXIED: ProxiedRetinues,
+    BOTH_PROXIES: BothProxies,
     VALKEY_THREE: ThreeValkeys,
     "retinue TLS": EncryptedRetinue,
     "Redis TLS": EncryptedRedis,
@@ -53,6 +56,7 @@ class Side(msgspec.Struct, frozen=True):
     connections: int
     what: str = "write"
     pipeline: int = 1
+    route: str = ""
 
 
 class Goal(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,6 +84,10 @@ class Goal(msgspec.Struct, frozen=True, kw_only=True):
         return ratio >= self.bound if self.at_least else ratio <= self.bound
 
 
+def _connections(count: int) -> str:
+    return f"{count} connection{'s' if count > 1 else ''}"
+
+
 def _against(
     number: int, what: str, ours: str, peer: str, bounds: dict[int, float], metric: str = PER_SECOND
 ) -> list[Goal]:
@@ -87,7 +95,7 @@ def _against(
     return [
         Goal(
             number=number,
-            what=f"{what}, {connections} connection{'s' if connections > 1 else ''}",
+            what=f"{what}, {_connections(connections)}",
             ours=Side(ours, connections),
             peer=Side(peer, connections),
             bound=bound,
@@ -137,8 +145,24 @@ def _proxy_goals() -> list[Goal]:
     ]
 
 
+def _haproxy_goals() -> list[Goal]:
+    """Reads through `retinue proxy`, against HAProxy and a direct connection to the same leader (20)."""
+    loads = (("GET", 1, 1), ("GET", 64, 1), ("pipelines of 100 GETs", 64, 100))
+    return [
+        Goal(
+            number=20,
+            what=f"three nodes, {title} through the proxy / {peer}, {_connections(connections)}",
+            ours=Side(BOTH_PROXIES, connections, "read", pipeline, PROXY),
+            peer=Side(BOTH_PROXIES, connections, "read", pipeline, peer),
+            bound=bound,
+        )
+        for title, connections, pipeline in loads
+        for peer, bound in ((HAPROXY, 0.5), (DIRECT, 0.1))
+    ]
+
+
 def all_goals() -> Sequence[Goal]:
-    """Goals 1 to 9 and 14 to 19, in the order of their numbers."""
+    """Goals 1 to 9 and 14 to 20, in the order of their numbers."""
     goals = _against(1, "write in memory / Redis SET, WAIT 3", OURS_MEMORY, "Redis memory", {64: 1.3, 256: 1.5})
     goals += _against(2, "synced write / Redis always, WAIT 3", OURS_SYNCED, "Redis always", {64: 1.3, 256: 1.5})
     for number, ours, peer in ((1, OURS_MEMORY, "Redis memory"), (2, OURS_SYNCED, "Redis always")):
@@ -147,6 +171,16 @@ def all_goals() -> Sequence[Goal]:
     for connections in (64, 256):
         goals += _against(4, "synced HTTP PUT / etcd gateway", OURS_HTTP, "etcd", {connections: 3.0})
         goals += _against(4, "the same, p99", OURS_HTTP, "etcd", {connections: 0.3}, P99)
+    goals += [
+        Goal(
+            number=4,
+            what=f"synced POST /set / etcd gateway, {_connections(connections)}",
+            ours=Side(OURS_HTTP, connections, "post-set"),
+            peer=Side("etcd", connections),
+            bound=bound,
+        )
+        for connections, bound in ((1, 1.0), (64, 3.0))
+    ]
     goals += _against(5, "synced write / PostgreSQL ANY 2", OURS_SYNCED, "PostgreSQL ANY 2", {64: 2.0, 256: 2.0})
     goals += _against(5, "synced HTTP PUT / PostgreSQL ANY 2", OURS_HTTP, "PostgreSQL ANY 2", {64: 1.3})
     for peer in ("PySyncObj server", "PySyncObj in-process"):
@@ -180,4 +214,4 @@ def all_goals() -> Sequence[Goal]:
         for connections in (64, 256)
     ]
     goals += _against(15, "synced write with TLS / Redis with TLS", "retinue TLS", "Redis TLS", {64: 1.0, 256: 1.0})
-    return sorted(goals + _queue_goals() + _proxy_goals(), key=lambda goal: goal.number)
+    return sorted(goals + _queue_goals() + _proxy_goals() + _haproxy_goals(), key=lambda goal: goal.number)

@@ -90,6 +90,7 @@ def _work(side: Side, plan: Plan) -> Work:
         seconds=plan.seconds,
         pipeline=side.pipeline,
         value_bytes=plan.value_bytes,
+        route=side.route,
     )
 
 

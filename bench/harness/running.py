@@ -6,8 +6,9 @@ import argparse
 import os
 import shutil
 import signal
+import statistics
 import tempfile
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -38,6 +39,12 @@ def new_table(*columns: str, right: Collection[str]) -> Table:
     for column in columns:
         table.add_column(column, justify="right" if column in right else "left")
     return table
+
+
+def format_ratio(own: Sequence[float], baseline: Sequence[float]) -> str:
+    """The median ratio of two figures from the same round, and the range of these ratios."""
+    ratios = [ours / theirs for ours, theirs in zip(own, baseline, strict=True)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})"
 
 
 @contextmanager

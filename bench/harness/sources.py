@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from bench.harness.running import CHECKOUT
@@ -23,3 +24,9 @@ def source_of(commit: str, folder: Path) -> Path:
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
     return folder / "src"
+
+
+def sources_beside(commits: Sequence[str], folder: Path) -> dict[str, Path]:
+    """The import paths of these commits and then of this checkout, by name. Raises `ClusterError`."""
+    numbered = enumerate([*commits, WORKING_TREE])
+    return {commit: source_of(commit, folder / f"source-{number}") for number, commit in numbered}

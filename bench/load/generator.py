@@ -36,6 +36,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
     warm_up: float = WARM_UP_S
     rate: float = 0.0
     """Requests a second of an open loop, in which `pipeline` is the size of one send; 0 for a closed loop."""
+    server_pids: tuple[int, ...] = ()
+    """The processes whose CPU time a closed loop reports. That leaves out connecting, which distorts a short round."""
 
 
 class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,7 +59,7 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
     all: int = 0
     """All completed requests, including the warm-up."""
     servers_cpu_us: float = 0.0
-    """User and system CPU of all server processes per request in `all`. Set by `System.work`; 0 if unknown."""
+    """User and system CPU of all server processes per request. From `System.work` or `server_pids`; else 0."""
     errors: dict[str, int] = {}
     """Counts by kind."""
     offered: int = 0
@@ -102,7 +104,10 @@ def compile_c(source: Path, output: Path, options: list[str]) -> None:
 
 def run(program: Path, load: Load) -> LoadResult:
     """Run the generator. Raises `ClusterError` if it cannot connect or the server disconnects."""
-    fields = msgspec.structs.asdict(load) | {"fill": int(load.fill)}
+    fields = msgspec.structs.asdict(load) | {
+        "fill": int(load.fill),
+        "server_pids": " ".join(map(str, load.server_pids)),
+    }
     options = [text for name, value in fields.items() for text in (f"--{name.replace('_', '-')}", str(value))]
     timeout_s = load.seconds + load.warm_up + _GRACE_S
     try:

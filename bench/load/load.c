@@ -49,11 +49,11 @@ struct mode {
 };
 
 static struct {
-    const char *mode, *host;
+    const char *mode, *host, *server_pids;
     int port, connections, pipeline, value_bytes, replicas, fill;
     double seconds, warm_up, rate;
     uint64_t keys;
-} want = {"resp-set", "127.0.0.1", 6379, 1, 1, 100, 3, 0, 5.0, 0.5, 0.0, 10000};
+} want = {"resp-set", "127.0.0.1", "", 6379, 1, 1, 100, 3, 0, 5.0, 0.5, 0.0, 10000};
 
 static uint64_t histogram[64 * STEPS], answered, sum_ns, max_ns, state_of_random = 88172645463325252ULL, sent, finished;
 static struct { char kind[32]; uint64_t count; } errors[ERROR_KINDS];
@@ -217,6 +217,20 @@ static double cpu_seconds(void) {
     return usage.ru_utime.tv_sec + usage.ru_stime.tv_sec + (usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) / 1e6;
 }
 
+/* The CPU time of the processes in --server-pids, which are separated by spaces. */
+static double servers_cpu_seconds(void) {
+    double sum = 0;
+    char *rest = (char *)want.server_pids;
+    for (pid_t pid; (pid = strtol(rest, &rest, 10));) {
+        clockid_t clock;
+        struct timespec used;
+        if (clock_getcpuclockid(pid, &clock) || clock_gettime(clock, &used))
+            die("a server has exited");
+        sum += used.tv_sec + used.tv_nsec / 1e9;
+    }
+    return sum;
+}
+
 /* The fields that every report has, and the end of its JSON object. */
 static void report(double seconds, double accepted, double cpu) {
     printf("\"mode\": \"%s\", \"connections\": %d, \"pipeline\": %d, \"value_bytes\": %d, \"keys\": %llu, ", want.mode,
@@ -238,6 +252,7 @@ static void parse(int argc, char **argv) {
         const char *name = argv[i], *text = argv[i + 1];
         if (!strcmp(name, "--mode")) want.mode = text;
         else if (!strcmp(name, "--host")) want.host = text;
+        else if (!strcmp(name, "--server-pids")) want.server_pids = text;
         else if (!strcmp(name, "--port")) want.port = atoi(text);
         else if (!strcmp(name, "--connections")) want.connections = atoi(text);
         else if (!strcmp(name, "--pipeline")) want.pipeline = atoi(text);
@@ -267,7 +282,7 @@ static void run(int poll_fd, struct connection *all) {
     struct epoll_event events[256];
     int64_t opened = now_ns(), now, all_heard = 0, begin = opened + ACCEPT_NS + (int64_t)(want.warm_up * 1e9);
     int64_t end = (want.fill ? opened : begin) + (int64_t)(want.seconds * 1e9);
-    double cpu_before = cpu_seconds();
+    double cpu_before = cpu_seconds(), servers_before = servers_cpu_seconds();
     measuring = want.fill;
     for (int i = 0; i < want.connections && !(want.fill && sent >= want.keys); i++)
         next_request(&all[i]);
@@ -281,6 +296,7 @@ static void run(int poll_fd, struct connection *all) {
             begin = now;
             end = now + (int64_t)(want.seconds * 1e9);
             cpu_before = cpu_seconds();
+            servers_before = servers_cpu_seconds();
         }
         int count = epoll_wait(poll_fd, events, 256, 20);
         for (int i = 0; i < count; i++) {
@@ -291,7 +307,7 @@ static void run(int poll_fd, struct connection *all) {
     }
     if (want.fill && finished < want.keys)
         count_error("not finished in time", 20);
-    printf("{");
+    printf("{\"servers_cpu_us\": %.3f, ", answered ? (servers_cpu_seconds() - servers_before) * 1e6 / answered : 0.0);
     report((now - (want.fill ? opened : begin)) / 1e9, (all_heard - opened) / 1e9, cpu_seconds() - cpu_before);
 }
 

@@ -147,6 +147,26 @@ static size_t build_http_put_bytes(char *to, uint64_t key) {
     return http(to, "PUT", path, "application/octet-stream", "", value, want.value_bytes, "");
 }
 
+static size_t build_http_post_set(char *to, uint64_t key) {
+    char before[64];
+    next_value();
+    sprintf(before, "{\"key\":\"key:%012llu\",\"value\":\"", (unsigned long long)key);
+    return http(to, "POST", "/set", "application/json", before, value, want.value_bytes, "\"}");
+}
+
+static size_t http_get(char *to, const char *route, uint64_t key) {
+    return sprintf(to, "GET /%s/key:%012llu HTTP/1.1\r\nHost: %s:%d\r\n\r\n", route, (unsigned long long)key, want.host,
+                   want.port);
+}
+
+static size_t build_http_get_kv(char *to, uint64_t key) {
+    return http_get(to, "kv", key);
+}
+
+static size_t build_http_get_get(char *to, uint64_t key) {
+    return http_get(to, "get", key);
+}
+
 static size_t base64(char *to, const char *from, size_t length) {
     static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     char *at = to;
@@ -190,8 +210,9 @@ static const char *resp_end(const char *from, const char *end) {
     return next;
 }
 
+/* A closed loop expects no errors, so it also counts those of the warm-up. */
 static void wrong(struct connection *c, const char *kind, size_t length) {
-    if (!c->failed && measuring)
+    if (!c->failed && (measuring || !want.rate))
         count_error(kind, length);
     c->failed = 1;
 }
@@ -281,5 +302,8 @@ static const struct mode modes[] = {
     {"http-put", build_http_put, http_reply, 1},
     {"http-put-once", build_http_put_once, http_reply, 1},
     {"http-put-bytes", build_http_put_bytes, http_reply, 1},
+    {"http-post-set", build_http_post_set, http_reply, 1},
+    {"http-get-kv", build_http_get_kv, http_reply, 1},
+    {"http-get-get", build_http_get_get, http_reply, 1},
     {"http-post-etcd", build_http_post_etcd, http_reply, 1},
 };

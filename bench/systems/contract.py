@@ -27,12 +27,17 @@ class Work(msgspec.Struct, frozen=True, kw_only=True):
     """The workload of one round, independent of the protocol."""
 
     what: str
-    """`write`, `read`, `incr`, `zincrby`, `push-pop`, writes of a `list`, `hash` or `zset`; `celery` or `rq` jobs."""
+    """`write`, `read`, `incr`, `zincrby`, `push-pop`, writes of a `list`, `hash` or `zset`; `celery` or `rq` jobs.
+
+    Over HTTP, `write` is `PUT /kv/KEY`, and `post-set` is `POST /set`.
+    """
     connections: int
     seconds: float
     pipeline: int = 1
     value_bytes: int = 100
     warm_up: float = WARM_UP_S
+    route: str = ""
+    """The way to the leader, if the system has several."""
 
 
 def result_of(work: Work, taken_us: Sequence[float], number: int, errors: dict[str, int]) -> LoadResult:

@@ -35,22 +35,29 @@ class Proxy:
         """What an application with this token is given."""
         return f"redis://:{token}@{HOST}:{self.port}/{database}"
 
-    def is_listening(self) -> bool:
-        """Whether its port is open."""
-        return any(each.status == psutil.CONN_LISTEN for each in self.process.net_connections())
+
+def _is_listening(process: psutil.Process) -> bool:
+    """Whether a process has opened its port."""
+    return any(each.status == psutil.CONN_LISTEN for each in process.net_connections())
+
+
+def keep_until_listening(keeper: processes.Keeper, proxy: psutil.Process, log_file: Path) -> None:
+    """Hand a new proxy to the keeper, and wait until it listens. Raises `ClusterError`."""
+    keeper.keep(proxy)
+    deadline_s = time.monotonic() + START_TIMEOUT_S
+    while keeper.ended or not _is_listening(proxy):
+        if keeper.ended or time.monotonic() > deadline_s:
+            raise ClusterError(f"The proxy does not start: {log_file.read_text(errors='replace')[-300:]}")
+        time.sleep(POLL_S)
 
 
 @contextmanager
 def running_proxy(cluster_url: str, log_file: Path) -> Iterator[Proxy]:
     """A proxy that listens, and ends with the block or with this program. Raises `ClusterError`."""
-    keeper, deadline_s = processes.Keeper(None), time.monotonic() + START_TIMEOUT_S
+    keeper = processes.Keeper(None)
     try:
         proxy = Proxy(cluster_url, log_file)
-        keeper.keep(proxy.process)
-        while keeper.ended or not proxy.is_listening():
-            if keeper.ended or time.monotonic() > deadline_s:
-                raise ClusterError(f"The proxy does not start: {log_file.read_text(errors='replace')[-300:]}")
-            time.sleep(POLL_S)
+        keep_until_listening(keeper, proxy.process, log_file)
         yield proxy
     finally:
         keeper.end()

@@ -57,5 +57,5 @@ class Retinue(System):
     def measure(self, work: Work) -> LoadResult:
         """Write with the quorum, or read what is committed from the leader."""
         if self.protocol == "http":
-            return self.load(work, "http-put", self.port)
+            return self.load(work, "http-" + {"write": "put"}.get(work.what, work.what), self.port)
         return self.load(work, "resp-" + {"read": "get", "write": "set"}.get(work.what, work.what), self.port)

@@ -57,7 +57,7 @@ def test_a_built_generator_is_built_once(generator: Path) -> None:
     assert generator.stat().st_mtime_ns == written_ns
 
 
-@pytest.mark.parametrize("mode", ["http-put", "http-put-once", "http-put-bytes"])
+@pytest.mark.parametrize("mode", ["http-put", "http-put-once", "http-put-bytes", "http-post-set"])
 def test_it_writes_values_of_the_configured_size_over_http(generator: Path, cluster: LocalCluster, mode: str) -> None:
     result = run(generator, load(mode, urlsplit(cluster.url).port))
     assert result.count > 0
@@ -93,6 +93,25 @@ def test_refusals_are_counted_as_errors_by_kind(generator: Path, cluster: LocalC
 def test_missing_keys_are_errors(generator: Path, resp_port: int) -> None:
     result = run(generator, replace(load("resp-get", resp_port), keys=1000))
     assert result.errors.get("no such key", 0) > 0
+
+
+@pytest.mark.parametrize("mode", ["http-get-kv", "http-get-get"])
+def test_it_reads_over_http_and_counts_each_missing_key(generator: Path, cluster: LocalCluster, mode: str) -> None:
+    port = urlsplit(cluster.url).port
+    run(generator, load("http-post-set", port))
+    result = run(generator, replace(load(mode, port), keys=150))
+    assert (result.count, result.errors) == (100, {"404": 50})
+
+
+def test_errors_in_the_warm_up_count(generator: Path, cluster: LocalCluster) -> None:
+    result = run(generator, replace(timed("http-put", urlsplit(cluster.followers[0].url).port), warm_up=0.1))
+    assert result.errors == {"403": result.all}
+
+
+def test_it_reports_the_cpu_time_of_the_given_servers(generator: Path, cluster: LocalCluster, resp_port: int) -> None:
+    writes = load("resp-set", resp_port)
+    assert run(generator, writes).servers_cpu_us == 0
+    assert run(generator, replace(writes, server_pids=(cluster.leader.pid,))).servers_cpu_us > 0
 
 
 def test_a_refused_connection_is_reported(generator: Path) -> None:
