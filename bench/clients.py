@@ -1,8 +1,10 @@
 """Client benchmark: what an `Idempotency-Key` costs, and the rate of puts that one Python process reaches.
 
     python bench/clients.py                      # six synced nodes, write quorum 3
+    python bench/clients.py --cpu HEAD~1         # the CPU time of `Client`, beside redis-py and any commits
 
-Every round measures all loads in turn, and each rate is compared with that of plain PUTs in its round.
+Every round measures all loads in turn, and each rate is compared with that of plain PUTs in its round. `--cpu` measures
+the calling process instead, against one node of this checkout.
 """
 
 from __future__ import annotations
@@ -21,7 +23,9 @@ from pathlib import Path
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
+from bench.harness import client_cpu
 from bench.harness.running import at_least, console, format_ratio, new_table, run_command
+from bench.harness.sources import sources_beside
 from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
@@ -90,12 +94,20 @@ def measure(tools: Tools, seconds: float, rounds: int) -> dict[str, list[float]]
     return rates
 
 
+def _print_cpu_times(commits: Sequence[str], rounds: int, tools: Tools) -> int:
+    console().print(client_cpu.table(client_cpu.measure(sources_beside(commits, tools.data), rounds)))
+    return EXIT_DONE
+
+
 def main(argv: Sequence[str]) -> int:
     """Measure and print."""
-    parser = argparse.ArgumentParser(prog="bench/clients.py", description="measure the puts of the Python clients")
+    parser = argparse.ArgumentParser(prog="bench/clients.py", description="measure the Python clients")
     parser.add_argument("--seconds", type=at_least(0.2), default=1.0, help="seconds of each measurement (1)")
-    parser.add_argument("--rounds", type=at_least(1), default=9, help="measurements of each load (9)")
+    parser.add_argument("--rounds", type=at_least(1), default=9, help="measurements of each load, or starts (9)")
+    parser.add_argument("--cpu", nargs="*", metavar="COMMIT", help="measure the CPU time of Client instead")
     arguments = parser.parse_args(argv)
+    if arguments.cpu is not None:
+        return run_command(partial(_print_cpu_times, arguments.cpu, arguments.rounds))
 
     def body(tools: Tools) -> int:
         rates = measure(tools, arguments.seconds, arguments.rounds)
