@@ -4,7 +4,7 @@
     python bench/clients.py --cpu HEAD~1         # the CPU time of `Client`, beside redis-py and any commits
 
 Every round measures all loads in turn, and each rate is compared with that of plain PUTs in its round. `--cpu` measures
-the calling process instead, against one node of this checkout.
+the calling process instead, against one node of this checkout. It starts the callers anew `--rounds` times.
 """
 
 from __future__ import annotations

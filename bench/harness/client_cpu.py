@@ -12,7 +12,7 @@ from pathlib import Path
 
 from rich.table import Table
 
-from bench.harness.running import format_ratio, new_table
+from bench.harness.running import CHECKOUT, format_ratio, new_table
 from bench.systems.proxy_process import own_environment
 from retinue import LocalCluster
 from retinue.errors import ClusterError
@@ -62,7 +62,7 @@ def measure(sources: Mapping[str, Path], starts: int) -> Times:
     with LocalCluster(1) as cluster:
         for _ in range(starts):
             with ExitStack() as stack:
-                callers = {REDIS_PY: stack.enter_context(_caller(cluster.redis_url, [*sources.values()][-1]))}
+                callers = {REDIS_PY: stack.enter_context(_caller(cluster.redis_url, CHECKOUT / "src"))}
                 callers |= {name: stack.enter_context(_caller(cluster.url, path)) for name, path in sources.items()}
                 for operation in OPERATIONS:
                     for caller in callers.values():

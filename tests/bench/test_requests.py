@@ -1,4 +1,4 @@
-"""The benchmarks of HTTP requests and of the proxy: beside another commit, and beside HAProxy."""
+"""The benchmarks of HTTP requests, the proxy and the client: beside another commit, HAProxy and redis-py."""
 
 import re
 import shutil
@@ -33,6 +33,17 @@ def test_each_load_has_a_row_for_each_source_and_a_ratio_to_the_first():
         (requests.title, source, source != "HEAD")
         for requests in http_cost.LOADS.values()
         for source in ("HEAD", "this checkout")
+    ]
+
+
+@pytest.mark.slow
+def test_the_client_has_a_ratio_to_redis_py_and_to_another_commit():
+    command = [sys.executable, CHECKOUT / "bench/clients.py", "--rounds", "1", "--cpu", "HEAD"]
+    rows = re.findall(r"^ (put|get) +(\S.*?) +\d+\.\d (.*)$", subprocess.check_output(command, text=True), re.MULTILINE)
+    assert [(call, client, ratios.count("(")) for call, client, ratios in rows] == [
+        (call, client, ratios)
+        for call in ("put", "get")
+        for ratios, client in enumerate(("redis-py", "HEAD", "this checkout"))
     ]
 
 
