@@ -16,7 +16,7 @@ NAMED_BY_A_RELEASE = {
     "delays.py": "--pause-ms",
     "elements.py": "",
     "expiry.py": "",
-    "http_cost.py": "--source",
+    "http_cost.py": "--port --source",
     "instructions.py": "--client",
     "jobs.py": "--beside --json --plot --systems",
     "large_steps.py": "",
