@@ -28,7 +28,7 @@ def marks(cluster, node):
     access = {"token": cluster.token, "ca": cluster.ca_file}
     return {
         call(node.url, "GET", path, headers=headers, **access).headers.get("retinue-stale")
-        for path in ("/kv/color", "/kv/absent", "/kv")
+        for path in ("/kv/color", "/kv/absent", "/get/color", "/read?key=color", "/kv")
         for headers in ({}, {"X-Padding": "x" * HEAD_BYTES})
     }
 

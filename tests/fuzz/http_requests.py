@@ -1,8 +1,11 @@
 """HTTP requests on their way through a connection to a handler: on the fast path, and through uvicorn."""
 
 import asyncio
+import dataclasses
+import json
 import re
 
+from msgspec import Struct
 from starlette.responses import Response
 from uvicorn.server import ServerState
 
@@ -10,19 +13,23 @@ from retinue.client.exchange import Request, parse_address
 from retinue.client.wire import encode_head, host_header
 from retinue.http import HttpServer
 from retinue.http.connection import BODY_WAIT_S, HttpConnection
-from retinue.http.routes import ROUTES, HttpRoute
+from retinue.http.outbox import Outbox
 from retinue.node.node import Node
 from retinue.settings import Settings
 from retinue.simulator.virtual_time import run_virtually
 from retinue.storage.memory import MemoryStore
 from tests.fuzz.packets import splits
+from tests.http.one_key import ONE_KEY_ROUTES, requests_of
 from tests.http.raw_requests import REQUESTS
 
-MODULES = {f"retinue.http.{name}" for name in ("connection", "fast_path", "requests", "etags", "access", "app")}
+MODULES = {
+    f"retinue.http.{name}" for name in ("connection", "fast_path", "outbox", "requests", "etags", "access", "app")
+}
 WORDS = [
     *(b"\r\n", b"\r\n\r\n", b"\r\n ", b"%2F", b"/db", b"HTTP/1.0", b"http://localhost", b"CONNECT ", b"HEAD "),
     *(b"Connection: close\r\n", b"Connection: keep-alive\r\n", b"Proxy-Connection: close\r\n", b"Upgrade: h2c\r\n"),
     *(b"Content-Length: 1\r\n", b"Expect: 100-continue\r\n", b"Idempotency-Key: a\r\n", b"Origin: http://a\r\n"),
+    *(f"{route.method} {route.path.partition('{')[0]}".encode() for route in ONE_KEY_ROUTES),
 ]
 MAX_BYTES = 20 << 10  # beyond the limit of a head
 STATUS = re.compile(rb"HTTP/1.1 ([2-5]\d\d) [\w ]+\r\n")
@@ -34,12 +41,13 @@ async def echo(request):
     body = await request.read_body(1000)
     # The connection renames `Upgrade` for uvicorn, and no handler reads it.
     headers = {name: value for name, value in request.headers.items() if name not in (b"upgrade", b"ignored")}
-    read = request.method, request.key_in_path(), request.query(request.route.query), sorted(headers.items()), body
+    key, query = request.tail and request.key_in_path(), request.query(request.route.query or Struct)
+    read = request.method, request.route.path, key, query, sorted(headers.items()), body
     return Response(ascii(read))
 
 
 SETTINGS = Settings(memory=True, write_quorum=0, followers=())
-ECHOES = tuple(HttpRoute(r.method, r.path, r.role, echo, str, r.query) for r in ROUTES if r.path == "/kv/{key}")
+ECHOES = tuple(dataclasses.replace(route, handler=echo) for route in ONE_KEY_ROUTES)
 CONFIG = HttpServer(Node(SETTINGS, MemoryStore(), b""), SETTINGS, ECHOES)._server.config
 
 
@@ -47,7 +55,12 @@ def seeds():
     get, put = encoded("GET", "/kv/a%2Fb?read=local"), encoded("PUT", "/db/kv/a?db=1&ttl=60", b"blue")
     conditional = encoded("PUT", "/kv/a", b"{}", {"Idempotency-Key": '"once"', "If-Match": '"7", W/"8"'})
     last = encoded("GET", "/kv/a", None, {"Connection": "close"})
-    return [get, put, conditional, put + last + get, encoded("DELETE", "/kv/a") + get, *dict(REQUESTS)]
+    of_each_route = [
+        encoded(method, path, body and json.dumps(body).encode())
+        for route in ONE_KEY_ROUTES
+        for method, path, body in requests_of(route, "a")
+    ]
+    return [get, put, conditional, put + last + get, encoded("GET", "/kv") + get, *of_each_route, *dict(REQUESTS)]
 
 
 def encoded(method, path, body=None, headers=()):
@@ -77,6 +90,7 @@ class WithoutFastPath(HttpConnection):
 async def responses(connection_class, packets):
     """What a client receives if it sends these packets and then ends its input."""
     failures = []
+    CONFIG.app.outbox = Outbox()  # So the first response waits in it, whatever input came before.
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
     transport = Transport(connection := connection_class(CONFIG, ServerState(), {}))
     connection.connection_made(transport)

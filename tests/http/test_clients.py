@@ -1,17 +1,22 @@
-"""Third-party clients and proxies: replays of the exact bytes that each sends by default."""
+"""Third-party clients and proxies: replays of the exact bytes that each sends by default, and some real ones."""
 
 from __future__ import annotations
 
 import json
 import random
 import re
+import shutil
 import socket
+import subprocess
 from collections.abc import Iterator
 from http.client import HTTPResponse
 
 import pytest
 
+from retinue import tokens
+from tests.http.one_key import count_in_uvicorn, tour
 from tests.serving import Cluster, Host, Served, lone_leader, read_all, wait_until
+from tests.tls.encrypted import CA, settings_in, wait_for_leader
 
 CURL = b"User-Agent: curl/7.88.1\r\nAccept: */*\r\n"
 CURL_HTTP2 = (
@@ -147,6 +152,49 @@ def test_reads(behind_proxies: Served, client: str) -> None:
     request = READS[client]
     for status, body in exchange(behind_proxies, request, times=requests_on_one_connection(request)):
         assert (status, json.loads(body)["value"]) == (200, "blue")
+
+
+def with_requests(url, sent, headers, ca_file):
+    with pytest.importorskip("requests").Session() as session:
+        session.trust_env = False  # It would use the machine's proxy.
+        return [
+            session.request(method, url + path, json=body, headers=headers, verify=ca_file).status_code
+            for method, path, body in sent
+        ]
+
+
+def with_curl(url, sent, headers, ca_file):
+    if shutil.which("curl") is None:
+        pytest.skip("needs curl")
+    words = []
+    for method, path, body in sent:
+        words += ["--next", url + path, "--noproxy", "*", "--cacert", ca_file, "-o", "/dev/null"]
+        words += ["-w", "%{http_code} ", *(["--head"] if method == "HEAD" else ["-X", method])]
+        words += [] if body is None else ["-H", "Content-Type: application/json", "-d", json.dumps(body)]
+        words += [word for name, value in headers.items() for word in ("-H", f"{name}: {value}")]
+    return [*map(int, subprocess.check_output(["curl", "-sS", *words[1:]]).split())]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_secured", [False, True], ids=["plain", "token and TLS"])
+@pytest.mark.parametrize("send", [with_requests, with_curl])
+def test_real_clients_take_the_fast_path(host: Host, tmp_path, send, is_secured: bool) -> None:
+    (ca_file := tmp_path / "ca.pem").write_text(CA)
+    if is_secured:
+        headers = {"Authorization": f"Bearer {tokens.create(tmp_path / 'tokens', 'admin')}"}
+        served = wait_for_leader(host.start(settings_in(tmp_path, token_file=tmp_path / "tokens")))
+    else:
+        headers, served = {}, lone_leader(host)
+    # The larger value needs several TLS records. With a peer secret, no token may replicate.
+    sent = [
+        (method, path, body, 401 if is_secured and status == 403 else status)
+        for value in ("blue", "x" * 40_000)
+        for method, path, body, status in tour("color", value)
+    ]
+    before = count_in_uvicorn(host, served)
+    assert send(served.http.url, [each[:3] for each in sent], headers, str(ca_file)) == [each[3] for each in sent]
+    assert count_in_uvicorn(host, served) == before
+    host.stop(served)
 
 
 @pytest.mark.parametrize("client", PROBES)

@@ -12,9 +12,7 @@ import struct
 import sys
 import time
 import tracemalloc
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPResponse
 
 import pytest
 from hypothesis import given, settings
@@ -24,39 +22,10 @@ from retinue.http.connection import HttpConnection
 from retinue.http.fast_path import parse_cached
 from tests.fast_forward import FastForwardHost, is_silent
 from tests.http.raw_requests import CHUNKED, HEAD, REQUESTS
+from tests.http.sockets import accepted, connected, next_status, status_of
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader, read_all, wait_until
 
 GET = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n"
-
-
-@contextlib.contextmanager
-def connected(served: Served) -> Iterator[socket.socket]:
-    with socket.create_connection(("127.0.0.1", served.http.port), timeout=20) as raw:
-        yield raw
-
-
-@contextlib.contextmanager
-def accepted(served: Served) -> Iterator[tuple[socket.socket, HttpConnection]]:
-    """Both ends of a new connection."""
-    with connected(served) as raw:
-
-        def far_ends() -> list[HttpConnection]:
-            return [each for each in list(served.http.connections) if each.client == raw.getsockname()]
-
-        wait_until(far_ends, poll_s=0.001)
-        yield raw, far_ends()[0]
-
-
-def status_of(response: bytes) -> int:
-    return int(response[9:12])
-
-
-def next_status(raw: socket.socket) -> int:
-    """Read one whole response. Its head and its body may arrive separately."""
-    with HTTPResponse(raw) as response:
-        response.begin()
-        response.read()
-        return response.status
 
 
 def values_stored(served: Served, host: Host, chunks: list[bytes]) -> list[bytes]:

@@ -7,6 +7,8 @@ response. Requests on the fast path bypass uvicorn (`fast_path.py`).
 
 * A head (request line and headers) may take `HEADER_LIMIT_BYTES` (else 431), and `header_timeout_s` from its first byte
   (else 408).
+* Many clients send the head and the body separately. A head on the fast path waits `BODY_WAIT_S` for its body, and then
+  goes through uvicorn, so that the application can refuse the request, and limit the body's time and memory.
 * Reading pauses while more than `HEADER_LIMIT_BYTES` of pipelined requests are buffered.
 * Above `max_connections`, 32 reserve connections are accepted, which serve only health checks. Further ones are
   dropped.
@@ -26,7 +28,7 @@ from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
 from retinue.errors import BadRequest, HeadersTooLarge, RequestTimeout, RetinueError
-from retinue.http.fast_path import FIRST_LINE, HEAD_BYTES, FastPathCycle, parse_headers, run
+from retinue.http.fast_path import HEAD_BYTES, FastPathCycle, parse_headers, run
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.node.refusals import CONNECTION_LIMIT
@@ -45,7 +47,7 @@ if TYPE_CHECKING:
 HEADER_LIMIT_BYTES = 16_384
 RESERVE_CONNECTIONS = 32
 LINGER_S = 1.0
-BODY_WAIT_S = 0.005
+BODY_WAIT_S = 0.25
 
 _EMPTY_LINE = b"\r\n\r\n"
 _UPGRADE_HEADER = re.compile(rb"(?i)\r\nupgrade:")
@@ -89,6 +91,10 @@ class _FlowControl(FlowControl):
         if self.read_paused and len(self._buffer) <= HEADER_LIMIT_BYTES:
             super().resume_reading()
 
+    def resume_for_body(self) -> None:
+        """Resume however full the buffer is, because it has only a part of one request."""
+        super().resume_reading()
+
 
 class UvicornConnection(HttpToolsProtocol):
     """uvicorn's protocol, changed so that a closed connection is freed without the garbage collector."""
@@ -119,6 +125,7 @@ class HttpConnection(UvicornConnection):
         self.content_length: int | None = None  # of the current request; `None` if chunked
         self._buffer = bytearray()  # input that is not parsed yet
         self._head_begun = False  # the header timeout is running
+        self._awaited_bytes = 0  # the size of a request on the fast path, while it waits for its body
         self._body_left = 0
         self._between_chunks = 0  # bytes of framing and trailers since the last body byte
         self._refused = False  # all further input is ignored
@@ -151,14 +158,10 @@ class HttpConnection(UvicornConnection):
         """Buffer what arrives, and feed uvicorn what it may parse now."""
         if self._refused:
             return
-        is_first = not self._buffer
         self._buffer += data
-        if is_first and data.startswith(b"PUT ") and data.endswith(_EMPTY_LINE):
-            # Many clients send the body in a separate packet: wait briefly, so that the fast path gets all of it.
-            self._set_deadline(BODY_WAIT_S, self._feed)
-        else:
+        if len(self._buffer) >= self._awaited_bytes:
             self._feed()
-        if len(self._buffer) > HEADER_LIMIT_BYTES and not self._refused:
+        if len(self._buffer) > HEADER_LIMIT_BYTES and not self._refused and not self._awaited_bytes:
             self.flow.pause_reading()
 
     def eof_received(self) -> bool:  # type: ignore[override]
@@ -197,6 +200,11 @@ class HttpConnection(UvicornConnection):
         self._limits.unread.pop(self, None)
         if self._read_timer is not None:
             self._read_timer.cancel()
+
+    def shutdown(self) -> None:
+        """Close after the request in flight, even if that still waits for its body."""
+        self._stop_waiting_for_body()
+        super().shutdown()
 
     # --- interface for the application ---
 
@@ -262,27 +270,33 @@ class HttpConnection(UvicornConnection):
                     return
                 if self._try_fast_path(head):
                     return
-                if b"#" in head.partition(b"\r\n")[0]:
-                    self._refuse(BadRequest("The URL contains a raw #: encode it as %23."))
-                    return
-                super().data_received(_UPGRADE_HEADER.sub(b"\r\nignored:", head))
-                self._begin_body()
+                self._feed_head(head)
+
+    def _feed_head(self, head: bytes) -> None:
+        """Begin a request in uvicorn."""
+        if b"#" in head.partition(b"\r\n")[0]:
+            self._refuse(BadRequest("The URL contains a raw #: encode it as %23."))
+        else:
+            super().data_received(_UPGRADE_HEADER.sub(b"\r\nignored:", head))
+            self._begin_body()
 
     def _try_fast_path(self, head: bytes) -> bool:
-        """Serve a request on the fast path. Return false if it must go through uvicorn."""
-        first = FIRST_LINE.match(head)
+        """Serve a request on the fast path, or wait for its body. Return false if it must go through uvicorn."""
+        first = self._app.fast_path_line.match(head)
         if first is None or len(head) > HEAD_BYTES or self.in_reserve or self.flow.write_paused:
             return False
         headers = parse_headers(head[first.end() :])
-        if headers is None or headers.content_length > len(self._buffer):
+        if headers is None:
             return False
+        if self.timeout_keep_alive_task is not None:
+            self._unset_keepalive_if_required()
         length = self.content_length = headers.content_length
+        if length > len(self._buffer):
+            return self._wait_for_body(head, length)
         body = bytes(self._buffer[:length])
         del self._buffer[:length]
-        if self.timeout_keep_alive_task is not None:
-            self.timeout_keep_alive_task.cancel()
-        self.cycle = FastPathCycle(headers.keep_alive)  # type: ignore[assignment]  # duck-typed for uvicorn
         method, path, query = first.groups()
+        self.cycle = FastPathCycle(headers.keep_alive, method == b"HEAD")  # type: ignore[assignment]  # duck-typed
         scope = {
             "http_version": "1.1",
             "method": method.decode(),
@@ -294,12 +308,35 @@ class HttpConnection(UvicornConnection):
         run(self._app.serve(NodeRequest(scope, body, self._app), self._respond_on_fast_path))
         return True
 
+    def _wait_for_body(self, head: bytes, length: int) -> bool:
+        """Put a head back into the buffer until its body is complete. Return false if no more input can come."""
+        if self._eof:
+            return False
+        self._buffer[:0] = head
+        self._awaited_bytes = len(head) + length
+        cast("_FlowControl", self.flow).resume_for_body()
+        self._set_deadline(BODY_WAIT_S, self._stop_waiting_for_body)
+        return True
+
+    def _stop_waiting_for_body(self) -> None:
+        """Give uvicorn the request that waits for its body, if there is one."""
+        if self._awaited_bytes and (head := self._next_head()):
+            self._feed_head(head)
+            self._feed()
+
     async def _respond_on_fast_path(self, response: Response) -> None:
-        """Send a response on the fast path, and start the idle timeout."""
-        if self.is_closing:
+        """Pass a response to the outbox. The request is in flight until that calls `send_response`."""
+        cycle: FastPathCycle | None = self.cycle  # type: ignore[assignment]
+        if cycle is not None:
+            body = b"" if cycle.is_head else response.body
+            self._app.outbox.send(self, self._encode(response, body, cycle.keep_alive))
+
+    def send_response(self, response: bytes) -> None:
+        """Send an encoded response on the fast path, and start the idle timeout."""
+        if self.transport.is_closing():
             return
         self.cycle.response_complete = True
-        self._write(response, close=not self.cycle.keep_alive)
+        self.transport.write(response)
         if self.cycle.keep_alive:
             self.flow.resume_reading()
             self._set_deadline(self._limits.idle_timeout_s, self.transport.close)
@@ -326,6 +363,7 @@ class HttpConnection(UvicornConnection):
             return None
         self._on_deadline = None
         self._head_begun = False
+        self._awaited_bytes = 0
         head = bytes(buffer[:end])
         del buffer[:end]
         return head
@@ -390,18 +428,19 @@ class HttpConnection(UvicornConnection):
     def _refuse(self, error: RetinueError) -> None:
         """Reject a bad head without calling the application, and close after the client has had time to read why."""
         self._refused = True
-        self._write(problem(error), close=True)
+        response = problem(error)
+        self.transport.write(self._encode(response, response.body, keep_alive=False))
         if self.transport.can_write_eof():
             self.transport.write_eof()
         self._set_deadline(LINGER_S, self.transport.abort)
 
-    def _write(self, response: Response, *, close: bool) -> None:
-        """Send a response without uvicorn."""
+    def _encode(self, response: Response, body: bytes | memoryview, keep_alive: bool) -> bytes:
+        """Encode a response without uvicorn."""
         headers = [*self.server_state.default_headers, *response.raw_headers]
-        if close:
+        if not keep_alive:
             headers.append((b"connection", b"close"))
         lines = b"\r\n".join(map(b": ".join, headers))
-        self.transport.write(b"".join((STATUS_LINE[response.status_code], lines, b"\r\n\r\n", response.body)))
+        return b"".join((STATUS_LINE[response.status_code], lines, b"\r\n\r\n", body))
 
     def _set_deadline(self, seconds: float, callback: Callable[[], None]) -> None:
         """Call `callback` after `seconds`, unless `_on_deadline` is cleared first.

@@ -1,9 +1,10 @@
-"""The HTTP fast path: a `GET` or `PUT` of `/kv/{key}` that has arrived whole bypasses uvicorn.
+"""The HTTP fast path: a request for a route that `routes.py` marks as `one_key` bypasses uvicorn.
 
-uvicorn's request cycle and its task would cost more than the handler. Every other request goes through uvicorn.
+uvicorn's request cycle and its task would cost more than the handler. Every other request goes through uvicorn, and so
+does one that is large or has unusual headers.
 
-Rules for all code that `get_key` and `put_key` reach, `Node.read` and `Node.write` included. It runs **without a task**
-here (`run`), so it:
+Rules for all code that the handlers of these routes reach, `Node.read` and `Node.write` included. It runs **without a
+task** here (`run`), so it:
 
 * may await futures, and coroutines that await only futures, such as `asyncio.sleep` with a delay above 0;
 * must not use `asyncio.sleep(0)`, `asyncio.timeout`, `asyncio.wait_for`, `asyncio.TaskGroup` or context variables;
@@ -16,11 +17,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from functools import lru_cache, partial
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
+
+if TYPE_CHECKING:
+    from retinue.http.routes import HttpRoute
 
 LENGTH_DIGITS = 5
 """Maximum digits of `Content-Length`. A longer body takes so much time that the fast path gains nothing."""
@@ -28,9 +32,21 @@ LENGTH_DIGITS = 5
 HEAD_BYTES = 2048
 """A longer head is left to uvicorn: `parse_headers` caches its result, which may be thirty times as large."""
 
-FIRST_LINE = re.compile(rb"(GET|PUT) (?:/db)?(/kv/[!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n")
-
 _IDEMPOTENCY_KEY = re.compile(rb"\r\n[Ii]dempotency-[Kk]ey: ([!-~]+)(?=\r\n[^ \t])")
+
+
+def first_line_pattern(index: Mapping[str, Mapping[str, HttpRoute]]) -> re.Pattern[bytes]:
+    """The pattern of a request line on the fast path, with groups for the method, the path and the query.
+
+    `index` has the routes by `NodeRequest.path_prefix` and method.
+    """
+    starts = "|".join(
+        f"{method} (?:/db)?{re.escape(prefix)}{'[ ?]' if prefix == route.path else ''}"
+        for prefix, methods in index.items()
+        for method, route in methods.items()
+        if route.one_key
+    )
+    return re.compile(rb"(?=%b)(\w+) ([!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n" % (starts or "(?!)").encode())
 
 
 class FastPathHeaders(NamedTuple):
@@ -91,8 +107,9 @@ class FastPathCycle:
     more_body = disconnected = response_complete = False
     message_event = asyncio.Event()
 
-    def __init__(self, keep_alive: bool) -> None:
+    def __init__(self, keep_alive: bool, is_head: bool) -> None:
         self.keep_alive = keep_alive
+        self.is_head = is_head
 
 
 class FastPathError(RuntimeError):

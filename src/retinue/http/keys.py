@@ -1,6 +1,7 @@
 """Key routes: put, get, delete, renew, list, batch, and the state of a version.
 
-The compatibility routes use `write_one`, `delete_one` and `read_one` too.
+The compatibility routes use `write_one`, `delete_one` and `read_one` too. The handlers of one key run without a task:
+see the rules in `fast_path.py`.
 """
 
 from __future__ import annotations
@@ -63,7 +64,6 @@ _VARY = (b"vary", b"accept")
 
 async def put_key(request: NodeRequest) -> Response:
     """Store a value."""
-    # On the fast path this runs without a task: see the rules in `fast_path.py`.
     key = request.key_in_path()
     if b"content-range" in request.headers:
         raise BadRequest("A PUT replaces the whole value: send all of it, without Content-Range.")
@@ -101,7 +101,6 @@ async def renew_key(request: NodeRequest) -> Response:
 
 async def get_key(request: NodeRequest) -> Response:
     """Read a value, as JSON or as raw bytes."""
-    # On the fast path this runs without a task: see the rules in `fast_path.py`.
     found = await read_one(request, request.key_in_path(), ReadQuery)
     if b"if-match" in request.headers and not _matches_header(request, found, b"if-match"):
         is_uncertain = not found.session and not request.node.cluster.serving

@@ -1,6 +1,6 @@
 """Route table: method, path, required role, and the schemas of query, body and response.
 
-It drives routing, access control and the OpenAPI document. `{key}` matches the rest of the path.
+It drives routing, access control, the fast path and the OpenAPI document. `{key}` matches the rest of the path.
 """
 
 from __future__ import annotations
@@ -59,6 +59,8 @@ class HttpRoute:
     """Schema of a 202 response, if the route has one."""
     probe: bool = False
     """A load balancer probe: it handles `OPTIONS` like `GET`, and is served on reserve connections too."""
+    one_key: bool = False
+    """It reads, writes or deletes one key. So it takes the fast path, and must keep the rules in `fast_path.py`."""
 
     @property
     def writes(self) -> bool:
@@ -68,24 +70,28 @@ class HttpRoute:
     @property
     def is_command(self) -> bool:
         """Whether clients read or write keys with it. Monitoring, such as the live page's own, does not count."""
-        return self.role is Role.WRITE or self.path in _KEY_READS
+        return self.role is Role.WRITE or (self.role is Role.READ and self.one_key) or self.path in _LISTINGS
 
 
-_KEY_READS = ("/kv/{key}", "/kv", "/get/{key}", "/read", "/all", "/dump", "/data")
+_LISTINGS = ("/kv", "/all", "/dump", "/data")
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
 _READ_ERRORS = (404, 409, 422)
 
 
-def _write(method: str, path: str, handler: Handler, body: Any = None) -> HttpRoute:
+def _write(method: str, path: str, handler: Handler, body: Any = None, **more: Any) -> HttpRoute:
     query, errors = (
         (schemas.WriteQuery, (404, *_WRITE_ERRORS)) if body is None else (schemas.PutQuery, (*_WRITE_ERRORS, 507))
     )
-    return HttpRoute(method, path, Role.WRITE, handler, schemas.ReceiptAnswer, query, body, errors)
+    return HttpRoute(method, path, Role.WRITE, handler, schemas.ReceiptAnswer, query, body, errors, **more)
 
 
 def _read(path: str, handler: Handler, response: Any, **more: Any) -> HttpRoute:
     return HttpRoute("GET", path, Role.READ, handler, response, **more)
+
+
+def _read_key(path: str, handler: Handler, query: type[msgspec.Struct], *errors: int) -> HttpRoute:
+    return _read(path, handler, schemas.FoundAnswer, query=query, errors=(*_READ_ERRORS, *errors), one_key=True)
 
 
 def _change(method: str, path: str, handler: Handler, response: Any, **more: Any) -> HttpRoute:
@@ -100,9 +106,9 @@ PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_fil
 """The files of the live page, which `/openapi.json` does not list."""
 
 ROUTES: tuple[HttpRoute, ...] = (
-    _write("PUT", "/kv/{key}", keys.put_key, Annotated[schemas.ValueBody, schemas.IS_VALUE]),
-    _read("/kv/{key}", keys.get_key, schemas.FoundAnswer, query=schemas.ReadQuery, errors=(*_READ_ERRORS, 412)),
-    _write("DELETE", "/kv/{key}", keys.delete_key),
+    _write("PUT", "/kv/{key}", keys.put_key, Annotated[schemas.ValueBody, schemas.IS_VALUE], one_key=True),
+    _read_key("/kv/{key}", keys.get_key, schemas.ReadQuery, 412),
+    _write("DELETE", "/kv/{key}", keys.delete_key, one_key=True),
     HttpRoute(
         "PATCH",
         "/kv/{key}",
@@ -111,6 +117,7 @@ ROUTES: tuple[HttpRoute, ...] = (
         schemas.ReceiptAnswer,
         schemas.RenewQuery,
         errors=(404, *_WRITE_ERRORS, 507),
+        one_key=True,
     ),
     _read("/kv", keys.list_keys, schemas.PageAnswer, query=schemas.ListQuery),
     _write("POST", "/batch", keys.batch, schemas.BatchBody),
@@ -192,12 +199,12 @@ ROUTES: tuple[HttpRoute, ...] = (
         body=tickets.JoinRequest,
         errors=(*_BODY_ERRORS, 401, 409),
     ),
-    _write("POST", "/set", compat.write_from_body, Annotated[schemas.KeyAndValue, schemas.IS_VALUE]),
-    _read("/get/{key}", compat.read_from_path, schemas.FoundAnswer, query=schemas.ReadQuery, errors=_READ_ERRORS),
-    _write("DELETE", "/delete/{key}", compat.delete_from_path),
+    _write("POST", "/set", compat.write_from_body, Annotated[schemas.KeyAndValue, schemas.IS_VALUE], one_key=True),
+    _read_key("/get/{key}", compat.read_from_path, schemas.ReadQuery),
+    _write("DELETE", "/delete/{key}", compat.delete_from_path, one_key=True),
     _read("/all", compat.get_all, schemas.RoleAndData, query=schemas.DumpQuery),
-    _write("POST", "/write", compat.write_from_body, Annotated[schemas.KeyAndValue, schemas.IS_VALUE]),
-    _read("/read", compat.read_from_query, schemas.FoundAnswer, query=schemas.KeyQuery, errors=_READ_ERRORS),
+    _write("POST", "/write", compat.write_from_body, Annotated[schemas.KeyAndValue, schemas.IS_VALUE], one_key=True),
+    _read_key("/read", compat.read_from_query, schemas.KeyQuery),
     _read("/dump", compat.get_dump, dict[str, schemas.RowAnswer], query=schemas.DumpQuery),
     _read("/data", compat.get_dump, dict[str, schemas.RowAnswer], query=schemas.DumpQuery),
     HttpRoute(
@@ -208,5 +215,6 @@ ROUTES: tuple[HttpRoute, ...] = (
         schemas.ReplicationResponse,
         body=Annotated[schemas.ReplicatedEntry, schemas.IS_PUT_OR_DELETE],
         errors=(*_BODY_ERRORS, 409),
+        one_key=True,
     ),
 )
