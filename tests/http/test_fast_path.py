@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import get_args
@@ -280,6 +281,14 @@ def test_a_body_in_several_packets_takes_the_fast_path(host, alone):
 def test_a_request_that_expects_100_continue_does_not_wait(alone):
     head = b"POST /set HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n"
     assert alone.client.send_raw(head, until_closed=False) == b"HTTP/1.1 100 Continue\r\n\r\n"
+
+
+@pytest.mark.usefixtures("long_body_wait")
+def test_a_client_that_ends_its_input_within_a_body_gets_the_refusal_of_its_head(alone):
+    with accepted(alone) as (raw, connection):
+        send_part(raw, connection, set_request(100).replace(b"localhost", b"other.example")[:-10])
+        raw.shutdown(socket.SHUT_WR)
+        assert next_status(raw) == 421
 
 
 def test_a_late_body_goes_through_uvicorn(host, start_leader):

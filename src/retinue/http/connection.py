@@ -161,13 +161,17 @@ class HttpConnection(UvicornConnection):
         self._buffer += data
         if len(self._buffer) >= self._awaited_bytes:
             self._feed()
-        if len(self._buffer) > HEADER_LIMIT_BYTES and not self._refused and not self._awaited_bytes:
+        if len(self._buffer) > HEADER_LIMIT_BYTES and not self._awaited_bytes and not self._refused:
             self.flow.pause_reading()
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Handle EOF: stay open until the requests received so far have their responses."""
         self._eof = True
-        self._resume()
+        if self._awaited_bytes:  # The application gets a turn before the connection closes, to send any refusal.
+            self._stop_waiting_for_body()
+            self.request_done()
+        else:
+            self._resume()
         return not self.is_closing
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -216,7 +220,7 @@ class HttpConnection(UvicornConnection):
     @property
     def in_body(self) -> bool:
         """Whether the body of the current request is still incomplete."""
-        return bool(self.cycle) and self.cycle.more_body
+        return self.cycle is not None and self.cycle.more_body  # type: ignore[redundant-expr]  # None at first
 
     @contextmanager
     def streaming(self) -> Iterator[None]:
@@ -247,11 +251,11 @@ class HttpConnection(UvicornConnection):
 
     @property
     def _is_responding(self) -> bool:
-        return bool(self.cycle) and not self.cycle.response_complete
+        return self.cycle is not None and not self.cycle.response_complete  # type: ignore[redundant-expr]
 
     def _feed(self) -> None:
         """Feed uvicorn what it may parse now. Pause reading while a pipelined request waits."""
-        while self._buffer and not self._refused and not self.is_closing:
+        while self._buffer and not self._refused and not self.transport.is_closing():
             if self.in_body:
                 if not self._feed_body():
                     return
@@ -293,8 +297,10 @@ class HttpConnection(UvicornConnection):
         length = self.content_length = headers.content_length
         if length > len(self._buffer):
             return self._wait_for_body(head, length)
-        body = bytes(self._buffer[:length])
-        del self._buffer[:length]
+        body = b""
+        if length:
+            body = bytes(self._buffer[:length])
+            del self._buffer[:length]
         method, path, query = first.groups()
         self.cycle = FastPathCycle(headers.keep_alive, method == b"HEAD")  # type: ignore[assignment]  # duck-typed
         scope = {
@@ -338,7 +344,8 @@ class HttpConnection(UvicornConnection):
         self.cycle.response_complete = True
         self.transport.write(response)
         if self.cycle.keep_alive:
-            self.flow.resume_reading()
+            if self.flow.read_paused:
+                self.flow.resume_reading()
             self._set_deadline(self._limits.idle_timeout_s, self.transport.close)
         else:
             self.transport.close()

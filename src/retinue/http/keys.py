@@ -251,13 +251,13 @@ def _receipt_response(receipt: ReceiptAnswer) -> Response:
     return JsonResponse(receipt, headers={"etag": tag, "server-timing": timing})
 
 
-async def read_one(request: NodeRequest, key: str, schema: type[ReadQuery]) -> ReadResponse:
+def read_one(request: NodeRequest, key: str, schema: type[ReadQuery]) -> Awaitable[ReadResponse]:
     """Read a key at the read level and session of the query. Raises `KeyNotFound` and `NotLeader`."""
     node, query = request.node, request.query(schema)
+    if not query:
+        return node.read(key, None)
     session = _session(query["min_version"]) if "min_version" in query else None
-    return await node.read(
-        key, query.get("read"), db=query.get("db", 0), session=session, timeout_ms=query.get("timeout_ms")
-    )
+    return node.read(key, query.get("read"), db=query.get("db", 0), session=session, timeout_ms=query.get("timeout_ms"))
 
 
 def _session(token: str) -> tuple[int, int]:

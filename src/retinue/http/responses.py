@@ -42,16 +42,17 @@ class JsonResponse(Response):
     """A JSON response, with a trailing newline for terminals."""
 
     media_type = "application/json"
+    background = None
 
-    def render(self, content: object) -> bytes:
-        """Encode the body."""
-        return encode_json(content) + b"\n"
-
-    def init_headers(self, headers: Mapping[str, str] | None = None) -> None:
-        """Encode the headers."""
-        pairs = () if headers is None else headers.items()
-        self.raw_headers = [(name.encode(), value.encode()) for name, value in pairs]
-        self.raw_headers += ((b"content-length", b"%d" % len(self.body)), (b"content-type", self.media_type.encode()))
+    def __init__(self, content: object, status_code: int = 200, headers: Mapping[str, str] | None = None) -> None:
+        """Encode the body and the headers. Starlette's own constructor would take three more calls."""
+        self.status_code = status_code
+        self.body = body = encode_json(content) + b"\n"
+        self.raw_headers = raw = []
+        if headers:
+            for name, value in headers.items():
+                raw.append((name.encode(), value.encode()))
+        raw += ((b"content-length", b"%d" % len(body)), (b"content-type", self.media_type.encode()))
 
 
 class StreamResponse(StreamingResponse):
