@@ -100,6 +100,7 @@ HTTP = {
     "fast path": (head("PUT /kv/k", "Content-Length: 11") + b'{"value":1}', b"200 OK"),
     "error": (head("GET /kv/missing"), b"404 Not Found"),
     "unfinished head": (head("GET /ping") + b"GET /ping HT", b"200 OK"),
+    "awaited body": (head("GET /kv/missing") + head("POST /set", "Content-Length: 9") + b"{", b"404 Not Found"),
     "unfinished body": (head("PUT /kv/k", "Content-Length: 999999", "Expect: 100-continue") + LARGE, b"100 Continue"),
     "invalid body": (head("PUT /kv/k", "Transfer-Encoding: chunked") + b"no chunk\r\n\r\n", b"400 Bad Request"),
     "unread responses": (head("GET /kv/large") * 100, b"200 OK"),

@@ -30,7 +30,7 @@ BUDGETS = {
     "HSET and HGET, pipelines of 50": {"leader": 116.4, "follower": 2.1},
     "Celery job": {"leader": 1728, "follower": 218},
     "RQ job": {"leader": 6244, "follower": 1044},
-    "HTTP PUT": {"leader": 71.8, "follower": 0.7},
+    "HTTP PUT": {"leader": 71.6, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }
 """On Python 3.11; later versions make fewer calls."""

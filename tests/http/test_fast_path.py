@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import re
 import socket
+import struct
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import get_args
@@ -314,6 +315,26 @@ def test_a_node_that_stops_waits_for_a_body(host, alone):
         raw.sendall(request[-10:])
         assert read_all(raw).startswith(b"HTTP/1.1 200 OK")
         stopping.result()
+
+
+def test_a_node_that_stops_finishes_its_writes_even_if_a_client_has_left(host, own_cluster, caplog):
+    server = HttpServer(own_cluster.leader.node, Settings(port=0))
+    host.run(server.start())
+    served = SimpleNamespace(http=server)
+    with accepted(served) as (raw, staying), accepted(served) as (other, gone), ThreadPoolExecutor(1) as pool:
+        with own_cluster.holding_back():
+            for client in raw, other:
+                client.sendall(set_request(1))
+            wait_until(lambda: server.app.metrics.in_flight == 2)
+            other.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            other.close()
+            wait_until(lambda: gone not in server.connections)
+            stopping = pool.submit(host.run, server.stop())
+            wait_until(lambda: not staying.cycle.keep_alive)
+        assert re.match(rb"(?s)HTTP/1.1 200 OK.*connection: close", read_all(raw))
+        stopping.result()
+    wait_until(lambda: server.app.metrics.in_flight == server.app.held_bytes == 0)
+    assert [record for record in caplog.records if record.exc_info] == []
 
 
 READ = b"GET /get/together HTTP/1.1\r\nHost: localhost\r\n\r\n"
