@@ -30,6 +30,9 @@ NODE = (
     b"accept: */*\r\naccept-language: *\r\nsec-fetch-mode: cors\r\nuser-agent: node\r\n"
     b"accept-encoding: gzip, deflate\r\n"
 )
+PYTHON = b"Host: 127.0.0.1:8000\r\nAccept: */*\r\nAccept-Encoding: gzip, deflate\r\n"
+HTTPX = PYTHON + b"Connection: keep-alive\r\nUser-Agent: python-httpx/0.29.0\r\n"
+AIOHTTP = PYTHON + b"User-Agent: Python/3.11 aiohttp/3.14.5\r\n"
 PROMETHEUS = (
     b"Host: 127.0.0.1:8000\r\nUser-Agent: Prometheus/2.42.0+ds\r\n"
     b"Accept: application/openmetrics-text;version=1.0.0,application/openmetrics-text;version=0.0.1;q=0.75,"
@@ -64,6 +67,13 @@ WRITES = {
     "Java HttpClient, a stream": b"PUT /kv/color HTTP/1.1\r\nConnection: Upgrade, HTTP2-Settings\r\n"
     + JAVA % b"Transfer-encoding: chunked\r\n"
     + b"\r\n4\r\nblue\r\n0\r\n\r\n",
+    "httpx": b"PUT /kv/color HTTP/1.1\r\n"
+    + HTTPX
+    + b'Content-Length: 16\r\nContent-Type: application/json\r\n\r\n{"value":"blue"}',
+    "aiohttp": b"PUT /kv/color HTTP/1.1\r\n"
+    + AIOHTTP
+    + b"Content-Length: 17\r\nContent-Type: application/json\r\n\r\n"
+    + JSON,
     "Go net/http": b"PUT /kv/color HTTP/1.1\r\nHost: 127.0.0.1:8000\r\nUser-Agent: Go-http-client/1.1\r\n"
     b"Content-Length: 17\r\nContent-Type: application/json\r\nAccept-Encoding: gzip\r\n\r\n" + JSON,
     "Node fetch": b"PUT /kv/color HTTP/1.1\r\nhost: 127.0.0.1:8000\r\nconnection: keep-alive\r\n"
@@ -85,6 +95,8 @@ READS = {
     "Java HttpClient": b"GET /kv/color HTTP/1.1\r\nConnection: Upgrade, HTTP2-Settings\r\nContent-Length: 0\r\n"
     + JAVA % b""
     + b"\r\n",
+    "httpx": b"GET /kv/color HTTP/1.1\r\n" + HTTPX + b"\r\n",
+    "aiohttp": b"GET /kv/color HTTP/1.1\r\n" + AIOHTTP + b"\r\n",
     "Go net/http": b"GET /kv/color HTTP/1.1\r\nHost: 127.0.0.1:8000\r\nUser-Agent: Go-http-client/1.1\r\n"
     b"Accept-Encoding: gzip\r\n\r\n",
     "Node fetch": b"GET /kv/color HTTP/1.1\r\nhost: 127.0.0.1:8000\r\nconnection: keep-alive\r\n" + NODE + b"\r\n",
@@ -152,6 +164,14 @@ def test_reads(behind_proxies: Served, client: str) -> None:
     request = READS[client]
     for status, body in exchange(behind_proxies, request, times=requests_on_one_connection(request)):
         assert (status, json.loads(body)["value"]) == (200, "blue")
+
+
+@pytest.mark.parametrize("client", ["httpx", "aiohttp", "Go net/http", "Node fetch", "HAProxy", "Envoy"])
+def test_replayed_requests_take_the_fast_path(host: Host, behind_proxies: Served, client: str) -> None:
+    before = count_in_uvicorn(host, behind_proxies)
+    for request in WRITES[client], READS[client]:
+        assert [status for status, _ in exchange(behind_proxies, request, times=2)] == [200, 200]
+    assert count_in_uvicorn(host, behind_proxies) == before
 
 
 def with_requests(url, sent, headers, ca_file):
