@@ -90,7 +90,7 @@ class WithoutFastPath(HttpConnection):
 async def responses(connection_class, packets):
     """What a client receives if it sends these packets and then ends its input."""
     failures = []
-    CONFIG.app.outbox = Outbox()  # So the first response waits in it, whatever input came before.
+    CONFIG.app.outbox = Outbox(CONFIG.app.node)  # So the first response waits in it, whatever input came before.
     asyncio.get_running_loop().set_exception_handler(lambda _, context: failures.append(context))
     transport = Transport(connection := connection_class(CONFIG, ServerState(), {}))
     connection.connection_made(transport)

@@ -37,3 +37,9 @@ def secured(host: Host, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Se
     served = lone_leader(host, token_file=token_file, peer_secret_file=secret_file)
     yield Secured(served, known | {"peer": PEER_SECRET, "wrong": "x" * 43})
     host.stop(served)
+
+
+@pytest.fixture
+def long_body_wait(monkeypatch):
+    """No stall between a head and its body sends a request through uvicorn."""
+    monkeypatch.setattr("retinue.http.connection.BODY_WAIT_S", 60)

@@ -197,6 +197,7 @@ def with_curl(url, sent, headers, ca_file):
 
 @pytest.mark.full
 @pytest.mark.parametrize("is_secured", [False, True], ids=["plain", "token and TLS"])
+@pytest.mark.usefixtures("long_body_wait")
 @pytest.mark.parametrize("send", [with_requests, with_curl])
 def test_real_clients_take_the_fast_path(host: Host, tmp_path, send, is_secured: bool) -> None:
     (ca_file := tmp_path / "ca.pem").write_text(CA)
@@ -205,10 +206,10 @@ def test_real_clients_take_the_fast_path(host: Host, tmp_path, send, is_secured:
         served = wait_for_leader(host.start(settings_in(tmp_path, token_file=tmp_path / "tokens")))
     else:
         headers, served = {}, lone_leader(host)
-    # The larger value needs several TLS records. With a peer secret, no token may replicate.
+    # With a peer secret, no token may replicate.
     sent = [
         (method, path, body, 401 if is_secured and status == 403 else status)
-        for value in ("blue", "x" * 40_000)
+        for value in ("blue", "x" * 15_000)
         for method, path, body, status in tour("color", value)
     ]
     before = count_in_uvicorn(host, served)

@@ -215,6 +215,7 @@ def run_requests(served, extra_headers):
     return results
 
 
+@pytest.mark.usefixtures("long_body_wait")
 def test_the_fast_path_and_uvicorn_send_the_same_responses(host, start_leader):
     nodes = fast_node, uvicorn_node = [start_leader(value_limit_bytes=100) for _ in range(2)]
     before = [count_in_uvicorn(host, node) for node in nodes]
@@ -222,6 +223,7 @@ def test_the_fast_path_and_uvicorn_send_the_same_responses(host, start_leader):
     assert [count_in_uvicorn(host, node) for node in nodes] == [before[0], before[1] + len(REQUESTS)]
 
 
+@pytest.mark.usefixtures("long_body_wait")
 def test_a_follower_serves_forwards_and_waits_on_the_fast_path(host, caplog):
     cluster = Cluster(host, forward_writes=True, failover_ms=0)
     leader, follower = cluster.leader, cluster.followers[0]
@@ -259,16 +261,24 @@ def send_part(raw, connection, part):
     wait_until(lambda: connection._awaited_bytes and len(connection._buffer) == held_bytes + len(part), poll_s=0.001)
 
 
-@pytest.fixture
-def long_body_wait(monkeypatch):
-    monkeypatch.setattr("retinue.http.connection.BODY_WAIT_S", 60)
+@pytest.mark.usefixtures("long_body_wait")
+@pytest.mark.parametrize("has_waited", [False, True])
+def test_a_large_part_of_a_body_counts_towards_the_limit_at_once(start_leader, has_waited):
+    served, request = start_leader(), set_request(90_000)
+    with accepted(served) as (raw, connection):
+        if has_waited:
+            send_part(raw, connection, request[:-90_000])
+        raw.sendall(request[-90_000:-1] if has_waited else request[:-1])
+        wait_until(lambda: served.http.app.held_bytes >= 90_000)
+        raw.sendall(request[-1:])
+        assert next_status(raw) == 200
 
 
 @pytest.mark.usefixtures("long_body_wait")
 def test_a_body_in_several_packets_takes_the_fast_path(host, alone):
-    before, request = count_in_uvicorn(host, alone), set_request(90_000)
+    before, request = count_in_uvicorn(host, alone), set_request(9000)
     with accepted(alone) as (raw, connection):
-        for part in request[:-90_000], request[-90_000:-40_000], request[-40_000:-1]:
+        for part in request[:-9000], request[-9000:-4000], request[-4000:-1]:
             send_part(raw, connection, part)
         # Reading pauses while the second of these waits, and must resume for the rest of its body.
         raw.sendall(request[-1:] + request[:-1])
@@ -317,7 +327,7 @@ def test_a_node_that_stops_waits_for_a_body(host, alone):
         stopping.result()
 
 
-def test_a_node_that_stops_finishes_its_writes_even_if_a_client_has_left(host, own_cluster, caplog):
+def test_a_node_that_stops_answers_a_write_although_another_client_has_left(host, own_cluster, caplog):
     server = HttpServer(own_cluster.leader.node, Settings(port=0))
     host.run(server.start())
     served = SimpleNamespace(http=server)
@@ -344,6 +354,8 @@ def sent_at_once(host, *connections):
     """Give each connection a read, all in one loop iteration. Return whether each has responded by then."""
 
     async def give():
+        while connections[0]._app.node.is_step_scheduled():
+            await asyncio.sleep(0)
         for connection in connections:
             connection.data_received(READ)
         return [connection.cycle.response_complete for connection in connections]
@@ -359,6 +371,18 @@ def test_responses_leave_together_unless_they_are_large_or_the_client_is_alone(h
         assert next_status(first_raw) == next_status(second_raw) == 200
         assert sent_at_once(host, second) == [True]
         assert next_status(second_raw) == 200
+
+
+def test_no_response_waits_behind_a_commit(host, alone):
+    async def give():
+        writer.data_received(set_request(1))
+        reader.data_received(READ)
+        return reader.cycle.response_complete
+
+    with accepted(alone) as (raw, writer), accepted(alone) as (_, reader):
+        alone("PUT", "/kv/together", b"x")
+        assert host.run(give())
+        assert next_status(raw) == 200
 
 
 @pytest.mark.parametrize("more", [0, 1])

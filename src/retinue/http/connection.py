@@ -7,8 +7,9 @@ response. Requests on the fast path bypass uvicorn (`fast_path.py`).
 
 * A head (request line and headers) may take `HEADER_LIMIT_BYTES` (else 431), and `header_timeout_s` from its first byte
   (else 408).
-* Many clients send the head and the body separately. A head on the fast path waits `BODY_WAIT_S` for its body, and then
-  goes through uvicorn, so that the application can refuse the request, and limit the body's time and memory.
+* Many clients send the head and the body separately. A head on the fast path waits for its body, until `BODY_WAIT_S`
+  has passed or `HEADER_LIMIT_BYTES` are buffered. Then the request goes through uvicorn, so that the application can
+  refuse it, and limit the body's time and memory.
 * Reading pauses while more than `HEADER_LIMIT_BYTES` of pipelined requests are buffered.
 * Above `max_connections`, 32 reserve connections are accepted, which serve only health checks. Further ones are
   dropped.
@@ -91,10 +92,6 @@ class _FlowControl(FlowControl):
         if self.read_paused and len(self._buffer) <= HEADER_LIMIT_BYTES:
             super().resume_reading()
 
-    def resume_for_body(self) -> None:
-        """Resume however full the buffer is, because it has only a part of one request."""
-        super().resume_reading()
-
 
 class UvicornConnection(HttpToolsProtocol):
     """uvicorn's protocol, changed so that a closed connection is freed without the garbage collector."""
@@ -161,7 +158,9 @@ class HttpConnection(UvicornConnection):
         self._buffer += data
         if len(self._buffer) >= self._awaited_bytes:
             self._feed()
-        if len(self._buffer) > HEADER_LIMIT_BYTES and not self._awaited_bytes and not self._refused:
+        elif len(self._buffer) > HEADER_LIMIT_BYTES:
+            self._stop_waiting_for_body()
+        if len(self._buffer) > HEADER_LIMIT_BYTES and not self._refused:
             self.flow.pause_reading()
 
     def eof_received(self) -> bool:  # type: ignore[override]
@@ -232,6 +231,19 @@ class HttpConnection(UvicornConnection):
             yield
         finally:
             self._streaming = False
+
+    def send_response(self, response: bytes) -> None:
+        """Send an encoded response on the fast path, and start the idle timeout."""
+        if self.transport.is_closing():
+            return
+        self.cycle.response_complete = True
+        self.transport.write(response)
+        if self.cycle.keep_alive:
+            if self.flow.read_paused:  # The check saves most responses a call.
+                self.flow.resume_reading()
+            self._set_deadline(self._limits.idle_timeout_s, self.transport.close)
+        else:
+            self.transport.close()
 
     def request_done(self) -> None:
         """Finish the current request, and schedule the next one for a later loop iteration."""
@@ -315,17 +327,17 @@ class HttpConnection(UvicornConnection):
         return True
 
     def _wait_for_body(self, head: bytes, length: int) -> bool:
-        """Put a head back into the buffer until its body is complete. Return false if no more input can come."""
-        if self._eof:
+        """Put a head back into the buffer until its body is complete. Return false if it cannot wait."""
+        if self._eof or len(head) + len(self._buffer) > HEADER_LIMIT_BYTES:
             return False
         self._buffer[:0] = head
         self._awaited_bytes = len(head) + length
-        cast("_FlowControl", self.flow).resume_for_body()
+        self.flow.resume_reading()
         self._set_deadline(BODY_WAIT_S, self._stop_waiting_for_body)
         return True
 
     def _stop_waiting_for_body(self) -> None:
-        """Give uvicorn the request that waits for its body, if there is one."""
+        """Give uvicorn the request that waits for its body, if there is one. Taking the head ends the wait."""
         if self._awaited_bytes and (head := self._next_head()):
             self._feed_head(head)
             self._feed()
@@ -336,19 +348,6 @@ class HttpConnection(UvicornConnection):
         if cycle is not None:
             body = b"" if cycle.is_head else response.body
             self._app.outbox.send(self, self._encode(response, body, cycle.keep_alive))
-
-    def send_response(self, response: bytes) -> None:
-        """Send an encoded response on the fast path, and start the idle timeout."""
-        if self.transport.is_closing():
-            return
-        self.cycle.response_complete = True
-        self.transport.write(response)
-        if self.cycle.keep_alive:
-            if self.flow.read_paused:
-                self.flow.resume_reading()
-            self._set_deadline(self._limits.idle_timeout_s, self.transport.close)
-        else:
-            self.transport.close()
 
     def _next_head(self) -> bytes | None:
         """Take the next head from the buffer; `None` while incomplete. Raises `HeadersTooLarge` and `BadRequest`."""

@@ -23,6 +23,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
+from retinue.client.databases import DATABASE_PATH
+
 if TYPE_CHECKING:
     from retinue.http.routes import HttpRoute
 
@@ -32,6 +34,9 @@ LENGTH_DIGITS = 5
 HEAD_BYTES = 2048
 """A longer head is left to uvicorn: `parse_headers` caches its result, which may be thirty times as large."""
 
+_ANY_FIRST_LINE = r"(\w+) ([!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n"
+_NEVER = "(?!)"
+
 _IDEMPOTENCY_KEY = re.compile(rb"\r\n[Ii]dempotency-[Kk]ey: ([!-~]+)(?=\r\n[^ \t])")
 
 
@@ -40,13 +45,14 @@ def first_line_pattern(index: Mapping[str, Mapping[str, HttpRoute]]) -> re.Patte
 
     `index` has the routes by `NodeRequest.path_prefix` and method.
     """
-    starts = "|".join(
-        f"{method} (?:/db)?{re.escape(prefix)}{'[ ?]' if prefix == route.path else ''}"
-        for prefix, methods in index.items()
-        for method, route in methods.items()
-        if route.one_key
-    )
-    return re.compile(rb"(?=%b)(\w+) ([!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n" % (starts or "(?!)").encode())
+    starts = []
+    for prefix, methods in index.items():
+        for method, route in methods.items():
+            if route.one_key:
+                end = "" if "{key}" in route.path else "[ ?]"
+                starts.append(f"{method} (?:{DATABASE_PATH.rstrip('/')})?{re.escape(prefix)}{end}")
+    any_start = "|".join(starts) or _NEVER
+    return re.compile(f"(?={any_start}){_ANY_FIRST_LINE}".encode())
 
 
 class FastPathHeaders(NamedTuple):

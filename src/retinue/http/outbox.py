@@ -5,10 +5,14 @@ Sent at once, each response would wake its client while the other requests of th
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from retinue.http.connection import HttpConnection
+    from retinue.node.node import Node
+
+log = logging.getLogger(__name__)
 
 RESPONSE_BYTES = 16_384
 """A longer response leaves at once, so that the limit on unread responses counts it before the next one is built."""
@@ -17,14 +21,19 @@ RESPONSE_BYTES = 16_384
 class Outbox:
     """The responses that all connections of a node have not sent yet."""
 
-    def __init__(self) -> None:
+    def __init__(self, node: Node) -> None:
+        self._node = node
         self._waiting: list[tuple[HttpConnection, bytes]] = []
-        self._last_id = 0  # A reference would keep a closed connection in memory.
+        self._last_id = 0  # A reference would keep a closed connection in memory, and a reused id does no harm.
 
     def send(self, connection: HttpConnection, response: bytes) -> None:
-        """Send an encoded response. A connection that also got the previous one has no others to wait for."""
+        """Send an encoded response: at once, if waiting would gain nothing or put it behind a commit.
+
+        A connection that also got the previous response has no others to wait for.
+        """
         previous_id, self._last_id = self._last_id, id(connection)
-        if previous_id == self._last_id or len(response) > RESPONSE_BYTES:
+        would_follow_step = not self._waiting and self._node.is_step_scheduled()
+        if previous_id == self._last_id or would_follow_step or len(response) > RESPONSE_BYTES:
             connection.send_response(response)
             return
         if not self._waiting:
@@ -34,5 +43,9 @@ class Outbox:
     def _flush(self) -> None:
         waiting, self._waiting = self._waiting, []
         for connection, response in waiting:
-            connection.send_response(response)
-            connection.request_done()  # More input or an EOF may have arrived meanwhile.
+            try:
+                connection.send_response(response)
+                connection.request_done()  # More input or an EOF may have arrived meanwhile.
+            except Exception:
+                log.exception("failed to send a response")
+                connection.transport.abort()

@@ -47,12 +47,9 @@ class JsonResponse(Response):
     def __init__(self, content: object, status_code: int = 200, headers: Mapping[str, str] | None = None) -> None:
         """Encode the body and the headers. Starlette's own constructor would take three more calls."""
         self.status_code = status_code
-        self.body = body = encode_json(content) + b"\n"
-        self.raw_headers = raw = []
-        if headers:
-            for name, value in headers.items():
-                raw.append((name.encode(), value.encode()))
-        raw += ((b"content-length", b"%d" % len(body)), (b"content-type", self.media_type.encode()))
+        self.body = encode_json(content) + b"\n"
+        self.raw_headers = [(name.encode(), value.encode()) for name, value in headers.items()] if headers else []
+        self.raw_headers += ((b"content-length", b"%d" % len(self.body)), (b"content-type", self.media_type.encode()))
 
 
 class StreamResponse(StreamingResponse):

@@ -196,6 +196,8 @@ class Node:
         self.circuits: Circuits = self.executor.circuits
         self.messages = self.executor.messages
         self.saved_scripts: SavedScripts = self.executor.saved_scripts
+        self.is_step_scheduled = self.driver.is_step_scheduled
+        """Whether a callback that is scheduled now might have to wait for a commit."""
         self.is_syncing = self.is_unsettled = self.driver.is_syncing
         """Whether a read must wait for the disk; see `when_synced`. The second name is the earlier one."""
 
