@@ -26,6 +26,7 @@ from tests.http.one_key import ONE_KEY_ROUTES, count_in_uvicorn, requests_of, to
 from tests.http.sockets import accepted, next_status
 from tests.resp.serving import Raw
 from tests.serving import Client, Cluster, read_all, wait_until
+from tests.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -354,8 +355,7 @@ def sent_at_once(host, *connections):
     """Give each connection a read, all in one loop iteration. Return whether each has responded by then."""
 
     async def give():
-        while connections[0]._app.node.is_step_scheduled():
-            await asyncio.sleep(0)
+        await until(lambda: not connections[0]._app.node.is_step_scheduled())
         for connection in connections:
             connection.data_received(READ)
         return [connection.cycle.response_complete for connection in connections]

@@ -9,10 +9,11 @@ import pytest
 
 from retinue import tokens
 from retinue.proxy.rounds import READS_BYTES, count_reads
+from retinue.resp.connections.leader_end import ENDED
 from retinue.resp.protocol import frames
 from tests.proxy.links import Client
 from tests.proxy.process import ProxyProcess
-from tests.proxy.serving import Proxied, ask, read
+from tests.proxy.serving import Proxied, ask, read, status_of
 from tests.proxy.test_pipelines import LARGE, receive_all_but
 from tests.resp.serving import encoded
 from tests.serving import PEER_SECRET
@@ -95,10 +96,40 @@ def test_no_read_overtakes_a_write(client):
     assert read_without_position(client, "GET n") == "$1 1"
 
 
-def test_a_leader_closes_a_link_whose_reads_arrive_during_a_round(leader, client):
+def test_a_leader_closes_a_link_whose_reads_arrive_during_a_round(client, caplog):
     client.send("BLPOP jobs 0")
     client.link.send(frames.frame(frames.Reads(), packet("GET n")))
-    assert b"$1\r\n0\r\n" not in client.link.rest()
+    client.link.rest()
+    assert "the previous round has not ended" in caplog.text
+
+
+@pytest.mark.parametrize("reads", ["GET n", "GET n; TTL n"])
+def test_a_link_that_is_ending_neither_runs_reads_nor_counts_them_as_answered(leader, client, reads):
+    async def give():
+        (link,) = leader.nodes[0].resp.connections.values()
+        link.end()
+        link.write(b"")
+        link.data_received(frames.frame(frames.Reads(), packet(reads)))
+
+    leader.host.run(give())
+    assert frames.FrameReader(frames.TO_PROXY).feed(client.link.rest()) == [(frames.Closed(ENDED), b"", True)]
+
+
+def test_reads_wait_while_the_proxy_does_not_read(leader, client):
+    async def give():
+        (link,) = leader.nodes[0].resp.connections.values()
+        link.pause_writing()
+        link.data_received(frames.frame(frames.Reads(), packet("GET n")))
+        return leader.nodes[0].resp.calls["get"]
+
+    assert leader.host.run(give()) == 0
+
+
+def test_pending_reads_count_as_memory_and_come_before_a_blocking_command(client):
+    assert client.circuit.try_reads(data := packet(READS["a long pipeline"]))
+    assert client.circuit.buffered_bytes >= len(data)
+    client.send("BLPOP jobs 0")
+    assert not client.circuit.is_blocking
 
 
 def test_a_proxy_refuses_more_replies_than_it_awaits(client):
@@ -182,6 +213,20 @@ def test_the_proxy_gives_reads_no_position_unless_they_continue_a_request(start_
         assert ask(conn, "STRLEN request") == f":{len(value)}"
 
 
+@pytest.mark.full
+def test_a_read_on_a_silent_link_gets_its_reply_on_a_new_one(host, start_leader):
+    async def stop_reading():
+        (link,) = [each for each in served.resp.connections.values() if each.proxied]
+        link.transport.pause_reading()
+
+    served = start_leader()
+    with ProxyProcess([served.http.url]) as proxy:
+        conn = proxy.connect()
+        assert ask(conn, "SET n 1") == "+OK"
+        host.run(stop_reading())
+        assert ask(conn, "GET n") == "$1 1"
+
+
 def read_own_writes(conn, seed, stopped):
     """Send pipelines that mostly read, in two packets now and then. Returns the number of writes."""
     rng, key, writes = random.Random(seed), f"key{seed}", 0
@@ -208,7 +253,10 @@ def test_clients_read_their_own_writes_in_order_while_leaders_die():
         clients = [threads.submit(read_own_writes, proxied.connect(), seed, stopped) for seed in range(4)]
         try:
             for _ in range(2):
-                (leader := proxied.cluster.wait_for_leader()).kill()
+                leader = proxied.cluster.wait_for_leader()
+                version = status_of(leader)["trusted"]
+                wait_until(lambda leader=leader, version=version: status_of(leader)["trusted"] > version + 20)
+                leader.kill()
                 proxied.cluster.wait_for_leader()
                 leader.start()
         finally:
