@@ -131,7 +131,7 @@ def _proxy_goals() -> list[Goal]:
     rows = (
         ("Celery jobs with results through the proxy / direct, one worker", "celery", 1, 0.7),
         ("RQ jobs through the proxy / direct, one worker", "rq", 1, 0.7),
-        ("GET through the proxy / direct, 64 connections", "read", 64, 0.1),
+        ("GET through the proxy / direct, 64 connections", "read", 64, 0.3),
     )
     return [
         Goal(
@@ -157,7 +157,7 @@ def _haproxy_goals() -> list[Goal]:
             bound=bound,
         )
         for title, connections, pipeline in loads
-        for peer, bound in ((HAPROXY, 0.5), (DIRECT, 0.1))
+        for peer, bound in ((HAPROXY, 0.6), (DIRECT, 0.3))
     ]
 
 
