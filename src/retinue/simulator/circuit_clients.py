@@ -160,7 +160,8 @@ class _Proxy:
             return
         random, stopped = self.time.random, self.workload.stopped
         self.time.after(2 * THINK_MS * random.random(), self._act)
-        if not stopped and len(self._writer.expecting) < 4:
+        pending_writes = sum(words[0] != b"GET" for words, _ in self._writer.expecting)
+        if not stopped and pending_writes < 5:
             if self.time.chance(0.5):
                 self._writer.send_reads([b"GET", self._counter_key.encode()], partial(self._counted, 0))
             for _ in range(random.randint(1, 6)):
