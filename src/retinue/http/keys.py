@@ -254,8 +254,6 @@ def _receipt_response(receipt: ReceiptAnswer) -> Response:
 def read_one(request: NodeRequest, key: str, schema: type[ReadQuery]) -> Awaitable[ReadResponse]:
     """Read a key at the read level and session of the query. Raises `KeyNotFound` and `NotLeader`."""
     node, query = request.node, request.query(schema)
-    if not query:  # Most reads have none, and skip its lookups.
-        return node.read(key, None)
     session = _session(query["min_version"]) if "min_version" in query else None
     return node.read(key, query.get("read"), db=query.get("db", 0), session=session, timeout_ms=query.get("timeout_ms"))
 
