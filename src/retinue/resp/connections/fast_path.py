@@ -264,9 +264,10 @@ _VALUE_HEADS = [f"${size}" for size in range(_SHORT_BYTES)]
 SET_START_BYTES = len(SET_STARTS[0])
 _SET_LINES = 7
 
-# `GET key`: the size of the key, by all lines before it.
 GET_NAMES = (b"GET", b"get")
-GET_STARTS = (b"*2\r\n$3\r\nGET\r\n", b"*2\r\n$3\r\nget\r\n")
+
+# `GET key`: the size of the key, by all lines before it.
+GET_STARTS = tuple(b"*2\r\n$3\r\n%b\r\n" % name for name in GET_NAMES)
 _GET_KEY_SIZES = {start + b"$%d" % size: size for start in GET_STARTS for size in range(_SHORT_BYTES)}
 
 
