@@ -165,6 +165,21 @@ def test_a_link_that_arrives_after_its_successor_runs_nothing(leader, client):
     assert client.ask("GET n") == "$1 0"
 
 
+def test_a_link_that_resumes_after_its_successor_has_ended_is_cut_without_closing_the_circuit(leader, client):
+    client.lose_replies("INCR n")
+    client.lose_link()
+    late, opening = leader.connect(), client.opening()
+    resume = frames.Resume(client.circuit.answered, client.cursor, client.cursor, b"")
+    assert client.connect() == ":1"
+    client.lose_link()
+    late.send(opening)
+    assert late.line() == b"+OK"
+    late.send(frames.frame(resume))
+    assert b"may have been deleted" not in late.rest()
+    client.connect()
+    assert client.ask("GET n") == "$1 1"
+
+
 def test_a_link_that_was_meant_for_an_earlier_leadership_is_refused(leader, client):
     opening = client.opening()
     leader.restart()

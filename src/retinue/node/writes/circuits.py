@@ -287,7 +287,7 @@ class Fence:
         self.keys = [circuit.name, HORIZONS_NAME, POP_RECEIPTS_NAME]
         self._circuit, self._circuits = circuit, circuits
         self._answered, self._since, self._then = answered, since, then
-        self._is_safe = False
+        self._is_safe = self._is_superseded = False
 
     def run(self, state: State) -> Writes:
         """Load the record. Without one, nothing has run, unless it may have been deleted."""
@@ -295,6 +295,7 @@ class Fence:
         record = Record(0, {}) if row is None else msgspec.msgpack.decode(row.value, type=Record)
         horizons = _horizons_in(state.stored(HORIZONS_NAME))
         is_complete = row is not None or (horizons is not None and horizons.records <= self._since)
+        self._is_superseded = record.link > circuit.number
         self._is_safe = is_complete and record.link < circuit.number and self._since <= self._circuits.replica.log.last
         if not self._is_safe:
             return ()
@@ -307,8 +308,8 @@ class Fence:
         return ()
 
     def finish(self, result: Result) -> None:
-        """Report the outcome."""
-        if result.outcome is not Outcome.COMMITTED or not self._circuit.is_live:
+        """Report the outcome. A link that arrives after a newer one is only cut, because its circuit goes on."""
+        if result.outcome is not Outcome.COMMITTED or not self._circuit.is_live or self._is_superseded:
             self._circuit.cut()
             return
         self._then(self._is_safe)
