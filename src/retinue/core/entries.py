@@ -345,6 +345,9 @@ class Location(msgspec.Struct, frozen=True):
 COLLECTIONS_FLAG = {"feature/collections": "on"}
 """The item of the metadata that is committed before the first collection, and never removed."""
 
+GROUPS_FLAG = {"feature/groups": "on"}
+"""Likewise for the first consumer group of a stream."""
+
 
 class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cluster configuration, stored in the log: the write quorum, the members, and which disk votes for each."""
@@ -374,6 +377,11 @@ class Configuration(msgspec.Struct, frozen=True, omit_defaults=True):
     def allows_collections(self) -> bool:
         """Whether it has the collections flag, which ends links with older releases and downgrades to them."""
         return COLLECTIONS_FLAG.keys() <= self.metadata.keys()
+
+    @property
+    def allows_groups(self) -> bool:
+        """Whether it has the groups flag."""
+        return GROUPS_FLAG.keys() <= self.metadata.keys()
 
     def changed(self, **fields: object) -> Configuration:
         """The next configuration, which differs in these fields. Surviving voters concern only their own entry."""

@@ -96,6 +96,7 @@ class Reason(enum.Enum):
     OLD_MEMBER = "old_member"
     NO_COLLECTIONS = "no_collections"
     NO_DATABASES = "no_databases"
+    NO_GROUPS = "no_groups"
     TOO_LARGE = "too_large"
     INTERNAL_ERROR = "internal_error"
 

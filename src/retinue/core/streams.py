@@ -1,29 +1,141 @@
-"""The layout of a stream in its collection.
+"""The layout of a stream in its collection. Its fields sort as follows.
 
-An entry's field is its id as 16 big-endian bytes, and its value the MessagePack list of its words. The field `LAST_ID`
-sorts first, always exists, and holds the last id that was added. So a stream without entries exists, as in Redis.
+1. The field `LAST_ID` always exists, so a stream without entries exists, as in Redis. Its value is the `Head`.
+2. An entry's field is its id as 16 big-endian bytes, and its value the MessagePack list of its words.
+3. The *parts* of consumer groups have longer fields: all cursors, then all consumers, then all pending entries. These
+   follow once more by their consumer, as an index.
+
+Only a stream whose head has counters can have groups, and only a cluster with the groups flag has such streams.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 import msgspec
 
 LAST_ID = b""
 
+ID_BYTES = 16
 SEQUENCE_BITS = 64
 """As a number, an id is its milliseconds followed by so many bits of sequence number."""
 
 MAX_SEQUENCE, MAX_ID = (1 << SEQUENCE_BITS) - 1, (1 << 2 * SEQUENCE_BITS) - 1
 
-encode_words = msgspec.msgpack.Encoder().encode
+CURSORS, CONSUMERS, PENDING, OWNED = (b"\xff" * ID_BYTES + bytes([kind, 0]) for kind in range(4))
+"""The prefix of each kind of part. All prefixes end with a zero byte."""
+
+UNKNOWN = -1
+"""Stands for a counter or a time that a group does not have, as in Redis."""
+
+DELIVERY_BYTES = 8 << 20
+"""One command delivers entries until they take so much, together with what makes them pending."""
+
+encode_words = _encode = msgspec.msgpack.Encoder().encode
 decode_words = msgspec.msgpack.Decoder(list[bytes]).decode
+_decode = msgspec.msgpack.Decoder().decode
 
 
 def id_field(number: int) -> bytes:
     """The stored form of an id."""
-    return number.to_bytes(16)
+    return number.to_bytes(ID_BYTES)
 
 
 def id_text(field: bytes) -> bytes:
     """A stored id as clients see it: milliseconds, a hyphen, and the sequence number."""
     return b"%d-%d" % divmod(int.from_bytes(field), 1 << SEQUENCE_BITS)
+
+
+def is_group_field(field: bytes) -> bool:
+    """Whether a field belongs to a consumer group."""
+    return len(field) > ID_BYTES
+
+
+class Head(NamedTuple):
+    """What a stream knows of the entries that it has had. Without counters, it is stored as the last id alone."""
+
+    last_id: bytes
+    max_deleted_id: bytes = bytes(ID_BYTES)
+    """The highest id that `XDEL` has removed."""
+    entries_added: int = UNKNOWN
+
+    @classmethod
+    def decode(cls, value: bytes) -> Head:
+        """The head with this stored form."""
+        if len(value) == ID_BYTES:
+            return cls(value)
+        return cls(value[:ID_BYTES], value[ID_BYTES : 2 * ID_BYTES], int.from_bytes(value[2 * ID_BYTES :]))
+
+    @property
+    def has_counters(self) -> bool:
+        """Whether it knows more than the last id."""
+        return self.entries_added != UNKNOWN
+
+    def encode(self) -> bytes:
+        """The stored form."""
+        counters = self.max_deleted_id + self.entries_added.to_bytes(8) if self.has_counters else b""
+        return self.last_id + counters
+
+
+def prefix_of(kind: bytes, *names: bytes) -> bytes:
+    """What the fields of one kind begin with, within a group or within a group and a consumer."""
+    return kind + b"".join([b"%b%b\0" % (len(name).to_bytes(4), name) for name in names])
+
+
+class Cursor(NamedTuple):
+    """How far a group has read. The group exists as long as this does."""
+
+    group: bytes
+    last_delivered_id: bytes
+    entries_read: int
+
+    def fields(self) -> dict[bytes, bytes]:
+        """The stored form."""
+        return {CURSORS + self.group: _encode(self[1:])}
+
+
+class Consumer(NamedTuple):
+    """A member of a group."""
+
+    group: bytes
+    name: bytes
+    seen_ms: int
+    """When it was created, or last got an entry. A read that finds nothing writes nothing."""
+    active_ms: int
+    """When an entry last became pending for it."""
+
+    def fields(self) -> dict[bytes, bytes]:
+        """The stored form."""
+        return {prefix_of(CONSUMERS, self.group) + self.name: _encode(self[2:])}
+
+
+class Pending(NamedTuple):
+    """An entry that was delivered, and is not acknowledged. It stays if the entry itself is removed."""
+
+    group: bytes
+    id: bytes
+    consumer: bytes
+    delivered_ms: int
+    deliveries: int
+
+    def fields(self) -> dict[bytes, bytes]:
+        """The stored form, with its place in the index."""
+        prefixes = prefix_of(PENDING, self.group), prefix_of(OWNED, self.group, self.consumer)
+        return dict.fromkeys([prefix + self.id for prefix in prefixes], _encode(self[2:]))
+
+
+def split_field(field: bytes) -> tuple[bytes, bytes, bytes]:
+    """The kind of a part, its group, and the rest of its field: the name of a consumer, or a pending id."""
+    kind, rest = field[: len(CURSORS)], field[len(CURSORS) :]
+    if kind == CURSORS:
+        return kind, rest, b""
+    end = 4 + int.from_bytes(rest[:4])
+    return kind, rest[4:end], rest[-ID_BYTES:] if kind == OWNED else rest[end + 1 :]
+
+
+def decode_part(field: bytes, value: bytes) -> Cursor | Consumer | Pending:
+    """The part that a field of a group holds. A field of the index repeats a pending entry."""
+    kind, group, rest = split_field(field)
+    if kind == CURSORS:
+        return Cursor(group, *_decode(value))
+    return (Consumer if kind == CONSUMERS else Pending)(group, rest, *_decode(value))

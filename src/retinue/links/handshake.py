@@ -42,7 +42,7 @@ class Protocols(NamedTuple):
         return version if version >= max(self.oldest, other.oldest) else None
 
 
-PROTOCOLS = Protocols(6, 13)
+PROTOCOLS = Protocols(6, 14)
 """A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
 link of that version, and an entry only when the links to all members have it. Raising `oldest` ends rolling upgrades
 from the releases below it."""
@@ -79,6 +79,9 @@ WATCHER_PROTOCOL = 13
 
 SPARING_FLUSH_PROTOCOL = 13
 """The version from which a node understands a flush that spares the internal strings."""
+
+GROUPS_PROTOCOL = 14
+"""The version from which a node tells the consumer groups of a stream from its entries."""
 
 NONCE_BYTES = 32
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from retinue.core.entries import COLLECTIONS_FLAG
+from retinue.core.entries import COLLECTIONS_FLAG, GROUPS_FLAG
 from retinue.core.events import Outcome, Reach, Reason, Result
 from retinue.core.names import Names
 from retinue.core.takeover import Takeover
@@ -67,13 +67,14 @@ def lack_of_followers(reach: Reach, required: int, naming: Naming = UNLABELLED) 
 NEEDS_FLAG = {
     Reason.NO_COLLECTIONS: "hash, list, set, sorted set or stream",
     Reason.NO_DATABASES: "key outside database 0, or that is not 1 to 1024 bytes of UTF-8,",
+    Reason.NO_GROUPS: "consumer group",
 }
 """The reasons that stand for a missing flag, each with what needs it."""
 
 
 def missing_flag(reason: Reason, names: Names) -> Mapping[str, str]:
     """The flag that one of those reasons stands for."""
-    return names.flag if reason is Reason.NO_DATABASES else COLLECTIONS_FLAG
+    return {Reason.NO_DATABASES: names.flag, Reason.NO_GROUPS: GROUPS_FLAG}.get(reason, COLLECTIONS_FLAG)
 
 
 def no_flag(reason: Reason, lacking: Mapping[str, int], naming: Naming = UNLABELLED) -> str:

@@ -53,7 +53,7 @@ _EXCEPTIONS = {
     "exec": Kind.WRITES | Kind.READS,
     "auth hello reset quit": Kind.ALONE,
     "subscribe psubscribe": Kind.ALONE | Kind.SUBSCRIBES,
-    "blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop": _BLOCKING_POP,
+    "blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop xreadgroup": _BLOCKING_POP,
     "xread wait waitaof": Kind.ALONE | Kind.BLOCKS,
     "flushall flushdb": Kind.WRITES | Kind.ALONE,
 }

@@ -23,6 +23,7 @@ from retinue.resp.connections.requests import Spools
 from retinue.resp.connections.scheduler import Scheduler
 from retinue.resp.execution.scripts import Scripts
 from retinue.resp.keys import Pattern, View
+from retinue.resp.last_seen import LastSeen
 from retinue.resp.metrics import ERROR_CODES, OTHER_CODE, RespMetrics
 from retinue.resp.protocol.replies import OK, CommandError, error
 from retinue.resp.pubsub import PubSub
@@ -91,6 +92,7 @@ class RespServer:
         self.scheduler = Scheduler(self)
         self.spools = Spools(node.limits)
         self.pubsub = PubSub(self)
+        self.last_seen = LastSeen()
         self.sentinel_events = SentinelEvents(self)
         self.connections: dict[int, RespConnection] = {}
         self.lingering = LingeringSockets(lambda: self.settings.max_connections - len(self.connections))

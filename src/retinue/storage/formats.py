@@ -17,8 +17,11 @@ COLLECTIONS_FORMAT = 6
 DATABASES_FORMAT = 7
 """From the databases flag on."""
 
-SPARING_FLUSH_FORMAT = NEWEST_FORMAT = 8
+SPARING_FLUSH_FORMAT = 8
 """From the first `Kind.SPARING_FLUSH` on. An older release could not replay it."""
+
+GROUPS_FORMAT = NEWEST_FORMAT = 9
+"""From the groups flag on."""
 
 ENCODING_FIELD = b'"encoding":'
 """A batch without these bytes has no patch."""
@@ -30,6 +33,8 @@ _BATCH, _CONFIG, _FLUSH, _SPARING_FLUSH = map(int, (Kind.BATCH, Kind.CONFIG, Kin
 
 def format_of_configuration(configuration: Configuration) -> int:
     """The oldest format that can hold a configuration."""
+    if configuration.allows_groups:
+        return GROUPS_FORMAT
     if DATABASES_FLAG in configuration.metadata:
         return DATABASES_FORMAT
     if configuration.allows_collections:

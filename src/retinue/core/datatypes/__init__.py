@@ -5,6 +5,7 @@ So `Hash(row.collection).get(field)` reads a row, and after `put` the same objec
 """
 
 from retinue.core.datatypes.datatype import Budget, Datatype, Ranked
+from retinue.core.datatypes.groups import Group
 from retinue.core.datatypes.lists import List, NoRoom
 from retinue.core.datatypes.maps import Hash, Keyed, Set
 from retinue.core.datatypes.sorted_sets import Scored, SortedSet
@@ -14,6 +15,7 @@ __all__ = [
     "DATATYPES",
     "Budget",
     "Datatype",
+    "Group",
     "Hash",
     "Keyed",
     "List",

@@ -1,4 +1,4 @@
-"""Streams. `core/streams.py` has their layout: the first element holds the last id, so entries have ranks from 1."""
+"""Streams. `core/streams.py` has their layout: the first element is the head, so entries have ranks from 1."""
 
 from __future__ import annotations
 
@@ -7,11 +7,23 @@ from collections.abc import Callable, Iterable, Sequence
 from retinue.core.collection import STREAM, Changes
 from retinue.core.containers import Elements, Series
 from retinue.core.datatypes.datatype import Budget, Ranked
-from retinue.core.streams import LAST_ID, MAX_ID, decode_words, encode_words, id_field, id_text
+from retinue.core.streams import (
+    CURSORS,
+    ID_BYTES,
+    LAST_ID,
+    MAX_ID,
+    Head,
+    decode_words,
+    encode_words,
+    id_field,
+    id_text,
+)
+
+NO_ID = id_field(0)
 
 
 class Stream(Ranked[tuple[bytes, list[bytes]]]):
-    """Entries in the order of their ids, which are numbers."""
+    """Entries in the order of their ids, which are numbers. `groups.py` has the consumer groups."""
 
     __slots__ = ()
 
@@ -21,37 +33,74 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
     @property
     def length(self) -> int:
         """The number of entries."""
-        return max(self.collection.count - 1, 0)
+        return max(self._rank_of(MAX_ID + 1) - 1, 0)
+
+    @property
+    def _stored_head(self) -> bytes:
+        return self._open().order[0][1] if self.collection.count else NO_ID
 
     @property
     def last_id(self) -> int:
         """The last id that was added, even if its entry is gone; 0 if the stream does not exist."""
-        if not self.collection.count:
-            return 0
-        _, stored_id = self._open().order[0]
-        return int.from_bytes(stored_id)
+        return int.from_bytes(self._stored_head[:ID_BYTES])
+
+    @property
+    def has_counters(self) -> bool:
+        """Whether the head has counters, so that the stream needs the groups flag."""
+        return len(self._stored_head) > ID_BYTES
+
+    @property
+    def head(self) -> Head:
+        """The head. Without stored counters, it is as if the stream had never had other entries than these."""
+        head = Head.decode(self._stored_head)
+        return head if head.has_counters else head._replace(entries_added=self.length)
+
+    def start_counting(self) -> None:
+        """Store counters from now on. This creates the stream if it does not exist."""
+        if not self.has_counters:
+            self.put(LAST_ID, self.head.encode())
+
+    @property
+    def first_id(self) -> bytes:
+        """The id of the oldest entry as it is stored; `NO_ID` without entries."""
+        return self._open().order[1][0] if self.length else NO_ID
 
     @property
     def newest_id(self) -> int:
         """The id of the newest entry. There must be one."""
-        return int.from_bytes(self._open().last_field())
+        return int.from_bytes(self._open().order[self.length][0])
 
     def ranks_of_ids(self, first: int, last: int = MAX_ID) -> range:
         """The ranks of the entries with ids from `first` to `last`."""
         return range(self._rank_of(first), self._rank_of(last + 1))
 
     def _rank_of(self, id_: int) -> int:
-        return self.collection.count if id_ > MAX_ID else self._open().order.rank_of((id_field(id_),))
+        return self._open().order.rank_of((CURSORS if id_ > MAX_ID else id_field(id_),))
+
+    def ranks_of_fields(self, first: bytes, stop: bytes) -> range:
+        """The ranks of the fields from `first` up to, but without, `stop`."""
+        order = self._open().order
+        return range(order.rank_of((first,)), order.rank_of((stop,)))
+
+    def get(self, field: bytes) -> bytes | None:
+        """The stored value of a field."""
+        order = self._open().order
+        number, offset = order.find((field,))
+        found = order.chunks[number][offset : offset + 1]
+        return found[0][1] if found and found[0][0] == field else None
 
     def at_ranks(self, ranks: range) -> Iterable[tuple[bytes, list[bytes]]]:
         """See `Ranked`. An entry is the text of its id, and its words."""
+        return ((id_text(field), decode_words(words)) for field, words in self.copy_at(ranks))
+
+    def copy_at(self, ranks: range) -> Elements:
+        """A copy of the fields with these ranks, and their stored values. It takes no longer for large entries."""
         container = self._open()
-        copy = Elements(container.garbage, container.order.at_ranks(ranks))
-        return ((id_text(field), decode_words(words)) for field, words in copy)
+        return Elements(container.garbage, container.order.at_ranks(ranks))
 
     def encoded_at(self, ranks: range) -> dict[bytes, bytes]:
-        """Like `at_ranks`, with ids and words as they are stored. It takes no longer for large entries."""
-        return self._open().fields_at([ranks])
+        """Like `copy_at`, as a dictionary."""
+        return self._fields_at([ranks])
 
     def _fields_at(self, spans: Sequence[range]) -> Changes:
         return self._open().fields_at(spans)
@@ -59,13 +108,19 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
     def add(self, id_: int, words: list[bytes]) -> bytes:
         """Add an entry with an id above `last_id`, and return the text of that id."""
         field = id_field(id_)
-        self.put(LAST_ID, field)
+        if len(before := self.put(LAST_ID, field) or NO_ID) > ID_BYTES:
+            head = Head.decode(before)
+            self.put(LAST_ID, Head(field, head.max_deleted_id, head.entries_added + 1).encode())
         self.put(field, encode_words(words))
         return id_text(field)
 
     def remove(self, id_: int) -> bool:
         """Remove an entry, and return whether it was there."""
-        return self.put(id_field(id_), None) is not None
+        if self.put(field := id_field(id_), None) is None:
+            return False
+        if self.has_counters and field > (head := self.head).max_deleted_id:
+            self.put(LAST_ID, head._replace(max_deleted_id=field).encode())
+        return True
 
     def remove_oldest(self, count: int, budget: Budget) -> None:
         """Remove the first `count` entries."""

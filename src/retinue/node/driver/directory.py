@@ -14,13 +14,14 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Location
+from retinue.core.entries import COLLECTIONS_FLAG, GROUPS_FLAG, Configuration, Location
 from retinue.core.events import Joined
 from retinue.core.names import DATABASES_FLAG, new_mark
 from retinue.errors import DiskFull, StorageError
 from retinue.links.handshake import (
     COLLECTIONS_PROTOCOL,
     DATABASES_PROTOCOL,
+    GROUPS_PROTOCOL,
     ROSTER_PROTOCOL,
     SPARING_FLUSH_PROTOCOL,
     Member,
@@ -29,18 +30,23 @@ from retinue.node.driver.addresses import members_of, refuse_members, refuse_ros
 from retinue.node.driver.moves import Moves
 from retinue.node.naming import Naming
 from retinue.settings import HOME_IDENTITY_FILE
-from retinue.storage.formats import COLLECTIONS_FORMAT, DATABASES_FORMAT, SPARING_FLUSH_FORMAT
+from retinue.storage.formats import COLLECTIONS_FORMAT, DATABASES_FORMAT, GROUPS_FORMAT, SPARING_FLUSH_FORMAT
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
 
 log = logging.getLogger("retinue.node.members")
 
-_FLAG_PROTOCOLS = dict.fromkeys(COLLECTIONS_FLAG, COLLECTIONS_PROTOCOL) | {DATABASES_FLAG: DATABASES_PROTOCOL}
+_FLAG_PROTOCOLS = {
+    **dict.fromkeys(COLLECTIONS_FLAG, COLLECTIONS_PROTOCOL),
+    DATABASES_FLAG: DATABASES_PROTOCOL,
+    **dict.fromkeys(GROUPS_FLAG, GROUPS_PROTOCOL),
+}
 _FORMAT_PROTOCOLS = {
     COLLECTIONS_FORMAT: COLLECTIONS_PROTOCOL,
     DATABASES_FORMAT: DATABASES_PROTOCOL,
     SPARING_FLUSH_FORMAT: SPARING_FLUSH_PROTOCOL,
+    GROUPS_FORMAT: GROUPS_PROTOCOL,
 }
 
 

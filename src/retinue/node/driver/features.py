@@ -4,8 +4,9 @@ A feature is open once every member was seen to speak its version. Only a leader
 version with its pings, and every node stores it: it holds after a restart, under a new leader, and with members down.
 It is not a log entry, because a member may still be downgraded until a feature is used. Its link then lowers it.
 
-Collections and databases stay in the state, so the first use of each is a log entry: its *flag*. Then no older member
-gets a link (`directory.py`), so none can collect the promises for a take-over, and nobody asks what the members speak.
+Collections, databases and consumer groups stay in the state, so the first use of each is a log entry: its *flag*. Then
+no older member gets a link (`directory.py`), so none can collect the promises for a take-over, and nobody asks what the
+members speak.
 """
 
 from __future__ import annotations

@@ -148,7 +148,8 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
         fields = Hash(collection)
         items = fields.items() if fields.count <= SMALL_ELEMENTS else fields.page(0, _ELEMENTS, _ENTRY_BYTES)[1]
         return ((field, b": ", value) if collection.type == HASH else (field,) for field, value in sorted(items))
-    entries = Stream(collection).encoded_at(ranks[1:]).items()
+    stream = Stream(collection)
+    entries = stream.encoded_at(stream.ranks_of_ids(0)[:_ELEMENTS]).items()
     return ((id_text(id_), b": ", _words(encoded)) for id_, encoded in entries)
 
 

@@ -4,7 +4,8 @@ A patch makes its key *ready*. Before the next command runs, even one of the sam
 oldest first, while it has elements. They join the batch of the patch, so delivery costs no second commit.
 
 A waiter that cannot join that batch is *deferred* to a later step, and no pipeline passes it. A waiter that leaves
-without having run passes the wake on. Reading a stream takes nothing, so all its waiters are woken.
+without having run passes the wake on. Reading a stream leaves its entries in it, so all its waiters are woken, as far
+as their groups have entries left. The reader of a group also ends if its stream is gone, which the next tick finds.
 
 A pop that draining (`pop_receipts.py`) keeps from an element does not time out, because that would call its key empty.
 """
@@ -17,7 +18,7 @@ from itertools import islice
 from typing import NamedTuple, Protocol
 
 from retinue.core.collection import STREAM
-from retinue.core.datatypes import Stream
+from retinue.core.datatypes import Group, Stream
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.writes.batch import State
@@ -30,13 +31,15 @@ DEPOSED = Result(Outcome.NOT_WRITTEN, Reason.LEADERSHIP_LOST)
 
 
 class Found(NamedTuple):
-    """The effect of a blocking command that need not wait."""
+    """The effect of an attempt."""
 
     keys: Sequence[str]
     """All keys that the command has read or written."""
     writes: Writes
     popped: Popped | None = None
     """What the command has removed from the store, and needs a pop receipt."""
+    waits_on: bool = False
+    """The command has only created its consumer. It runs again once that is committed."""
 
 
 class Blocking(Protocol):
@@ -69,6 +72,8 @@ class Waiter:
         self.circuit: LaneOwner | None = None
         self.after_id = 0
         """If set, a stream has nothing for this waiter until it has a higher id."""
+        self.group: bytes | None = None
+        """The consumer group that it reads."""
         self.attempt: _Attempt | None = None
         """Set while the command is about to run, or has found something; else it waits."""
         self.is_pop = False
@@ -79,6 +84,9 @@ class Waiter:
         """Whether the row of one of its keys is worth an attempt."""
         if not isinstance(row, CollectionRow) or row.encoding != self.type:
             return False
+        if self.group is not None:
+            group = Group(Stream(row.collection), self.group)
+            return not group.exists or bool(group.unread())
         return not self.after_id or Stream(row.collection).last_id > self.after_id
 
     def wake(self) -> _Attempt:
@@ -116,11 +124,13 @@ class _Attempt:
         self.keys = waiter.keys
         self._waiter = waiter
         self._pop_receipt = b""
+        self._waits_on = False
 
     @property
     def commit_reply(self) -> bytes | None:
         """What a circuit records. A pop with a pop receipt needs no record."""
-        return None if self._pop_receipt or self._waiter.attempt is not self else self._waiter.command.commit_reply
+        has_reply = self._waiter.attempt is self and not (self._pop_receipt or self._waits_on)
+        return self._waiter.command.commit_reply if has_reply else None
 
     def run(self, state: State) -> Writes:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
@@ -130,7 +140,7 @@ class _Attempt:
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
-        keys, writes = found.keys, found.writes
+        keys, writes, self._waits_on = found.keys, found.writes, found.waits_on
         if found.popped is not None and pop_receipts.hold_ms:
             self._pop_receipt, write = pop_receipts.issue(state, found.popped, waiter.circuit)
             keys, writes = [*keys, write[0]], [*writes, write]
@@ -140,7 +150,9 @@ class _Attempt:
     def finish(self, result: Result) -> None:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         is_committed = result.outcome is Outcome.COMMITTED
-        if waiter.attempt is self:
+        if waiter.attempt is self and self._waits_on and is_committed:
+            waiter.waiters.submit(waiter)
+        elif waiter.attempt is self:
             if self._pop_receipt and waiter.waiters.is_delivered(waiter, result):
                 if waiter.circuit is None:
                     pop_receipts.hold(waiter.client, self._pop_receipt)
@@ -228,9 +240,9 @@ class Waiters(dict[str, dict[Waiter, None]]):
         is_draining = self.pop_receipts.is_draining
         self._may_have_missed |= is_draining  # Then `tick` wakes those that are skipped here.
         while self.ready:
-            key = next(iter(self.ready))
+            key, drained_groups = next(iter(self.ready)), set()
             for waiter in self[key]:
-                if waiter.attempt is not None or (is_draining and waiter.is_pop):
+                if waiter.attempt is not None or (is_draining and waiter.is_pop) or waiter.group in drained_groups:
                     continue
                 if (row := state.get(key)) is None:
                     break
@@ -242,6 +254,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
                         self.deferred[key] = deferred = _Deferred(lane, not self._wakes_all(waiter.type))
                         if deferred.passes_wake_on:
                             break
+                elif waiter.group is not None:
+                    drained_groups.add(waiter.group)
             del self.ready[key]
 
     def resume(self, lane: Lane, keys: Sequence[str]) -> None:
@@ -266,9 +280,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
         if replica.serving and (row := replica.read_local(key)) is not None:
             idle = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == row.encoding)
             for waiter in idle if self._wakes_all(row.encoding) else islice(idle, 1):
-                self._submit(waiter)
+                self.submit(waiter)
 
-    def _submit(self, waiter: Waiter) -> None:
+    def submit(self, waiter: Waiter) -> None:
+        """Give a waiter another attempt."""
         self._queue.submit(Lane(circuit=waiter.circuit), waiter.wake(), is_limited=False)
 
     def _idle(self) -> list[Waiter]:
@@ -290,4 +305,15 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 self.look_again(key)
             for waiter in self._idle():
                 if waiter.is_overdue:
-                    self._submit(waiter)
+                    self.submit(waiter)
+        else:
+            self._wake_orphans()
+
+    def _wake_orphans(self) -> None:
+        """Wake the readers of groups whose key has lost its stream. Many paths delete keys, and none is a patch."""
+        for key, waiters in self.items():
+            row = self._queue.replica.read_committed(key)
+            if row is None or row.encoding != STREAM:
+                for waiter in waiters:
+                    if waiter.group is not None and waiter.attempt is None:
+                        self.submit(waiter)

@@ -31,6 +31,8 @@ from retinue.resp.commands import (  # noqa: F401
     sets,
     sorted_sets,
     sorted_sets_ranges,
+    stream_groups,
+    stream_info,
     streams,
     strings,
     transactions,

@@ -13,10 +13,11 @@ from retinue.resp.client_state import ClientState
 from retinue.resp.commands import lists, sorted_sets
 from retinue.resp.commands.arguments import INTEGER_MAX, word_of
 from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of, read_later
-from retinue.resp.commands.streams import read_streams, stream_keys, stream_read_of
+from retinue.resp.commands.stream_groups import read_groups
+from retinue.resp.commands.streams import read_options_of, read_streams, stream_keys, stream_read_of
 from retinue.resp.commands.table import NO_KEY, READ, TWO_KEYS, WRITE, command, counted_keys
 from retinue.resp.execution.blocking import Attempt, Blocking, Taken
-from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.execution.edits import Edits
 from retinue.resp.execution.writes import check_batch
 from retinue.resp.keys import ReplyTask
@@ -161,3 +162,20 @@ def xread(client: ClientState, arguments: list[bytes]) -> bytes | Blocking | Non
     after_id = wanted.after[0][1] if len(wanted.after) == 1 else 0
     later, resolved = partial(read_later, client.view, read), partial(wanted.resolve, arguments)
     return msgspec.structs.replace(blocking, read=later, after_id=after_id, resolved=resolved)
+
+
+@command("xreadgroup", -7, WRITE, NO_KEY, movable_keys=stream_keys, in_scripts=True, reads_keyspace=True)
+def xreadgroup(client: ClientState, arguments: list[bytes]) -> Atomic:
+    """XREADGROUP GROUP group consumer [COUNT count] [BLOCK ms] [NOACK] STREAMS key [key ...] id [id ...]."""
+    wanted = read_options_of(client.view, arguments)
+
+    def attempt(draft: Draft) -> Taken | None:
+        edits = Edits(draft)
+        reply = read_groups(edits, wanted)
+        edits.keep()
+        return (reply, None) if reply else None  # The entries stay in the store.
+
+    blocking = _blocking(client, wanted.keys, STREAM, (wanted.block_ms or 0) / 1000, attempt)
+    if wanted.block_ms is None:
+        return Atomic(blocking.keys, blocking.work)
+    return msgspec.structs.replace(blocking, group=wanted.group)

@@ -21,7 +21,7 @@ from retinue.resp.commands.arguments import (
     word_of,
 )
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
-from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command
+from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command, subcommand_of
 from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Pattern, ReplyTask, View
@@ -66,7 +66,9 @@ def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
             work = partial(run_editor, editor, arguments)
             if has_one_key:
                 return Atomic([view.name_of(arguments[1])], work)
-            return Atomic(list(map(view.name_of, COMMANDS[arguments[0].lower()].keys_in(arguments))), work)
+            known = subcommand_of(COMMANDS[arguments[0].lower()], arguments)
+            assert known is not None
+            return Atomic(list(map(view.name_of, known.keys_in(arguments))), work)
 
         command(names, arity, WRITE, keys, in_scripts=True, **fields)(run)
         return editor

@@ -1,4 +1,4 @@
-"""Commands on streams, without consumer groups."""
+"""Commands on the entries of streams."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 # --- ids ---
 
 
-def _id_of(raw: bytes, sequence: int = 0) -> int:
+def id_of(raw: bytes, sequence: int = 0) -> int:
     """Parse an id; `sequence` stands in for a missing sequence number. Raises `CommandError`."""
     if len(raw) > _ID_BYTES or (match := _ID.fullmatch(raw)) is None:
         raise CommandError(_INVALID_ID)
@@ -37,11 +37,11 @@ def _id_of(raw: bytes, sequence: int = 0) -> int:
     return time_ms << SEQUENCE_BITS | sequence
 
 
-def _bound_of(raw: bytes, *, is_start: bool) -> int:
+def bound_of(raw: bytes, *, is_start: bool) -> int:
     """Parse the first or last id of a range. Raises `CommandError`."""
     if raw in (b"-", b"+"):
         return MAX_ID if raw == b"+" else 0
-    number = _id_of(raw.removeprefix(b"("), 0 if is_start else MAX_SEQUENCE)
+    number = id_of(raw.removeprefix(b"("), 0 if is_start else MAX_SEQUENCE)
     if raw.startswith(b"("):
         number += 1 if is_start else -1
     if not 0 <= number <= MAX_ID:
@@ -74,7 +74,7 @@ def _trim_of(words: list[bytes], *, is_add: bool) -> Trim:
             if strategy:
                 raise CommandError(f"{SYNTAX_ERROR}, MAXLEN and MINID options at the same time are not compatible")
             is_approximate = len(rest) > 1 and rest[-1] in (b"~", b"=") and rest.pop() == b"~"
-            strategy, threshold = word, _id_of(rest.pop()) if word == "MINID" else _not_negative(word, rest.pop())
+            strategy, threshold = word, id_of(rest.pop()) if word == "MINID" else _not_negative(word, rest.pop())
         elif word == "LIMIT" and rest:
             limit = _not_negative(word, rest.pop())
         elif not is_add:
@@ -104,8 +104,8 @@ def _not_negative(word: str, raw: bytes) -> int:
 def _new_ids(raw: bytes) -> tuple[int, int] | None:
     """The lowest and highest id that the argument of XADD allows; `None` for `*`. Raises `CommandError`."""
     if raw.endswith(b"-*"):
-        return (low := _id_of(raw[:-1] + b"0")), low + MAX_SEQUENCE
-    return None if raw == b"*" else (_id_of(raw),) * 2
+        return (low := id_of(raw[:-1] + b"0")), low + MAX_SEQUENCE
+    return None if raw == b"*" else (id_of(raw),) * 2
 
 
 def _trim(edits: Edits, raw_key: bytes, trim: Trim) -> int:
@@ -132,6 +132,8 @@ def xadd(edits: Edits, arguments: list[bytes]) -> bytes:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if last >= high:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+    if edits.draft.allows_groups:
+        stream.start_counting()
     new_id = stream.add(max(low, last + 1), trim.rest[1:])
     if trim.strategy:
         _trim(edits, arguments[1], trim)
@@ -149,13 +151,13 @@ def xdel(edits: Edits, arguments: list[bytes]) -> bytes:
     """XDEL key id [id ...]: removes entries of a stream."""
     if not (stream := edits.stream(arguments[1])).count:
         return ZERO
-    return integer(sum([stream.remove(_id_of(raw)) for raw in arguments[2:]]))
+    return integer(sum([stream.remove(id_of(raw)) for raw in arguments[2:]]))
 
 
 # --- reading ---
 
 
-def _entries(entries: Iterable[tuple[bytes, list[bytes]]]) -> Iterator[bytes]:
+def entry_parts(entries: Iterable[tuple[bytes, list[bytes]]]) -> Iterator[bytes]:
     """The parts of the replies for these entries."""
     for id_, words in entries:
         yield b"*2\r\n%b*%d\r\n" % (bulk(id_), len(words))
@@ -173,7 +175,7 @@ def xrange(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """XRANGE key start end [COUNT count]: the entries of a stream between two ids. XREVRANGE key end start: reverse."""
     step = 1 if word_of(arguments[0]) == "XRANGE" else -1
     start, end = arguments[2:4][::step]
-    first, last, most = _bound_of(start, is_start=True), _bound_of(end, is_start=False), INTEGER_MAX
+    first, last, most = bound_of(start, is_start=True), bound_of(end, is_start=False), INTEGER_MAX
     for _, raw in each_option(arguments[4:], (), ("COUNT",)):
         most = integer_of(raw)
     if not (stream := client.view.collection(arguments[1], Stream)).count:
@@ -181,7 +183,7 @@ def xrange(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     if most <= 0:
         return NO_LIST[client.protocol]
     ranks = stream.ranks_of_ids(first, last)[::step][:most]
-    return listing(client.view, array_head(len(ranks)), _entries(slice_of(client.view, stream, ranks)))
+    return listing(client.view, array_head(len(ranks)), entry_parts(slice_of(client.view, stream, ranks)))
 
 
 class StreamRead(NamedTuple):
@@ -198,38 +200,72 @@ class StreamRead(NamedTuple):
         return arguments[: -len(ids)] + ids
 
 
+class ReadOptions(NamedTuple):
+    """The arguments of XREAD and XREADGROUP."""
+
+    keys: list[bytes]
+    ids: list[bytes]
+    most: int
+    block_ms: int | None
+    group: bytes | None
+    consumer: bytes
+    needs_acks: bool
+
+
+_OPTION_WORDS = {"COUNT": 2, "BLOCK": 2, "GROUP": 3, "NOACK": 1}
+
+
 def stream_keys(arguments: list[bytes]) -> list[bytes]:
-    """The keys among the arguments of XREAD."""
-    start = next((at + 1 for at in range(1, len(arguments), 2) if word_of(arguments[at]) == "STREAMS"), len(arguments))
-    return arguments[start : (start + len(arguments)) // 2]
+    """The keys among the arguments of XREAD and XREADGROUP."""
+    at = 1
+    while at < len(arguments) and (word := word_of(arguments[at])) != "STREAMS":
+        at += _OPTION_WORDS.get(word, len(arguments))
+    return arguments[at + 1 : (at + 1 + len(arguments)) // 2]
+
+
+def read_options_of(view: View, arguments: list[bytes]) -> ReadOptions:
+    """Parse XREAD or XREADGROUP. Raises `CommandError`."""
+    name, at, most, block_ms = arguments[0].lower().decode(), 1, 0, None
+    group, consumer, needs_acks = None, b"", True
+    while (word := word_of(arguments[at]) if at < len(arguments) else "") != "STREAMS" or at + 1 == len(arguments):
+        if at + _OPTION_WORDS.get(word, len(arguments)) > len(arguments):
+            raise CommandError(SYNTAX_ERROR)
+        if word == "COUNT":
+            most = max(integer_of(arguments[at + 1]), 0)
+        elif word == "BLOCK":
+            block_ms = _block_ms(view, arguments[at + 1])
+        elif name == "xread":
+            raise CommandError(f"ERR The {word} option is only supported by XREADGROUP. You called XREAD instead.")
+        elif word == "GROUP":
+            group, consumer = arguments[at + 1 : at + 3]
+        else:
+            needs_acks = False
+        at += _OPTION_WORDS[word]
+    count, is_unbalanced = divmod(len(arguments) - at - 1, 2)
+    if is_unbalanced:
+        symbol = "$" if name == "xread" else ">"
+        raise CommandError(
+            f"ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{symbol}' must be specified."
+        )
+    if name != "xread" and group is None:
+        raise CommandError("ERR Missing GROUP option for XREADGROUP")
+    keys, ids = arguments[at + 1 : -count], arguments[-count:]
+    return ReadOptions(keys, ids, most or INTEGER_MAX, block_ms, group, consumer, needs_acks)
+
+
+def _block_ms(view: View, raw: bytes) -> int:
+    if (block_ms := integer_of(raw, "ERR timeout is not an integer or out of range")) < 0:
+        raise CommandError("ERR timeout is negative")
+    if block_ms + view.now_ms() > INTEGER_MAX:
+        raise CommandError("ERR timeout is out of range")
+    return block_ms
 
 
 def stream_read_of(view: View, arguments: list[bytes]) -> StreamRead:
     """Parse XREAD, and check the types of its keys. Raises `CommandError`."""
-    most, block_ms = 0, None
-    for at in range(1, len(arguments), 2):
-        word, following = word_of(arguments[at]), len(arguments) - at - 1
-        if word == "STREAMS" and following:
-            break
-        if word == "COUNT" and following:
-            most = max(integer_of(arguments[at + 1]), 0)
-        elif word == "BLOCK" and following:
-            if (block_ms := integer_of(arguments[at + 1], "ERR timeout is not an integer or out of range")) < 0:
-                raise CommandError("ERR timeout is negative")
-            if block_ms + view.now_ms() > INTEGER_MAX:
-                raise CommandError("ERR timeout is out of range")
-        elif word == "NOACK" or (word == "GROUP" and following > 1):
-            raise CommandError(f"ERR The {word} option is only supported by XREADGROUP. You called XREAD instead.")
-        else:
-            raise CommandError(SYNTAX_ERROR)
-    else:
-        raise CommandError(SYNTAX_ERROR)
-    if following % 2:
-        raise CommandError(
-            "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified."
-        )
-    pairs = zip(stream_keys(arguments), arguments[-following // 2 :], strict=True)
-    return StreamRead([(key, _after(view, key, raw)) for key, raw in pairs], most or INTEGER_MAX, block_ms)
+    options = read_options_of(view, arguments)
+    after = [(key, _after(view, key, raw)) for key, raw in zip(options.keys, options.ids, strict=True)]
+    return StreamRead(after, options.most, options.block_ms)
 
 
 def _after(view: View, raw_key: bytes, raw_id: bytes) -> int:
@@ -240,7 +276,7 @@ def _after(view: View, raw_key: bytes, raw_id: bytes) -> int:
         )
     if raw_id == b"+" and stream.length:
         return stream.newest_id - 1
-    return stream.last_id if raw_id in (b"$", b"+") else _id_of(raw_id)
+    return stream.last_id if raw_id in (b"$", b"+") else id_of(raw_id)
 
 
 def read_streams(view: View, protocol: int, wanted: StreamRead) -> ReplyTask | None:
@@ -254,7 +290,16 @@ def read_streams(view: View, protocol: int, wanted: StreamRead) -> ReplyTask | N
         raise CommandError(f"ERR the streams have more than {view.limits.result_elements} new entries: use COUNT")
     parts: list[Iterable[bytes]] = []
     for raw_key, stream, ranks in found:
-        head = (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key) + array_head(len(ranks))
-        parts += [head], _entries(slice_of(view, stream, ranks))
-    head = b"%%%d\r\n" % len(found) if protocol == 3 else array_head(len(found))
-    return listing(view, head, chain(*parts)) if found else None
+        head = stream_head(protocol, raw_key) + array_head(len(ranks))
+        parts += [head], entry_parts(slice_of(view, stream, ranks))
+    return listing(view, streams_head(protocol, len(found)), chain(*parts)) if found else None
+
+
+def streams_head(protocol: int, count: int) -> bytes:
+    """The start of a reply with the entries of so many streams."""
+    return b"%%%d\r\n" % count if protocol == 3 else array_head(count)
+
+
+def stream_head(protocol: int, raw_key: bytes) -> bytes:
+    """What precedes the array of one stream's entries in such a reply."""
+    return (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key)

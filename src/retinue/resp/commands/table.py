@@ -128,10 +128,10 @@ def help_(client: ClientState, arguments: list[bytes]) -> bytes:
     return array([status(summary) for summary in sorted(summaries)])
 
 
-def container(name: str, alone: Run | None = None, **fields: bool) -> None:
+def container(name: str, alone: Run | None = None, role: Role = READ, **fields: bool) -> None:
     """Register a command that has subcommands, and its HELP. `alone` runs it without a subcommand, if it can be."""
     SUBCOMMANDS[name] = {}
-    command(name, -1 if alone else -2, READ, NO_KEY, **fields)(alone or help_)
+    command(name, -1 if alone else -2, role, NO_KEY, **fields)(alone or help_)
     command(f"{name}|help", 2, READ)(help_)
 
 

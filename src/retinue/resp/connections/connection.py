@@ -92,7 +92,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.follower_wait: FollowerWait | None = None
         """Set while the client is blocked in `WAIT` or `WAITAOF`."""
         self.blocked: BlockedCommand | BlockedRead | None = None
-        """Set while the client is blocked in a pop or in `XREAD`."""
+        """Set while the client is blocked in a pop, or in a read of streams."""
 
         self.slots: deque[Slot] = deque()
         """Replies that are pending, or wait behind a pending one, in request order."""

@@ -29,6 +29,7 @@ _LOOKUPS = {"hget", "hexists", "hlen", "llen", "scard", "sismember", "ttl", "typ
 
 _MUST_WAIT = {"eval", "evalsha", "hkeys", "hvals", "hrandfield", "srandmember", "zrandmember"}
 _MUST_WAIT |= {"blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"}
+_MUST_WAIT |= {"xautoclaim", "xclaim", "xreadgroup"}
 """Their replies have no known bound. `HKEYS` and `HVALS` must agree on an order of fields, which a batch may change."""
 
 SMALL_REPLY_BYTES = 1024

@@ -1,4 +1,4 @@
-"""Clients that are blocked in a pop or in `XREAD`.
+"""Clients that are blocked in a pop, or in a read of streams.
 
 `node/writes/waiters.py` decides when they run on the leader, and `node/key_changes.py` on a follower.
 """
@@ -41,6 +41,8 @@ class Blocking(Atomic, frozen=True):
     """Makes an attempt of `XREAD` outside the executor. Its reply is empty if there is nothing yet."""
     after_id: int = 0
     """See `Waiter.after_id`."""
+    group: bytes | None = None
+    """See `Waiter.group`."""
     pop_reply: Callable[[Draft, Popped], bytes] | None = None
     """Set for a pop: makes the reply from what it has taken."""
     resolved: Callable[[], list[bytes]] | None = None
@@ -69,6 +71,7 @@ class BlockedCommand(DeferredSlot):
         client.add_slot(self, is_barrier=True)
         waiter = client.node.begin_waiting(client.lane, self, client.id, blocking.keys, blocking.type)
         waiter.after_id, waiter.is_pop = blocking.after_id, blocking.pop_reply is not None
+        waiter.group = blocking.group
         self._waiter = waiter if client.blocked is self else None  # The command may have been refused at once.
         if self.is_abandoned:
             self.give_up()
@@ -85,11 +88,11 @@ class BlockedCommand(DeferredSlot):
         draft = Draft(self.connection, state)
         self.commit_reply, writes = draft.run(self._work)
         self.work_s += draft.checked_s - draft.begun_s
-        if not self.commit_reply:
+        if not (self.commit_reply or writes):
             return None
         if draft.taken and writes:
             draft.report_taken(self.connection.lane)
-        return Found(list(draft.used), writes, self._popped if writes else None)
+        return Found(list(draft.used), writes, self._popped if writes else None, waits_on=not self.commit_reply)
 
     def _work(self, draft: Draft) -> bytes:
         reply, self._popped = self._attempt(draft) or (b"", None)

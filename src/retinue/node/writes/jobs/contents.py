@@ -6,8 +6,11 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
+from retinue.core.collection import STREAM
+from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow, RichValue
 from retinue.core.replica import Replica
+from retinue.core.streams import is_group_field
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Writes
 
@@ -42,6 +45,16 @@ def effect_of(writes: Writes, replica: Replica) -> Effect:
         elif added > 0:
             grown.add(0 if patch is None else patch.base.type)
     return Effect(grown, has_removed, has_ttl)
+
+
+def changes_group(writes: Writes) -> bool:
+    """Whether the writes are those of a command on a consumer group. A stream that is written again whole is not."""
+    for _, content in writes:
+        if isinstance(content, PatchContent) and content.encoding == STREAM:
+            is_copy = content.patch.is_fresh and Stream(content.patch.collection).length > 0
+            if not is_copy and any(map(is_group_field, content.patch.changes)):
+                return True
+    return False
 
 
 def values_of(writes: Writes, type_: int) -> list[bytes]:

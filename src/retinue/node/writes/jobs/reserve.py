@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum, auto
 
+from retinue.core.streams import DELIVERY_BYTES
 from retinue.node.limits import StepLimits
 
 FRACTION, SMALL_STORE_BYTES = 1 / 8, 64 << 20
@@ -43,6 +44,14 @@ class Priority(IntEnum):
     """The registration or the lock of a known worker."""
     MOVE = auto()
     """A job only changes its place."""
+
+
+def groups_reserve_bytes(max_bytes: int, limits: StepLimits) -> int:
+    """How far a step that changes a consumer group may take the data above the limit.
+
+    Whatever an application has stored as `Priority.STATE`, there is room for the largest read.
+    """
+    return reserve_bytes(Priority.STATE, max_bytes, limits) + DELIVERY_BYTES + START_BYTES
 
 
 def reserve_bytes(priority: Priority, max_bytes: int, limits: StepLimits) -> int:
