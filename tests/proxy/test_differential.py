@@ -9,9 +9,9 @@ import pytest
 
 from tests.proxy.serving import Proxied
 from tests.resp.psync import VALKEY, external_server, port_of
-from tests.resp.sequences import CONNECTIONS, DATABASES, Round, Sequence
+from tests.resp.sequences import CONNECTIONS, DATABASES, GROUP_SEEDS, Round, Sequence
 from tests.resp.serving import encoded
-from tests.resp.test_differential import CLEAR, DUMP, STEPS, Server, disagreements, parsed
+from tests.resp.test_differential import CLEAR, STEPS, Server, disagreements, dump_of, parsed
 from tests.selection import scaled
 
 
@@ -32,7 +32,7 @@ def compare(proxied, valkey_port, seed, has_failover):
             time.sleep(turn.pause_ms / 1000)
         for listing in ([[b"SELECT", db], [b"KEYS", b"*"]] for db in DATABASES):
             _, (_, keys) = theirs.send(Round(0, listing))
-            reads = [[name, key[1:], *rest] for _, key in keys for name, *rest in map(bytes.split, DUMP)]
+            reads = [read for _, key in keys for read in dump_of(key[1:], turns)]
             dump = Round(0, listing + reads)
             assert [*disagreements(dump, ours.send(dump), theirs.send(dump), [], [])] == [], seed
 
@@ -40,7 +40,12 @@ def compare(proxied, valkey_port, seed, has_failover):
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     ("seeds", "failover_every"),
-    [(range(12), 6), pytest.param(range(100, 100 + scaled(300)), 3, marks=pytest.mark.long)],
+    [
+        (range(12), 6),
+        (range(GROUP_SEEDS, GROUP_SEEDS + 6), 3),
+        pytest.param(range(100, 100 + scaled(300)), 3, marks=pytest.mark.long),
+        pytest.param(range(GROUP_SEEDS + 100, GROUP_SEEDS + 100 + scaled(200)), 2, marks=pytest.mark.long),
+    ],
     ids=str,
 )
 def test_valkey_gives_the_same_replies_and_keeps_the_same_data(tmp_path, seeds, failover_every):

@@ -156,8 +156,35 @@ COLLECTIONS = {
         "xread": "(|COUNT <count>) (||BLOCK 1) STREAMS (<stream> <after>|<stream> <stream> <after> <after>)",
     },
 }
+
+CURSOR = "<stream> <group> (0|0|$|-|+|<id>)"
+ENTRIES_READ = "ENTRIESREAD (-2|-1|0|1|2|5|41|x)"  # Valkey's counters overflow.
+CLAIM = "<stream> <group> <consumer> <idle>"
+CLAIM_OPTIONS = "[IDLE <idle>|TIME (5|-1|x)] [RETRYCOUNT (-1|0|7|x)] [FORCE] [JUSTID] [LASTID <id>]"
+READ_GROUP = "(|||COUNT <count>|COUNT 1|COUNT 1) (|||BLOCK 1) (||||||NOACK) STREAMS"
+GROUPS = {
+    **COLLECTIONS["stream"],
+    "xread": "STREAMS <stream> (0|$|<id>)",
+    "xgroup|create": f"{CURSOR} [MKSTREAM] [{ENTRIES_READ}]",
+    "xgroup|setid": f"{CURSOR} [{ENTRIES_READ}|{ENTRIES_READ}|MKSTREAM]",
+    "xgroup|destroy": "<stream> <group>",
+    **dict.fromkeys(["xgroup|createconsumer", "xgroup|delconsumer"], "<stream> <group> <consumer>"),
+    "xreadgroup": f"GROUP <group> <consumer> {READ_GROUP} (<stream> <new>|<stream> <stream> <new> <new>)",
+    "xack": "<stream> <group> <id> [<id>] [<id>]",
+    "xclaim": f"{CLAIM} <id> (|<id> <id>) {CLAIM_OPTIONS}",
+    "xautoclaim": f"{CLAIM} (0|-|<id_bound>) [COUNT <count>] [JUSTID]",
+    "xpending": "<stream> <group> (|(||IDLE <idle>) (-|<id_bound>) (+|<id_bound>) (9|<count>) (|<consumer>))",
+    "xinfo|stream": "<stream> (|FULL|FULL COUNT <offset>|COUNT 1)",
+    "xinfo|groups": "<stream>",
+    "xinfo|consumers": "<stream> <group>",
+}
+GROUP_SEEDS = 1_000_000
+"""The sequences from this seed on are about consumer groups."""
+
 WEIGHTS = {"set": 12, "mset": 3, "get": 2, "flushall": 0.2, "flushdb": 0.5, "select": 3, "move": 2}
 WEIGHTS |= {"hset": 4, "sadd": 8, "zadd": 14, "lpush": 4, "rpush": 4, "xadd": 4}
+GROUP_WEIGHTS = {"xadd": 12, "xreadgroup": 6, "xgroup|create": 2, "xgroup|destroy": 0.3, "xinfo|groups": 2}
+GROUP_WEIGHTS |= {"xdel": 2, "xack": 2, "xclaim": 3, "xautoclaim": 2, "xpending": 2}
 
 TYPES = [None, *COLLECTIONS, "zset", None, "list"]
 
@@ -168,7 +195,7 @@ WHOLE_KEYSPACE = {"keys", "scan", "flushall", "flushdb"}
 """retinue refuses these inside MULTI."""
 
 NOT_COMPARABLE_IN_SCRIPTS = {"randomkey", "object", "memory", *WHOLE_KEYSPACE, *[name.decode() for name in CLOCK_READS]}
-NOT_COMPARABLE_IN_SCRIPTS |= UNORDERED | RANDOM
+NOT_COMPARABLE_IN_SCRIPTS |= UNORDERED | RANDOM | {"xinfo", "xpending", "xreadgroup"}  # Lua reorders a map.
 
 KEYS = [b"a", b"b", b"c", b"a:1", "k\u00e9y \U0001f511".encode(), b"[*]\0\r\n"]
 ODD_KEYS = [b"", b"\xff", b"a\xff", b"k\xc3", b"k" * 1025, b"\x7fa", "\uffffpop receipts".encode()]
@@ -186,8 +213,9 @@ NO_IDS = [b"", b"x", b"-", b"+", b"1-", b"-1", b"1-x", b"1-2-3", b"1844674407370
 class Commands:
     """Random data commands: mostly on collections of this type, if one is given."""
 
-    def __init__(self, rng: random.Random, type_: str | None) -> None:
+    def __init__(self, rng: random.Random, type_: str | None, *, has_groups: bool = False) -> None:
         self.rng = rng
+        self.has_groups = has_groups
         self._type = type_
         self._time_ms = 1
         self.has_expired_keys = False
@@ -202,11 +230,13 @@ class Commands:
     def request(self, without: set[str]) -> Request:
         """A command that is not one of these."""
         without = without | {"dbsize", "memory"} if self.has_expired_keys else without
-        syntax = SYNTAX
-        if self._type and self.chance(0.85):
+        syntax, weights = SYNTAX, WEIGHTS
+        if self.has_groups:
+            syntax, weights = (GROUPS, GROUP_WEIGHTS) if self.chance(0.9) else (SYNTAX, WEIGHTS)
+        elif self._type and self.chance(0.85):
             syntax = COLLECTIONS[self._type if self.chance(0.85) else self.rng.choice(list(COLLECTIONS))]
         names = [name for name in syntax if name.partition("|")[0] not in without]
-        [name] = self.rng.choices(names, [WEIGHTS.get(name, 1) for name in names])
+        [name] = self.rng.choices(names, [weights.get(name, 1) for name in names])
         words = [self._spelled(word) for word in name.split("|")]
         return words + self._damaged(name, self._arguments(syntax[name]))
 
@@ -279,6 +309,20 @@ class Commands:
 
     def after(self) -> bytes:
         return self.rng.choice([b"$", b"+", b"0", self.id(), self.id(), self.id(), self.id(), b">"])
+
+    def group(self) -> bytes:
+        return self.rng.choice([b"g", b"g", b"g", b"g", b"g", b"", b"g\xc3\xa9"])
+
+    def consumer(self) -> bytes:
+        return self.rng.choice([b"a", b"a", b"b", b"ab", b"", b"\xff\0"])
+
+    def new(self) -> bytes:
+        """What XREADGROUP reads: mostly new entries."""
+        return b">" if self.chance(0.6) else self.rng.choice([b"0", b"0", self.after()])
+
+    def idle(self) -> bytes:
+        """An entry is idle for less than a test takes, or for one of these times."""
+        return self.rng.choice([b"0", b"0", b"0", b"-1", b"500000", b"900000", b"x"])
 
     def any_key(self) -> bytes:
         """A key that gets no value, so it may be that of `float_key`."""
@@ -452,6 +496,14 @@ WAITING = (
     *("BRPOPLPUSH {a} {a} 0", "BRPOPLPUSH {a} z 0", "BZPOPMIN z 0", "BZMPOP 0 1 z MAX COUNT 2"),
     *("XREAD BLOCK 0 STREAMS s $", "XREAD BLOCK 0 STREAMS s 9"),
 )
+WAITING_IN_GROUPS = (
+    *("XREADGROUP GROUP {a} c{n} BLOCK 0 STREAMS s >", "XREADGROUP GROUP p c COUNT 1 BLOCK 0 STREAMS s >"),
+    *("XREADGROUP GROUP {a} c{n} BLOCK 0 NOACK STREAMS s >", "XREAD BLOCK 0 STREAMS s $"),
+)
+BESIDE_GROUPS = (
+    *("XADD s {n} f v", "XADD s MAXLEN 0 {n} f v", "MULTI;XADD s {n}-1 f v;XADD s {n}-2 f v;EXEC", "XDEL s {n}"),
+    *("XREADGROUP GROUP {a} other STREAMS s >", "XGROUP DESTROY s {a}", "XPENDING s {a}"),
+)
 BESIDE_WAITING = (
     *("RPUSH {a} {n}", "LPUSH {a} {n} x{n} y{n}", "LPOP {a}", "BLPOP {a} 0.001", "LTRIM {a} -1 -1", "DEL {a}"),
     *(
@@ -474,6 +526,8 @@ def waiting_and_pipeline(seed: int) -> tuple[list[Request], list[Request]]:
             lines += rng.choice(templates).format(a=a, b=b, n=number).split(";")
         return [line.encode().split() for line in lines]
 
+    if seed >= GROUP_SEEDS:
+        return draw(WAITING_IN_GROUPS, rng.randint(1, 8)), draw(BESIDE_GROUPS, rng.randint(2, 12))
     return draw(WAITING, rng.randint(1, 8)), draw(BESIDE_WAITING, rng.randint(2, 20))
 
 
@@ -482,13 +536,18 @@ class Sequence:
 
     def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)
-        self._commands = Commands(self._rng, TYPES[seed % len(TYPES)])
+        has_groups = seed >= GROUP_SEEDS
+        self._commands = Commands(
+            self._rng, "stream" if has_groups else TYPES[seed % len(TYPES)], has_groups=has_groups
+        )
         self._scripts, self._chance = Scripts(self._commands), self._commands.chance
 
     def rounds(self, steps: int) -> list[Round]:
         """After each step, no connection is inside MULTI or watches a key."""
         first = self._rng.choice(DATABASES)
         turns = [Round(connection, [[b"SELECT", first]]) for connection in range(CONNECTIONS)]
+        if self._commands.has_groups:
+            turns.append(Round(0, [(b"XGROUP CREATE stream%d g 0 MKSTREAM" % n).split() for n in (1, 2)]))
         turns += [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
         return [part for turn in turns for part in _cut_after_blocking(turn)]
 
@@ -502,7 +561,8 @@ class Sequence:
         elif self._chance(0.1):
             yield self._meanwhile()
         else:
-            if not self._commands.has_expired_keys and self._chance(0.8):
+            # For Valkey's WATCH, a change of a group is no change of its stream.
+            if not (self._commands.has_expired_keys or self._commands.has_groups) and self._chance(0.8):
                 yield from self._watch(connection)
             yield from self._transaction(connection)
 

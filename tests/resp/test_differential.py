@@ -25,6 +25,7 @@ from tests.resp.sequences import (
     CONNECTIONS,
     DATABASES,
     FAR_S,
+    GROUP_SEEDS,
     RANDOM,
     UNORDERED,
     Request,
@@ -40,8 +41,10 @@ from tests.waiting import wait_until
 
 STEPS = 30
 DEFAULT_SEEDS = range(45)
+DEFAULT_GROUP_SEEDS = range(GROUP_SEEDS, GROUP_SEEDS + 25)
 RARE_SEEDS = (1679, 1911, 2696, 3976)  # `XREAD` with `+`, a score in `ZSCAN`, and a NUL in `redis.error_reply`
 LONG_SEEDS = [*campaign_seeds(45, 45, 45), *campaign_seeds(1000, 4000, 500)]
+LONG_SEEDS += campaign_seeds(GROUP_SEEDS + 25, 1000, 500)
 CLOCK_TOLERANCE_S = 100
 
 NOT_DATA_COMMANDS = {
@@ -63,10 +66,14 @@ DIFFERENCES = {
         "EVALSHA 0123456789012345678901234567890123456789 0",
     ],
     "`MULTI`": ["MULTI; KEYS *", "MULTI; FLUSHALL"],
-    "collections": ["HSET k f v; HEXPIRE k 9 FIELDS 1 f", "XGROUP CREATE k g $ MKSTREAM", "SORT k"],
+    "collections": ["HSET k f v; HEXPIRE k 9 FIELDS 1 f", "XADD k 1 f v; XSETID k 2", "SORT k"],
     "scores": ["ZINCRBY k 7.04166e20 a"],
     "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
     "`XREAD`": ["XADD k 1 f v; XADD k 2 f v; XDEL k 2; XREAD STREAMS k +"],
+    "consumer groups": [
+        "XGROUP CREATE k g $ MKSTREAM; WATCH k; XGROUP DESTROY k g; MULTI; EXEC",
+        "XADD k 1 f v; XINFO STREAM k",
+    ],
     "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return struct.size([[b]])' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
     "keyspace notifications": ["CONFIG SET notify-keyspace-events ''"],
@@ -81,7 +88,7 @@ DIFFERENCES = {
     "`REPLCONF`": ["REPLCONF rdb-filter-only functions"],
 }
 
-# retinue words its errors as Redis 7 does, and names an unknown command.
+# retinue words its errors as Redis 7 does, names an unknown command, and escapes a key that is not text.
 REWORDED = {
     rb"script: \w{40}, on": b"script: on",
     rb"No matching script\. Please use EVAL\.": b"No matching script.",
@@ -90,6 +97,7 @@ REWORDED = {
     rb"Unknown Redis command called from script \('\w+'\)": b"Unknown command called from script",
     rb"Lua redis lib command arguments": b"Command arguments",
     rb"for this redis lib call": b"for this call",
+    rb"(NOGROUP No such key |for key name )'[^']*'": rb"\1",
     rb"(frequency not tracked\.).*": rb"\1",
 }
 
@@ -155,6 +163,32 @@ def agree_on_streams(request: Request, ours: Reply, theirs: Reply, xdels: list[R
     return their_streams == [(key, found) for key, found in our_streams if key[1] not in missed or len(found[1]) != 1]
 
 
+def without_times(reply: Reply, times: list[int], *, is_pending: bool = False) -> Reply:
+    """A reply to XINFO or XPENDING without the figures of Valkey's radix tree. Its times are moved to `times`."""
+    kind, content = reply
+    if not isinstance(content, list):
+        return reply
+    items = []
+    for at, item in enumerate(content):
+        name = content[at - 1][1] if at % 2 else None
+        is_delivery_time = is_pending and at == len(content) - 2 and content[-1][0] == b":"
+        if item[0] == b":" and (is_delivery_time or name in (b"=idle", b"=inactive", b"=seen-time", b"=active-time")):
+            times.append(int(item[1]))
+            items.append((b":", b"none" if item[1] == b"-1" else b"time"))
+        elif item[0] != b":" or name not in (b"=radix-tree-keys", b"=radix-tree-nodes"):
+            items.append(without_times(item, times, is_pending=is_pending or name == b"=pending"))
+    return kind, items
+
+
+def agree_on_groups(name: bytes, ours: Reply, theirs: Reply) -> bool:
+    times = [], []
+    our_rest, their_rest = (
+        without_times(reply, found, is_pending=name == b"xpending")
+        for reply, found in zip((ours, theirs), times, strict=True)
+    )
+    return our_rest == their_rest and all(abs(a - b) < CLOCK_TOLERANCE_S * 1000 for a, b in zip(*times, strict=True))
+
+
 def agree(request: Request, ours: Reply, theirs: Reply, xdels: list[Request] | None = None) -> bool:
     """Whether two replies are equal, but for what Redis leaves undefined and for `DIFFERENCES`."""
     name = command_of(request)
@@ -173,6 +207,8 @@ def agree(request: Request, ours: Reply, theirs: Reply, xdels: list[Request] | N
         return normalized(request, ours) in [normalized(request, each) for each in accepted]
     if name == b"xread" and xdels and isinstance(ours[1], list) and isinstance(theirs[1], list):
         return agree_on_streams(request, ours, theirs, xdels)
+    if name in (b"xinfo", b"xpending") and ours[0] != b"-":
+        return agree_on_groups(name, ours, theirs)
     if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":
         return b"-1" not in (ours[1], theirs[1])
     is_zset_script = name.startswith(b"eval") and any(word.startswith(b"zset") for word in request)
@@ -197,6 +233,13 @@ class Server:
 
 CLEAR = Round(0, [[b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]])
 DUMP = [b"GET", b"PEXPIRETIME", b"HGETALL", b"SMEMBERS", b"ZRANGE 0 -1 WITHSCORES", b"LRANGE 0 -1", b"XRANGE - +"]
+
+
+def dump_of(key: bytes, rounds: list[Round]) -> list[Request]:
+    """The reads of all that a key has after these rounds. Streams have their counters only beside groups."""
+    has_groups = any(request[0].lower() == b"xgroup" for turn in rounds for request in turn.requests)
+    groups = [[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]] if has_groups else []
+    return [[name, key, *rest] for name, *rest in map(bytes.split, DUMP)] + groups
 
 
 def disagreements(
@@ -234,7 +277,7 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
         dump = Round(0, [])
         for listing in ([[b"SELECT", db], [b"KEYS", b"*"]] for db in DATABASES):
             _, (_, keys) = theirs.send(Round(0, listing))
-            reads = [[name, key[1:], *rest] for _, key in keys for name, *rest in map(bytes.split, DUMP)]
+            reads = [read for _, key in keys for read in dump_of(key[1:], rounds)]
             dump.requests.extend(listing + reads)
         nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]
         expected = theirs.send(dump)
@@ -259,7 +302,7 @@ def cluster(host: Host) -> Iterator[Cluster]:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "seeds",
-    [DEFAULT_SEEDS, RARE_SEEDS, *LONG_SEEDS],
+    [DEFAULT_SEEDS, DEFAULT_GROUP_SEEDS, RARE_SEEDS, *LONG_SEEDS],
     ids=str,
 )
 def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
@@ -273,17 +316,22 @@ def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
     assert not failures, "\n".join(failures)
 
 
-def beside_blocked_clients(port: int, db: int, waiting: list[Request], pipeline: list[Request]) -> list[bytes]:
+def beside_blocked_clients(port: int, seed: int) -> list[bytes]:
     """The replies to a pipeline, the data that it leaves, and the replies of the clients that were waiting."""
+    (waiting, pipeline), db, has_groups = waiting_and_pipeline(seed), seed % 2, seed >= GROUP_SEEDS
     reads = [*[[b"LRANGE", key, 0, -1] for key in "pqrz"], [b"ZRANGE", b"z", 0, -1], [b"XRANGE", b"s", b"-", b"+"]]
     with ExitStack() as stack:
         conn, *blocked = [stack.enter_context(closing(Raw(port))) for _ in range(len(waiting) + 1)]
         conn("FLUSHALL")
         for each in conn, *blocked:
             each("SELECT", db)
+        for group in "pqr" if has_groups else "":
+            conn("XGROUP", "CREATE", "s", group, "0", "MKSTREAM")
         for count, (each, request) in enumerate(zip(blocked, waiting, strict=True), 1):
             each.send(encoded(*request))
             wait_until(lambda count=count: b"\nblocked_clients:%d\r" % count in conn("INFO", "clients"), poll_s=0.001)
+            if has_groups:  # A new consumer takes its place in the queue when its creation is committed.
+                conn("INCR", "commits")
         conn.send(b"".join([encoded(*request) for request in pipeline + reads]))
         replies = [conn.reply() for _ in pipeline + reads]
         for each in blocked:
@@ -292,17 +340,18 @@ def beside_blocked_clients(port: int, db: int, waiting: list[Request], pipeline:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seeds", [range(60), *campaign_seeds(60, 1940, 1940)], ids=str)
+@pytest.mark.parametrize(
+    "seeds",
+    [range(60), DEFAULT_GROUP_SEEDS, *campaign_seeds(60, 1940, 1940), *campaign_seeds(GROUP_SEEDS + 25, 1000, 1000)],
+    ids=str,
+)
 def test_valkey_serves_the_same_blocked_clients_beside_a_pipeline(
     cluster: Cluster, valkey_port: int, seeds: range
 ) -> None:
     assert compare(cluster, valkey_port, [Round(0, [[b"SELECT", b"1"], [b"SADD", b"first", b"collection"]])], [2]) == []
     for seed in seeds:
-        requests = waiting_and_pipeline(seed)
-        ours, theirs = [
-            beside_blocked_clients(port, seed % 2, *requests) for port in (cluster.leader.resp.port, valkey_port)
-        ]
-        assert ours == theirs, f"seed {seed}: {requests}"
+        ours, theirs = [beside_blocked_clients(port, seed) for port in (cluster.leader.resp.port, valkey_port)]
+        assert ours == theirs, f"seed {seed}: {waiting_and_pipeline(seed)}"
 
 
 # What the sequences avoid or rarely reach. Each line starts without keys.
@@ -329,6 +378,11 @@ WATCH k; EVAL redis.call('incr','k')redis.call('del','k') 0; MULTI; EXEC
 COMMAND GETKEYS LMPOP 2 a b LEFT; COMMAND GETKEYS ZUNIONSTORE d 2 a b WEIGHTS 1 2; COMMAND GETKEYS SINTERCARD 1 a
 COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0; COMMAND GETKEYS ZDIFF 9 a; COMMAND GETKEYS ZMPOP x a MIN
 COMMAND GETKEYS ZUNIONSTORE d 9 a; COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS LMOVE a b LEFT LEFT
+COMMAND GETKEYS XREADGROUP GROUP STREAMS c NOACK STREAMS a b > >; COMMAND GETKEYS XGROUP DESTROY k g; XGROUP NOPE k g
+XREADGROUP COUNT 1 COUNT 1 STREAMS k >; XREADGROUP GROUP g c STREAMS k j >; XREADGROUP GROUP g c NOACK NOACK STREAMS
+XGROUP CREATE k g 0 MKSTREAM MKSTREAM ENTRIESREAD 1; XGROUP CREATE k g 0 MKSTREAM; XGROUP SETID k g + ENTRIESREAD 1 x
+XGROUP CREATE k g 0 MKSTREAM; XADD k 18446744073709551615-18446744073709551615 f v; XREADGROUP GROUP g c STREAMS k >
+XGROUP CREATE k g 0 MKSTREAM; XADD k 1 f v; XCLAIM k g c 0 1 1 FORCE RETRYCOUNT 9223372036854775807
 """
 
 
@@ -385,7 +439,8 @@ def test_the_type_is_checked_before_the_size(cluster: Cluster, valkey_port: int)
 
 
 def test_every_data_command_is_generated() -> None:
-    requests = [request for seed in DEFAULT_SEEDS for turn in Sequence(seed).rounds(STEPS) for request in turn.requests]
+    seeds = [*DEFAULT_SEEDS, *DEFAULT_GROUP_SEEDS]
+    requests = [request for seed in seeds for turn in Sequence(seed).rounds(STEPS) for request in turn.requests]
     generated = {b"|".join(request[:count]).lower() for request in requests for count in (1, 2)}
     known = [command for table in (COMMANDS, *SUBCOMMANDS.values()) for command in table.values()]
     missing = {command.full_name for command in known if command.full_name.encode() not in generated}

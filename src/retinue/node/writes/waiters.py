@@ -94,6 +94,12 @@ class Waiter:
         self.attempt = _Attempt(self)
         return self.attempt
 
+    def claim(self, attempt: _Attempt) -> bool:
+        """Whether an attempt may run. One that found nothing may be repeated after a wake, or after the timeout."""
+        if self.attempt is None and not self._has_ended:
+            self.attempt = attempt
+        return self.attempt is attempt
+
     def time_out(self) -> None:
         """Wait no longer for new elements. An attempt in flight decides the reply."""
         self.is_overdue = True
@@ -135,6 +141,8 @@ class _Attempt:
     def run(self, state: State) -> Writes:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         self._pop_receipt = b""
+        if not waiter.claim(self):
+            return ()
         found = None if waiter.command.is_abandoned else waiter.command.attempt(state)
         if found is None or (found.popped is not None and pop_receipts.is_draining):
             waiter.attempt = None

@@ -21,7 +21,7 @@ INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 def printable(raw: bytes) -> str:
     """An argument as an error message quotes it."""
-    return raw[:ECHOED_NAME_BYTES].decode("utf-8", "backslashreplace")
+    return raw[:ECHOED_NAME_BYTES].decode("utf-8", "backslashreplace").replace("\0", "\\x00")
 
 
 def integer_of(raw: bytes, message: str = NO_INTEGER) -> int:
