@@ -13,6 +13,15 @@ from tests.proxy.serving import Proxied, ask, read, send
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 
+
+def grouped(key):
+    return f"XGROUP CREATE {key} g 0 MKSTREAM; XADD {key} 1 f v; XADD {key} 2 f v"
+
+
+def delivered(key):
+    return f"*1 *2 $2 {key} *1 *2 $3 1-0 *2 $1 f $1 v"
+
+
 # Each pipeline has its own connection: what it has sent before, what it sends as the leader dies, and those replies.
 LOST_REPLIES = [
     ("PING", "INCR counter", ":1"),
@@ -21,6 +30,9 @@ LOST_REPLIES = [
     ("RPUSH jobs 1 2", "BLPOP jobs 0", "*2 $4 jobs $1 1"),
     ("RPUSH tokens 1 2", "BLPOP tokens 0", "*2 $6 tokens $1 1"),
     ("RPUSH from 1 2", "BLMOVE from to LEFT LEFT 0", "$1 1"),
+    (grouped("s1"), "XREADGROUP GROUP g c COUNT 1 STREAMS s1 >", delivered("s1")),
+    (grouped("s2"), "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS s2 >", delivered("s2")),
+    (grouped("s3") + "; XREADGROUP GROUP g c STREAMS s3 >", "XACK s3 g 1; XCLAIM s3 g d 0 1 2 JUSTID", ":1 *1 $3 2-0"),
     ("RPUSH read 1", "LRANGE read 0 -1; DEL read", "*1 $1 1 :1"),
     ("PING", "INCR mixed; GET mixed; MULTI; INCR mixed; EXEC", ":1 $1 1 +OK +QUEUED *1 :2"),
     ("PING", "LPOP empty; RPUSH empty 1", "$-1 :1"),
@@ -49,7 +61,7 @@ WATCHES = [
 @pytest.mark.main
 def test_lost_replies_are_recovered_and_nothing_runs_twice():
     with Proxied(tls=True, require_token=True, no_pop_receipt_keys="tokens") as proxied:
-        subscriber, publisher, reader, *conns = (proxied.connect() for _ in range(3 + len(LOST_REPLIES)))
+        subscriber, publisher, reader, worker, *conns = (proxied.connect() for _ in range(4 + len(LOST_REPLIES)))
         for conn, (before, _, _) in zip(conns, LOST_REPLIES, strict=True):
             ask(conn, before)
         sha = ask(publisher, "SCRIPT LOAD 'return 7'").split()[1]
@@ -59,14 +71,19 @@ def test_lost_replies_are_recovered_and_nothing_runs_twice():
             ask(watcher, before)
         ask(publisher, ";".join(between for _, between, _ in WATCHES))
         send(reader, "XREAD BLOCK 0 STREAMS log $")
-        wait_until(lambda: "blocked_clients:1" in ask(publisher, "INFO clients"))
+        ask(worker, "XGROUP CREATE s4 g 0 MKSTREAM; XGROUP CREATECONSUMER s4 g c")
+        send(worker, "XREADGROUP GROUP g c BLOCK 0 STREAMS s4 >")
+        wait_until(lambda: "blocked_clients:2" in ask(publisher, "INFO clients"))
 
         with proxied.losing_replies():
-            send(publisher, "PUBLISH news 1; XADD log 1-1 f v")
+            send(publisher, "PUBLISH news 1; XADD s4 1 f v; XADD log 1-1 f v")
             counts = [send(conn, pipeline) for conn, (_, pipeline, _) in zip(conns, LOST_REPLIES, strict=True)]
 
         assert [*map(read, conns, counts)] == [replies for _, _, replies in LOST_REPLIES]
-        assert read(publisher, 2).endswith("$3 1-1")
+        assert read(publisher, 3).endswith("$3 1-1")
+        assert read(worker, 1) == delivered("s4")
+        for key in "s1", "s2", "s4":
+            assert re.fullmatch(r"\*1 \*4 \$3 1-0 \$1 c :\d+ :1", ask(publisher, f"XPENDING {key} g - + 9"))
         assert read(reader, 1) == "*1 *2 $3 log *1 *2 $3 1-1 *2 $1 f $1 v"
         ask(publisher, "PUBLISH news 2")
         each = "*3 $7 message $4 news $1 {0} *4 $8 pmessage $2 n* $4 news $1 {0}"

@@ -29,7 +29,7 @@ def test_each_name_is_recorded_once_escaped_and_without_arguments(start_leader, 
     requests = [
         (("pfadd", "private"), "PFADD"),
         (("PfAdd",), None),
-        (("XGROUP", "CREATE", "private"), "XGROUP"),
+        (("FUNCTION", "LOAD", "private"), "FUNCTION"),
         (("config", "set", "requirepass", "private"), "CONFIG SET"),
         (("SENTINEL", "FAILOVER", "private"), "SENTINEL FAILOVER"),
         (("SENTINEL", "MASTERS", "private"), None),

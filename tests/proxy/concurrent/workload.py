@@ -28,6 +28,12 @@ POPS = (
     *("BLPOP {queue} {timeout}", "BRPOP jobs@ mails@ {timeout}", "BLMPOP {timeout} 2 mails@ jobs@ LEFT COUNT 2"),
     *("BLMOVE jobs@ mails@ LEFT RIGHT {timeout}", "BZPOPMIN due@ {timeout}"),
 )
+IN_GROUP = (
+    *("XADD tasks@ MAXLEN 9 0-* job {tag}", "XADD tasks@ 0-* job {tag}", "XDEL tasks@ 0-{number}"),
+    *("XREADGROUP GROUP g {name} COUNT 1 STREAMS tasks@ >", "XREADGROUP GROUP g {name} STREAMS tasks@ 0"),
+    *("XREADGROUP GROUP g {name} COUNT 2 BLOCK 10 STREAMS tasks@ >", "XAUTOCLAIM tasks@ g {name} 0 0 COUNT 2"),
+    *("XACK tasks@ g 0-1 0-{number}", "XPENDING tasks@ g"),
+)
 AUDIT = "MGET journal@ counter@ lock@; LRANGE jobs@ 0 -1; LRANGE mails@ 0 -1; ZRANGE due@ 0 -1"
 WHOLE_VALUE = {
     "string": "GET {}",
@@ -113,7 +119,7 @@ class Workload:
         """One of these templates, filled in."""
         number, queue = next(self._numbers), self.rng.choice(["jobs@", "mails@"])
         text = self.rng.choice(templates).format(
-            tag=f"{self._name}.{number}", number=number, queue=queue, timeout=timeout
+            tag=f"{self._name}.{number}", name=self._name, number=number, queue=queue, timeout=timeout
         )
         return Step.parse(text.replace("@", f"@{self._seed}"))
 
@@ -134,7 +140,7 @@ class Workload:
     def pipelines(self):
         """A worker's next pipeline, at times cut in two, for example between `WATCH` and its transaction."""
         weights = {self._command: 12, self._transaction: 4, self._watch: 3, self._script: 2, self._in_own_database: 3}
-        weights |= {self._pop: 1, self._large_values: 1 if self._seed % 11 == 2 else 0}
+        weights |= {self._pop: 1, self._in_group: 1, self._large_values: 1 if self._seed % 11 == 2 else 0}
         steps = []
         for part in self.rng.choices([*weights], [*weights.values()], k=self.rng.choice([1, 1, 2, 4, 8, 30])):
             steps += part()
@@ -151,6 +157,9 @@ class Workload:
 
     def _pop(self):
         return [self.step(*POPS)]
+
+    def _in_group(self):
+        return [self.step("XGROUP CREATE tasks@ g 0 MKSTREAM"), *[self.step(*IN_GROUP) for _ in range(3)]]
 
     def _transaction(self):
         if self._chance(0.25):

@@ -146,6 +146,19 @@ def collections(client: Any, key: str) -> None:
         equal((step, words_of(client.execute_command(*command))), (step, reply))
 
 
+def consumer_groups(client: Any, key: str) -> None:
+    """A job goes to one consumer, and then to two others."""
+    client.xgroup_create(key, "workers", 0, mkstream=True)
+    id_ = client.xadd(key, {"f": "v"})
+    equal(words_of(client.xreadgroup("workers", "a", {key: ">"}, block=1000)), [key, id_, "f", "v"])
+    equal(client.xclaim(key, "workers", "b", 0, [id_], justid=True), [id_])
+    equal(client.xautoclaim(key, "workers", "c", 0)[1], [(id_, {"f": "v"})])
+    equal(client.xpending(key, "workers")["consumers"], [{"name": "c", "pending": 1}])
+    equal(client.xack(key, "workers", id_), 1)
+    equal([group["consumers"] for group in client.xinfo_groups(key)], [3])
+    client.delete(key)
+
+
 def scripts(client: Any, key: str) -> None:
     """Lua scripts."""
     add, read = "return redis.call('incrby', KEYS[1], ARGV[1])", "return redis.call('get', KEYS[1])"
@@ -263,6 +276,7 @@ def drive(port: int, protocol: int, *, is_cluster: bool) -> None:
         strings(client, key)
         keys(client, key)
         collections(client, key)
+        consumer_groups(client, key + ":stream")
         scripts(client, key)
         errors(client, key)
         transactions(client, key)
