@@ -35,6 +35,21 @@ def test_the_first_write_of_a_cluster_and_a_flush_take_effect_once():
         assert "closed the client" not in proxied.cluster.proxy_log()
 
 
+def test_a_step_that_deletes_the_keys_that_it_lists_takes_effect_once():
+    script = "return redis.call('UNLINK', unpack(redis.call('SCAN', 0)[2]))"
+    with Proxied() as proxied:
+        conn, direct, leader = proxied.connect(), proxied.direct(), proxied.cluster.leader
+        assert ask(conn, "SET a 1; MULTI; KEYS *") == "+OK +OK +QUEUED"
+        assert conn("EVAL", script, 0) == b"+QUEUED"
+        with proxied.losing_replies():
+            version = status_of(leader)["last_version"]
+            send(conn, "EXEC")
+            wait_until(lambda: status_of(leader)["last_version"] > version)
+            send(direct, "SET later 1")
+        assert read(conn, 1) == "*2 *1 $1 a :1"
+        assert ask(conn, "MULTI; KEYS *; SCAN 0; EXEC").endswith("*2 *1 $5 later *2 $1 0 *1 $5 later")
+
+
 def test_a_large_flush_around_a_failover_closes_no_client_and_repeats_nothing():
     with Proxied() as proxied:
         flushing, earlier, later, subscriber, watcher = (proxied.connect() for _ in range(5))

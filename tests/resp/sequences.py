@@ -191,8 +191,10 @@ TYPES = [None, *COLLECTIONS, "zset", None, "list"]
 UNORDERED = {"hgetall", "hkeys", "hvals", "hscan", "smembers", "spop", "sunion", "sinter", "sdiff", "sscan", "zscan"}
 RANDOM = {"hrandfield", "srandmember", "zrandmember"}
 
-WHOLE_KEYSPACE = {"keys", "scan", "flushall", "flushdb"}
-"""retinue refuses these inside MULTI."""
+FLUSHES = {"flushall", "flushdb"}
+"""retinue refuses these in transactions and scripts."""
+
+WHOLE_KEYSPACE = {"keys", "scan", *FLUSHES}
 
 NOT_COMPARABLE_IN_SCRIPTS = {"randomkey", "object", "memory", *WHOLE_KEYSPACE, *[name.decode() for name in CLOCK_READS]}
 NOT_COMPARABLE_IN_SCRIPTS |= UNORDERED | RANDOM | {"xinfo", "xpending", "xreadgroup"}  # Lua reorders a map.
@@ -431,7 +433,7 @@ class Scripts:
             words = [[b"EXISTS", sha, sha.upper(), b"x"], [b"FLUSH"], [b"FLUSH", b"async"], [b"FLUSH", b"x"], [b"KILL"]]
             return [[b"SCRIPT", *rng.choice(words)]]
         if has_one_call or self._chance(0.3):
-            source, arguments = RELAY, commands.request(without=WHOLE_KEYSPACE - {"keys"})
+            source, arguments = RELAY, commands.request(without=FLUSHES)
         else:
             source, arguments = self._source(), [commands.value() for _ in range(rng.randrange(1, 3))]
         keys = [commands.key() for _ in range(rng.randrange(3))]
@@ -589,7 +591,7 @@ class Sequence:
             yield Round(connection, [[b"UNWATCH"]])
 
     def _transaction(self, connection: int) -> Iterator[Round]:
-        queued = [[b"MULTI"], *(self._some(5, WHOLE_KEYSPACE) if self._chance(0.95) else [])]
+        queued = [[b"MULTI"], *(self._some(5, FLUSHES) if self._chance(0.95) else [])]
         if self._chance(0.1):
             queued.append(self._rng.choice([[b"UNWATCH"], [b"NOPE", b"x"]]))
         end = [b"EXEC" if self._chance(0.9) else b"DISCARD"]

@@ -65,7 +65,7 @@ DIFFERENCES = {
         "SCAN 0 TYPE nope",
         "EVALSHA 0123456789012345678901234567890123456789 0",
     ],
-    "`MULTI`": ["MULTI; KEYS *", "MULTI; FLUSHALL"],
+    "`MULTI`": ["MULTI; INFO", "MULTI; FLUSHALL"],
     "collections": ["HSET k f v; HEXPIRE k 9 FIELDS 1 f", "XADD k 1 f v; XSETID k 2", "SORT k"],
     "scores": ["ZINCRBY k 7.04166e20 a"],
     "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
@@ -74,7 +74,7 @@ DIFFERENCES = {
         "XGROUP CREATE k g $ MKSTREAM; WATCH k; XGROUP DESTROY k g; MULTI; EXEC",
         "XADD k 1 f v; XINFO STREAM k",
     ],
-    "scripts": ["EVAL 'return redis.call([[scan]], 0)' 0", "EVAL 'return struct.size([[b]])' 0"],
+    "scripts": ["EVAL 'return redis.call([[info]])' 0", "EVAL 'return struct.size([[b]])' 0"],
     "subscriptions": ["SUBSCRIBE news; GET k", "PUBLISH +switch-master forged"],
     "keyspace notifications": ["CONFIG SET notify-keyspace-events ''"],
     "`INCRBYFLOAT`, `HINCRBYFLOAT`": ["INCRBYFLOAT k 1e-20", "HINCRBYFLOAT k f 1e-20", "INCRBYFLOAT k 0x10"],
@@ -92,7 +92,7 @@ DIFFERENCES = {
 REWORDED = {
     rb"script: \w{40}, on": b"script: on",
     rb"No matching script\. Please use EVAL\.": b"No matching script.",
-    rb"This Redis command": b"This Valkey command",
+    rb"This Redis (command is not allowed from script) \('[A-Z ]+'\)": rb"This Valkey \1",
     rb"calling Redis command": b"calling command",
     rb"Unknown Redis command called from script \('\w+'\)": b"Unknown command called from script",
     rb"Lua redis lib command arguments": b"Command arguments",
@@ -102,6 +102,7 @@ REWORDED = {
 }
 
 Reply = tuple[bytes, "bytes | list[Reply]"]
+NULLS = (b"*", b"-1"), (b"_", b"")
 
 
 def parsed(stream: io.BytesIO) -> Reply:
@@ -156,7 +157,7 @@ def agree_on_streams(request: Request, ours: Reply, theirs: Reply, xdels: list[R
     keys_of_last = [key for key, after in zip(words, words[len(words) // 2 :], strict=False) if after == b"+"]
     our_streams, their_streams = (
         list(zip(content[::2], content[1::2], strict=True)) if kind == b"%" else [tuple(pair) for _, pair in content]
-        for kind, content in (ours, theirs)
+        for kind, content in (ours, (b"*", []) if theirs in NULLS else theirs)
     )
     missed = {b"=" + key for key in keys_of_last if any(key in xdel for xdel in xdels)}
     missed -= {key for (_, key), _ in their_streams}
@@ -192,6 +193,8 @@ def agree_on_groups(name: bytes, ours: Reply, theirs: Reply) -> bool:
 def agree(request: Request, ours: Reply, theirs: Reply, xdels: list[Request] | None = None) -> bool:
     """Whether two replies are equal, but for what Redis leaves undefined and for `DIFFERENCES`."""
     name = command_of(request)
+    if name == b"xread" and xdels and isinstance(ours[1], list) and (ours[0] == theirs[0] or theirs in NULLS):
+        return agree_on_streams(request, ours, theirs, xdels)
     if ours == theirs or ours[0] != theirs[0]:
         return ours == theirs
     if name in CLOCK_READS and ours[0] == b":":
@@ -205,8 +208,6 @@ def agree(request: Request, ours: Reply, theirs: Reply, xdels: list[Request] | N
     if name.decode("latin-1") in UNORDERED | RANDOM and ours[0] != b"-":
         accepted = [theirs, with_shortest_scores(theirs)] if name == b"zscan" else [theirs]
         return normalized(request, ours) in [normalized(request, each) for each in accepted]
-    if name == b"xread" and xdels and isinstance(ours[1], list) and isinstance(theirs[1], list):
-        return agree_on_streams(request, ours, theirs, xdels)
     if name in (b"xinfo", b"xpending") and ours[0] != b"-":
         return agree_on_groups(name, ours, theirs)
     if name in (b"randomkey", b"object", b"memory") and ours[0] != b"-":

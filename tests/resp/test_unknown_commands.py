@@ -1,4 +1,4 @@
-"""The names of unknown commands: in the log, in `GET /status`, in `retinue doctor` and in the manual."""
+"""Unknown and refused commands: in the log, in `GET /status`, in `retinue doctor` and in the manual."""
 
 import hashlib
 import json
@@ -53,6 +53,23 @@ def test_each_name_is_recorded_once_escaped_and_without_arguments(start_leader, 
     assert "private" not in caplog.text.lower()
 
 
+def test_a_command_that_a_step_may_not_have_is_named_and_recorded_once(start_leader, connect, caplog):
+    conn = connect(served := start_leader())
+    for name in ("INFO", "FLUSHDB", "PUBSUB CHANNELS") * 2:
+        words = name.lower().split()
+        reply = conn("EVAL", "return redis.pcall(unpack(ARGV))", 0, *words)
+        assert reply.decode() == f"-ERR This Redis command is not allowed from script ('{name}')"
+        assert conn("MULTI") == b"+OK"
+        assert conn(*words).decode() == f"-ERR {name} is not possible inside MULTI"
+        assert conn("EXEC").startswith(b"-EXECABORT")
+    uses = [
+        f"{name} in a {step}" for name in ("INFO", "FLUSHDB", "PUBSUB CHANNELS") for step in ("script", "transaction")
+    ]
+    assert served("GET", "/status").checked().json_object["refused_commands"] == uses
+    assert re.findall(r"sent (.*), where it is refused", caplog.text) == uses
+    assert listed(served) == logged(caplog) == []
+
+
 def test_the_number_of_names_is_bounded(start_leader, connect, caplog):
     conn = connect(served := start_leader())
     names = [f"NO{number}" for number in range(MAX_NAMES + 3)]
@@ -95,11 +112,20 @@ def test_the_doctor_lists_the_names_of_all_members_and_keeps_its_verdict(capsys)
         for client, name in (proxied, "PFADD"), (proxied, "CONFIG SET"), (follower, "PFADD"), (follower, "SORT"):
             with pytest.raises(redis.ResponseError, match="unknown"):
                 client.execute_command(name)
-        note = "note   Clients have sent Redis commands that retinue lacks: CONFIG SET, PFADD, SORT.\n"
+        with pytest.raises(redis.ResponseError, match="INFO"):
+            proxied.pipeline().info().execute()
+        with pytest.raises(redis.ResponseError, match="FLUSHDB"):
+            follower.eval("redis.call('flushdb')", 0)
+        note = (
+            "note   Clients have sent Redis commands that retinue lacks: CONFIG SET, PFADD, SORT.\n"
+            "note   Clients have sent Redis commands where retinue refuses them: "
+            "FLUSHDB in a script, INFO in a transaction.\n"
+        )
         assert doctor() == (0, healthy + note)
         document = json.loads(doctor("--json")[1])
         assert (document["ok"], document["findings"]) == (True, [])
         assert document["unknown_commands"] == ["CONFIG SET", "PFADD", "SORT"]
+        assert document["refused_commands"] == ["FLUSHDB in a script", "INFO in a transaction"]
 
 
 def test_the_manual_lists_exactly_the_commands_that_only_valkey_has(alone, tmp_path):

@@ -179,6 +179,7 @@ class Node:
         self._indexing: asyncio.Future[None] | None = None
         self.started_s = clock.node_s()
         self.unknown_commands: list[str] = []  # The Redis server adds their names.
+        self.refused_commands: list[str] = []  # The same for those that a transaction or script may not have.
         self._bind_write_path()
 
     def _bind_write_path(self) -> None:
@@ -354,6 +355,10 @@ class Node:
         """Write `changes` as a log entry of their own, after the earlier commands of `lane`."""
         begun_ms = self.driver.now_ms
         self.submit(lane, LargePut(changes, finish, begun_ms, begun_ms + self.settings.write_timeout_ms))
+
+    def unproposed_keys(self) -> list[str]:
+        """The keys of the writes that are ordered, and have no version yet."""
+        return [key for batch in self.executor.queue.batches() for key in batch.written_keys()]
 
     def watch_key(self, watched: WatchedKeys, key: str, row: Row | None) -> None:
         """Redis's `WATCH`: mark `watched` as dirty when `key`, which has `row` now, is written."""

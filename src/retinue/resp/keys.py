@@ -153,13 +153,21 @@ class View:
         return self._replica.visible_rows
 
     def _untrusted(self) -> list[str]:
-        """Keys with versions above the trusted prefix."""
+        """The keys of this database with versions above the trusted prefix."""
+        return self.database.among(self._untrusted_names())
+
+    def _untrusted_names(self) -> list[str]:
         if self._exclusion.verdict:
             raise CommandError(shut_out(self._node))
         if self._replica.leadership is not None and not self._replica.serving:
             raise CommandError(LOADING)
         hidden = self._replica.log.hidden_names()
-        return [key for key in self.database.among(self._replica.log.versions_of) if key not in hidden]
+        return [key for key in self._replica.log.versions_of if key not in hidden]
+
+    def _beyond_table(self, start: int, end: int) -> list[str]:
+        """The keys that may exist although the table lacks them, from the place `start` to before `end`."""
+        rows = self._rows
+        return [key for key in self._untrusted() if start <= place_of(key) < end and key not in rows]
 
     def _exists(self, key: str) -> bool:
         return self.find(key) is not None
@@ -232,6 +240,7 @@ class View:
         cursor, has_wrapped = secrets.randbits(PLACE_BITS), False
         for _ in range(RANDOM_PAGES):
             cursor, keys = self.page(cursor, RANDOM_AMONG, len(self._rows))
+            keys = list(filter(self._exists, keys))
             if keys or (has_wrapped and not cursor):
                 return secrets.choice(keys) if keys else None
             has_wrapped = has_wrapped or not cursor
@@ -252,24 +261,21 @@ class View:
             yield [key for key in page if key not in untrusted and self._exists(key)]
 
     def page(self, cursor: int, count: int, most_passed: int = PASSED_KEYS) -> tuple[int, list[str]]:
-        """Return the next cursor (0 at the end), and about `count` keys from `cursor` on.
+        """Return the next cursor (0 at the end), and about `count` keys from `cursor` on, which may not all exist.
 
         A cursor is a position in a key order that is the same on every node and never changes. So it stays valid while
         others scan, after a restart, and on another node.
         """
-        untrusted = self._untrusted()
         following, found = self._trusted_page(cursor, count, most_passed)
-        end = following or 1 << PLACE_BITS
-        known = set(found)
-        found += [key for key in untrusted if key not in known and cursor <= place_of(key) < end]
-        return following, list(filter(self._exists, found))
+        return following, found + self._beyond_table(cursor, following or 1 << PLACE_BITS)
 
     def _trusted_page(self, cursor: int, count: int, most_passed: int) -> tuple[int, list[str]]:
         """A small database beside a large one is found by the ordered index, once that is built."""
         rows = self._rows
         own, total = rows.count_of(self.database), len(rows)
         if own == total:
-            return rows.page(cursor, count)
+            following, found = rows.page(cursor, count)
+            return following, self.database.among(found)
         if own <= SMALL_SCAN_KEYS:
             if rows.is_sorted or not own or total <= PASSED_KEYS:
                 found, following = from_place(rows.keys_of(self.database), cursor, 0, count)
@@ -401,12 +407,15 @@ def find_all(view: View, pattern: Pattern) -> ReplyTask:
 
 def find_some(view: View, cursor: int, pattern: Pattern, count: int, type_name: str | None = None) -> ReplyTask:
     """The reply to SCAN: the next cursor, and the keys that match, and have this type, among the next `count`."""
+    types = TYPE_NAMES if type_name is None else (type_name,)
     matching: list[bytes] = []
     size_bytes = 0
     while True:
         cursor, found = view.page(cursor, min(count, KEYS_PER_SLICE))
-        typed = [view.key_of(key) for key in found if type_name is None or view.type_of(key) == type_name]
-        more = yield from pattern.among(typed)
+        names = {view.key_of(key): key for key in found}
+        # Only the keys that match are read, because a step is charged for each, and waits for its pending writes.
+        more = yield from pattern.among(list(names))
+        more = [raw_key for raw_key in more if view.type_of(names[raw_key]) in types]
         matching += more
         count -= len(found)
         size_bytes += sum(map(len, more))

@@ -1,4 +1,4 @@
-"""Records the names of unknown commands for the log and `GET /status`, because libraries often hide the error."""
+"""Records unknown and refused commands for the log and `GET /status`, because libraries often hide the error."""
 
 from __future__ import annotations
 
@@ -32,6 +32,13 @@ def record_unknown(client: ClientState, words: list[bytes]) -> None:
     else:
         names.append("(more)")
         log.warning("Redis clients have sent more than %d unknown commands; further names are not logged", MAX_NAMES)
+
+
+def record_refused(client: ClientState, name: str, step: str) -> None:
+    """Log and keep a command of the table that this kind of step may not have, unless it was seen there before."""
+    if (use := f"{name} in a {step}") not in client.node.refused_commands:
+        client.node.refused_commands.append(use)
+        log.warning("the Redis client at %s sent %s, where it is refused; this is logged once", client.address, use)
 
 
 def _shown(client: ClientState, word: bytes) -> str:

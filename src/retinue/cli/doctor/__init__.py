@@ -13,7 +13,14 @@ from retinue import parsing
 from retinue.cli import destination, output, precedence
 from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
-from retinue.cli.doctor.diagnosis import diagnose, is_store_full, summary, unknown_commands, worker_refusals
+from retinue.cli.doctor.diagnosis import (
+    diagnose,
+    is_store_full,
+    refused_commands,
+    summary,
+    unknown_commands,
+    worker_refusals,
+)
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.lookup import DEFAULT_URL, running_cluster
@@ -108,6 +115,7 @@ def _document(survey: Survey, findings: list[Finding], passed: bool) -> dict[str
         "members": members,
         "findings": listed,
         "unknown_commands": unknown_commands(survey),
+        "refused_commands": refused_commands(survey),
         "worker_refusals": worker_refusals(survey),
     }
 
@@ -125,3 +133,5 @@ def _show(survey: Survey, findings: list[Finding]) -> None:
         print(f"note   Jobs or results may be lost: the store was full, and refused workers' writes ({count}).")
     if names := unknown_commands(survey):
         print(output.safe(f"note   Clients have sent Redis commands that retinue lacks: {', '.join(names)}."))
+    if names := refused_commands(survey):
+        print(output.safe(f"note   Clients have sent Redis commands where retinue refuses them: {', '.join(names)}."))

@@ -34,6 +34,11 @@ def unknown_commands(survey: Survey) -> list[str]:
     return sorted({name for report in survey.nodes.values() for name in report.status.unknown_commands})
 
 
+def refused_commands(survey: Survey) -> list[str]:
+    """The Redis commands that any member has refused in a transaction or script. They are no finding either."""
+    return sorted({name for report in survey.nodes.values() for name in report.status.refused_commands})
+
+
 def worker_refusals(survey: Survey) -> int:
     """How many writes of job workers the members have refused. Only recent refusals are a finding."""
     return sum(report.status.worker_refusals for report in survey.nodes.values())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Iterable
 from functools import partial, wraps
 from typing import Any, NamedTuple, TypeVar
 
@@ -23,6 +23,7 @@ from retinue.resp.commands.arguments import (
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command, subcommand_of
 from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.execution.draft import finish as finish  # `blocking.py` imports it from here.
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Pattern, ReplyTask, View
 from retinue.resp.protocol.floats import score_reply, score_text
@@ -130,16 +131,6 @@ def _begun(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
     reply = begun if isinstance(begun, bytes) else (yield from begun)
     yield from pauses
     return reply
-
-
-def finish(draft: Draft, task: Generator[Any, None, _T]) -> _T:
-    """Run a task as part of atomic work, and return its result. Raises `StepTooLarge`."""
-    try:
-        while True:
-            next(task)
-            draft.check()
-    except StopIteration as done:
-        return done.value  # type: ignore[no-any-return]
 
 
 # --- arguments ---

@@ -6,7 +6,7 @@ from retinue.core.collection import TYPE_NAMES
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, each_option, integer_of, options_of, word_of
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
-from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.execution.draft import Atomic, Draft, finish
 from retinue.resp.execution.edits import copy_of
 from retinue.resp.execution.writes import FlushAll, KeySteps
 from retinue.resp.keys import KEYS_PER_SLICE, Pattern, ReplyTask, count_many, find_all, find_some
@@ -85,13 +85,17 @@ def cursor_of(raw: bytes) -> int:
     return cursor
 
 
-@command("keys", 2, READ, in_multi=False, in_scripts=True, reads_keyspace=True)
-def keys(client: ClientState, arguments: list[bytes]) -> None:
+@command("keys", 2, READ, in_scripts=True, reads_keyspace=True)
+def keys(client: ClientState, arguments: list[bytes]) -> bytes | None:
     """KEYS pattern: the keys that match a pattern."""
-    client.start_task(find_all(client.view, Pattern(arguments[1])))
+    pattern = Pattern(arguments[1])
+    if isinstance(client.view, Draft):
+        return array([*map(bulk, client.view.matching(pattern))])
+    client.start_task(find_all(client.view, pattern))
+    return None
 
 
-@command("scan", -2, READ, in_multi=False, reads_keyspace=True)
+@command("scan", -2, READ, in_scripts=True, reads_keyspace=True)
 def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: the keys, a page at a time."""
     cursor, count, given = cursor_of(arguments[1]), SCAN_COUNT, {}
@@ -103,7 +107,10 @@ def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
     type_name = word_of(given["TYPE"]).lower() if "TYPE" in given else None
     if type_name not in (None, *TYPE_NAMES):
         return array([text("0"), array([])])
-    client.start_task(find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX), type_name))
+    task = find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX), type_name)
+    if isinstance(client.view, Draft):
+        return finish(client.view, task)
+    client.start_task(task)
     return None
 
 

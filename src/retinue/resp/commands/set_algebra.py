@@ -10,9 +10,10 @@ from retinue.core.datatypes import Set, SortedSet, algebra
 from retinue.core.datatypes.algebra import Aggregate, Operand, Scores, add_scores
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, word_of
-from retinue.resp.commands.elements import NO_KEYS, at_least, editing, finish, listing, reading, set_head
+from retinue.resp.commands.elements import NO_KEYS, at_least, editing, listing, reading, set_head
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import ALL_KEYS, NO_KEY, counted_keys
+from retinue.resp.execution.draft import finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask, View
 from retinue.resp.protocol.floats import parse_score

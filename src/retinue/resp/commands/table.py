@@ -13,7 +13,7 @@ from retinue.resp.execution.draft import Atomic
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.execution.writes import Changes, FlushAll, KeySteps
 from retinue.resp.protocol.replies import CommandError, array, status
-from retinue.resp.unknown_commands import record_unknown
+from retinue.resp.unknown_commands import record_refused, record_unknown
 from retinue.tokens import Role
 
 PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
@@ -61,6 +61,11 @@ class CommandSpec(msgspec.Struct, frozen=True):
     """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
     amplifies: bool = False
     """Whether it may store more than its request has. Assumed for `TWO_KEYS`, `movable_keys`, and "store" commands."""
+
+    @property
+    def title(self) -> str:
+        """The name as the manual writes it, such as `CONFIG GET`."""
+        return self.full_name.upper().replace("|", " ")
 
     def allow(self, role: Role) -> None:
         """Raise `CommandError` if a client with this role may not use the command."""
@@ -161,7 +166,7 @@ def find(client: ClientState, arguments: list[bytes]) -> CommandSpec:
 
 
 def find_for_script(arguments: list[bytes], client: ClientState | None = None) -> CommandSpec:
-    """Look up a command that a script calls. An unknown one is recorded for `client`. Raises `CommandError`."""
+    """Look up a command that a script calls. An unknown or refused one is recorded. Raises `CommandError`."""
     found = FAST_COMMANDS.get(arguments[0])
     if found is None and (known := COMMANDS.get(arguments[0].lower())) is not None:
         found = subcommand_of(known, arguments)
@@ -172,7 +177,9 @@ def find_for_script(arguments: list[bytes], client: ClientState | None = None) -
     if not found.takes(arguments):
         raise CommandError("ERR Wrong number of args calling Redis command from script")
     if not found.in_scripts:
-        raise CommandError("ERR This Redis command is not allowed from script")
+        if client is not None:
+            record_refused(client, found.title, "script")
+        raise CommandError(f"ERR This Redis command is not allowed from script ('{found.title}')")
     return found
 
 

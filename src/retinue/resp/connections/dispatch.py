@@ -29,6 +29,7 @@ from retinue.resp.execution.writes import FlushAll, KeySteps, PutCommand, StepsC
 from retinue.resp.protocol.parser import UNAUTHENTICATED_BULK_MAX, Oversized
 from retinue.resp.protocol.replies import INTERNAL_ERROR, LOADING, CommandError, error, read_only, refusal
 from retinue.resp.slowlog import UNTIL_REPLY
+from retinue.resp.unknown_commands import record_refused
 
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
@@ -108,7 +109,8 @@ def _refuse(connection: RespConnection, name: bytes, reason: str) -> None:
 def _queue(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
     """Queue a command for EXEC. Raises `CommandError` if that is not possible, which aborts the transaction."""
     if not command.in_multi:
-        raise CommandError(f"ERR {command.name.upper()} is not possible inside MULTI")
+        record_refused(connection, command.title, "transaction")
+        raise CommandError(f"ERR {command.title} is not possible inside MULTI")
     replica = connection.node.replica
     if command.role is WRITE and replica.leadership is None:
         raise CommandError(LOADING if replica.is_candidate else read_only(connection.node))

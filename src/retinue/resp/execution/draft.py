@@ -7,9 +7,9 @@ part of one entry.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
-from itertools import chain
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Generator
+from itertools import chain, islice, takewhile
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
@@ -18,6 +18,8 @@ from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import TAKEN_JOBS_NAME
+from retinue.core.sorted_keys import SortedKeys
+from retinue.core.table import PLACE_BITS, place_of
 from retinue.node.limits import ITEM_BYTES
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State
@@ -34,12 +36,14 @@ from retinue.resp.execution.writes import (
     stored_value_of,
     sum_of,
 )
-from retinue.resp.keys import View
+from retinue.resp.keys import Pattern, View
 from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error
 
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
+
+_T = TypeVar("_T")
 
 
 class Aborted(Exception):
@@ -91,6 +95,10 @@ class Draft(View):
         self._now_ms = self.now_ms() if state is None else state.now_ms
         self._changed: dict[str, StoredValue | None] = {}
         self._changed_bytes = self._key_bytes = self._patched_keys = 0
+        self._new_keys: SortedKeys | None = None
+        """From the first listing on: the names that the table lacks, each behind its place and a space."""
+        self._listed_changes = 0
+        """So many of the changed keys were considered for `_new_keys`."""
 
     @property
     def clock(self) -> StepClock:
@@ -161,12 +169,17 @@ class Draft(View):
         """Whether an earlier write of the client's pipeline has failed, even if it has no reply yet."""
         return self.client.has_failed_write or (self._state is not None and self._state.has_refusal)
 
-    def candidates(self, prefix: bytes) -> Iterable[str]:
-        """Every key with `prefix` that may exist, perhaps twice. Until the index is built, this passes over all."""
+    def matching(self, pattern: Pattern) -> list[bytes]:
+        """The keys that match, in order. Until the index is built, this passes over all keys. Raises `StepTooLarge`."""
         if not self._rows.is_sorted:
             self._node.start_index()
-        keys = chain(self._rows.keys_of(self.database, prefix), self._untrusted())
-        return (key for key in keys if self.key_of(key).startswith(prefix))
+        found = []
+        for key in chain(self._rows.keys_of(self.database, pattern.prefix), self._beyond_table(0, 1 << PLACE_BITS)):
+            if (raw_key := self.key_of(key)).startswith(pattern.prefix):
+                if pattern.matches(raw_key) and self.find(key) is not None:
+                    found.append(raw_key)
+                self.check()
+        return sorted(found)
 
     def _row(self, key: str) -> Row | None:
         if key in self._changed:
@@ -180,6 +193,26 @@ class Draft(View):
         self.has_listed_keys = True
         batch = self._state.batch.contents if self._state else ()
         return self.database.among({*super()._untrusted(), *self._changed, *batch})
+
+    def _beyond_table(self, start: int, end: int) -> list[str]:
+        """A script may change keys between the pages of a scan, so each page considers only the changes since the last.
+
+        Keys that other clients are about to create are included: if the work reads one, it waits for that write.
+        """
+        self.has_listed_keys = True
+        keys = list(islice(reversed(self._changed), len(self._changed) - self._listed_changes))
+        self._listed_changes = len(self._changed)
+        if self._new_keys is None:
+            self._new_keys = SortedKeys()
+            keys += self._untrusted_names()
+            if self._state is not None:
+                keys += chain(self._state.batch.contents, self._node.unproposed_keys())
+        rows = self._rows
+        for key in keys:
+            if key not in rows:
+                self._new_keys.add(f"{place_of(key):010} {key}")
+        placed = takewhile(f"{end:010}".__gt__, self._new_keys.among("", f"{start:010}"))
+        return self.database.among([each.partition(" ")[2] for each in placed])
 
     # --- writing ---
 
@@ -247,3 +280,13 @@ class Draft(View):
                 self.put(key, after)
             replies.append(reply)
         return sum_of(replies)
+
+
+def finish(draft: Draft, task: Generator[Any, None, _T]) -> _T:
+    """Run a task as part of atomic work, and return its result. Raises `StepTooLarge`."""
+    try:
+        while True:
+            next(task)
+            draft.check()
+    except StopIteration as done:
+        return done.value  # type: ignore[no-any-return]

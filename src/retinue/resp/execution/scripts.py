@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 
 from retinue.node.writes.saved_scripts import SaveScripts
 from retinue.resp.execution.draft import Aborted, Draft
-from retinue.resp.keys import Pattern
-from retinue.resp.protocol.replies import CommandError, StepTooLarge, array, bulk, error, read_only
+from retinue.resp.protocol.replies import CommandError, bulk, error, read_only
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
@@ -172,10 +171,6 @@ class Scripts:
                 raise CommandError("ERR Write commands are not allowed from read-only scripts.")
             if not draft.is_writable and command.role is Role.WRITE:
                 raise CommandError(read_only(client.node))
-            if command.name == "keys":
-                return _keys(draft, Pattern(arguments[1]))
-        except StepTooLarge:
-            raise
         except CommandError as refused:
             return error(str(refused))
         if max(map(len, arguments)) > (limit_bytes := max(draft.limits.argument_bytes, BUILT_ARGUMENT_BYTES)):
@@ -187,13 +182,3 @@ class Scripts:
 
 def _sha_of(source: bytes) -> bytes:
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
-
-
-def _keys(draft: Draft, pattern: Pattern) -> bytes:
-    """The reply to `KEYS`, which a script cannot get in slices."""
-    found = set()
-    for key in draft.candidates(pattern.prefix):
-        if pattern.matches(raw_key := draft.key_of(key)) and draft.find(key) is not None:
-            found.add(raw_key)
-        draft.check()
-    return array([*map(bulk, sorted(found))])

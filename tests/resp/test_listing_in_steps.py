@@ -1,0 +1,116 @@
+"""`KEYS` and `SCAN` in transactions and scripts. The differential tests compare their replies with those of Valkey."""
+
+import time
+
+import pytest
+import redis
+
+from retinue import tokens
+from tests.resp.serving import encoded
+from tests.waiting import wait_until
+
+SCANNING = """
+local cursor, found = 0, {}
+repeat
+  local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1])
+  for _, key in ipairs(page[2]) do found[#found + 1] = key %s end
+  cursor = tonumber(page[1])
+until cursor == 0
+"""
+LIST = SCANNING % "" + "return found"
+DELETE = SCANNING % "redis.call('UNLINK', key)" + "return #found"
+
+
+def fill(client, prefix, count):
+    client.mset({f"{prefix}:{number}": number for number in range(count)})
+
+
+@pytest.mark.parametrize(("count", "other_count"), [(30, 0), (3000, 0), (30, 21_000)])
+def test_a_step_lists_its_own_changes_with_and_without_the_index(start_leader, open_client, count, other_count):
+    client = open_client(served := start_leader())
+    if other_count:
+        with redis.Redis(port=served.resp.port, db=1) as other:
+            fill(other, "k", other_count)
+    fill(client, "k", count)
+    kept = {b"k:%d" % number for number in range(2, count)}
+    for new in b"k:new", b"k:\xff binary":
+        transaction = client.pipeline().keys("k:*").delete("k:0").set("k:1", 1, pxat=1).rpush(new, 1).set("j", 1)
+        *_, keys, scanned = transaction.keys("k:*").eval(LIST, 0, "k:*").execute()
+        kept.add(new)
+        assert keys == sorted(scanned) == sorted(kept)
+        wait_until(lambda: served.node.replica.log.rows.is_sorted)
+    assert client.pipeline().sadd("k:set", 1).scan(0, count=10_000, _type="set").execute()[1] == (0, [b"k:set"])
+
+
+def test_a_scan_that_renames_keys_takes_linear_time(start_leader, open_client):
+    script = SCANNING % "redis.call('RENAME', key, 'new:' .. key)" + "return #found"
+
+    def cpu_s(count):
+        client = open_client(start_leader())
+        fill(client, "cache", count)
+        fill(client, "session", count)
+        begun_s = time.process_time()
+        assert client.eval(script, 0, "cache:*") == count
+        taken_s = time.process_time() - begun_s
+        assert (client.keys("cache:*"), client.dbsize()) == ([], 2 * count)
+        return taken_s
+
+    assert cpu_s(16_000) < 30 * cpu_s(2000)
+
+
+def test_a_step_is_charged_only_for_the_keys_that_match_and_writes_nothing_beyond_a_limit(start_leader, open_client):
+    client = open_client(start_leader(entry_limit_bytes="1MiB"))
+    for part in range(25):
+        fill(client, f"k:{part}", 2000)
+    assert client.eval(DELETE, 0, "k:0:*") == 2000
+    for step in client.pipeline().keys(), client.pipeline().eval(LIST, 0, "*"), client.pipeline().eval(DELETE, 0, "*"):
+        with pytest.raises(redis.ResponseError, match="raise entry_limit_bytes"):
+            step.set("written", 1).execute()
+    assert client.dbsize() == 48_000
+
+
+def test_listings_count_towards_the_reply_of_their_transaction(start_leader, connect):
+    conn = connect(start_leader(entry_limit_bytes="1MiB"))
+    for number in range(30):
+        conn("SET", f"{number:060000}", 1)
+    for request in [("MULTI",), ("SET", "written", 1), *[("KEYS", "*")] * 40]:
+        conn(*request)
+    assert b"split the transaction" in conn("EXEC")
+    assert conn("DBSIZE") == b":30"
+
+
+def test_a_read_token_lists_keys(start_leader, tmp_path):
+    read, write = (tokens.create(tmp_path / "tokens", role) for role in ("read", "write"))
+    port = start_leader(token_file=tmp_path / "tokens").resp.port
+    with redis.Redis(port=port, password=write) as writer, redis.Redis(port=port, password=read) as reader:
+        writer.set("k", 1)
+        assert reader.pipeline().keys().scan().eval(LIST, 0, "*").execute() == [[b"k"], (0, [b"k"]), [b"k"]]
+
+
+def test_a_follower_lists_keys(new_cluster, open_client):
+    open_client(new_cluster.leader).set("k", 1)
+    follower = open_client(new_cluster.followers[0])
+    assert follower.pipeline().keys().scan().eval_ro(LIST, 0, "*").execute() == [[b"k"], (0, [b"k"]), [b"k"]]
+
+
+@pytest.mark.parametrize("listing", ["redis.call('KEYS', 'lock:*')", "redis.call('SCAN', 0, 'MATCH', 'lock:*')[2]"])
+@pytest.mark.parametrize("is_at_once", [False, True])
+def test_of_two_steps_that_write_unless_a_key_matches_only_one_writes(host, new_cluster, connect, listing, is_at_once):
+    """The first write is uncommitted when the second step runs. If both arrive at once, it has no version either."""
+    leader = new_cluster.leader
+    conns, script = [connect(leader), connect(leader)], f"return #{listing} == 0 and redis.call('INCR', KEYS[1]) or 0"
+    assert [conn("PING") for conn in conns] == [b"+PONG"] * 2
+
+    async def send(*numbers):
+        for number in numbers:
+            conns[number].send(encoded("EVAL", script, 1, f"lock:{number}"))
+
+    with new_cluster.holding_back():
+        version = leader.last_version
+        host.run(send(0, 1) if is_at_once else send(0))
+        wait_until(lambda: leader.last_version > version)
+        if not is_at_once:
+            host.run(send(1))
+        wait_until(lambda: leader.resp.calls["eval"] == 2)
+        assert connect(leader)("KEYS", "lock:*") == b"*0"
+    assert sorted(conn.line() for conn in conns) == [b":0", b":1"]
