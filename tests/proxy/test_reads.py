@@ -263,3 +263,14 @@ def test_clients_read_their_own_writes_in_order_while_leaders_die():
             stopped.set()
         assert all(client.result() for client in clients)
         assert "closed the client" not in proxied.cluster.proxy_log()
+
+
+def test_a_worker_that_finds_no_entries_causes_no_commits():
+    polls = "XREADGROUP GROUP g c BLOCK 5 STREAMS s >; XREADGROUP GROUP g c STREAMS s >; XAUTOCLAIM s g c 0 0"
+    with Proxied() as proxied:
+        conn, leader = proxied.connect(), proxied.cluster.wait_for_leader()
+        ask(conn, "XGROUP CREATE s g 0 MKSTREAM; " + polls)
+        version = status_of(leader)["trusted"]
+        for _ in range(20):
+            assert ask(conn, polls) == "*-1 *-1 *3 $3 0-0 *0 *0"
+        assert status_of(leader)["trusted"] == version

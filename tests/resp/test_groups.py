@@ -101,14 +101,16 @@ def test_a_read_that_has_to_run_again_delivers_once(three, connect, open_client)
     reader = connect(leader)
     with three.holding_back():
         version = leader.last_version
-        connect(leader).send(encoded("XTRIM", "t", "MAXLEN", 0) + encoded("XADD", "t", "MAXLEN", 0, 1, "f", "v"))
+        connect(leader).send(encoded("XADD", "t", "MAXLEN", 0, 1, "f", "v"))
         wait_until(lambda: leader.last_version > version)
+        reader.send(encoded("XDEL", "t", 1) + encoded(*read("b", "COUNT", 1, "BLOCK", 0, group="late")))
+        wait_until(lambda: "t" in executor.queue.held)
         connect(leader).send(encoded("XADD", "s", 1, "f", "v"))
         wait_until(lambda: executor.waiters.deferred)
-        reader.send(encoded("SET", "k", "v") + encoded(*read("b", "COUNT", 1, "BLOCK", 0, group="late")))
         connect(leader).send(encoded("XADD", "s", 2, "f", "v") + encoded("XADD", "s", 3, "f", "v"))
-    assert [reader.reply(), reader.reply()] == [b"+OK\r\n", entry("2-0")]
-    wait_until(lambda: client.xlen("s") == 3)
+        wait_until(lambda: leader.resp.calls["xadd"] == 4)
+    assert [reader.reply(), reader.reply()] == [b":0\r\n", entry("2-0")]
+    assert reader("XADD", "s", 4, "f", "v") == b"$3\r\n4-0"  # It runs behind all attempts.
     assert owners(client, "late") == [(b"2-0", b"b", 1)]
 
 

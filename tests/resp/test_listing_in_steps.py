@@ -114,3 +114,20 @@ def test_of_two_steps_that_write_unless_a_key_matches_only_one_writes(host, new_
         wait_until(lambda: leader.resp.calls["eval"] == 2)
         assert connect(leader)("KEYS", "lock:*") == b"*0"
     assert sorted(conn.line() for conn in conns) == [b":0", b":1"]
+
+
+@pytest.mark.parametrize("later", [("SET", "cache:new", 1), ("INCR", "cache:new"), ("HSET", "cache:new", "f", "v")])
+def test_no_new_key_passes_a_step_that_waits_to_list_keys(new_cluster, connect, later):
+    leader, queue = new_cluster.leader, new_cluster.leader.node.executor.queue
+    first, listing, second = (connect(leader) for _ in range(3))
+    assert first("HSET", "flag", "is", "set") == b":1"
+    with new_cluster.holding_back():
+        version = leader.last_version
+        first.send(encoded("SET", "cache:old", 1))
+        wait_until(lambda: leader.last_version > version)
+        listing.send(encoded("EVAL", DELETE, 0, "cache:*"))
+        wait_until(lambda: queue.held)
+        second.send(encoded(*later))
+        wait_until(lambda: queue.pending == 3)
+    assert [listing.line(), second.line()[:1] == b"-"] == [b":1", False]
+    assert listing("KEYS", "cache:*") == encoded("cache:new").rstrip()

@@ -158,6 +158,7 @@ class State(msgspec.Struct):
     """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
     has_refusal: bool = False
     """One of the lane's commands was refused in this step."""
+    has_listed_keys: bool = False
     has_read_batch: bool = False
     has_written: bool = False
     """After a write, or a read of the batch, the replies are valid only if the batch commits."""

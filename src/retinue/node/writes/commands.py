@@ -321,6 +321,8 @@ class Lane:
     """The mark with which the names of the commands were made; empty if the lane was made during a step."""
     needs_own_batch: bool = False
     """The first command writes too much to share an entry."""
+    holds_all_keys: bool = False
+    """The first command has listed keys, and waits for their writes. Each further new key would make it wait again."""
     reserve_bytes: int = 0
     job_bytes: int = 0
     """What the connection has used of its share of the reserve (`jobs/`), and the job bytes it may return."""

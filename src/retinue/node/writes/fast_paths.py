@@ -122,12 +122,12 @@ class FastPaths:
         leadership, deadline = queue.replica.leadership, queue.updates_deadline
         batch = queue.open or queue.batch_class(deadline - queue.timeout_ms, deadline)
         may_run = leadership is not None and self._can_batch_updates(leadership)
-        blocked = queue.held | batch.exclusive
+        held, exclusive = queue.held, batch.exclusive
         pending, rows, watched = queue.replica.log.versions_of, queue.replica.log.rows, self._watched
         for command in updates:
             key = command.key
-            is_free = may_run and key not in blocked and key not in pending and not (watched and key in watched)
-            if not (is_free and _add_update(batch, command, rows)):
+            is_free = key not in held and key not in exclusive and key not in pending and key not in watched
+            if not (may_run and is_free and _add_update(batch, command, rows)):
                 queue.lanes.append(Lane(deque([command]), is_active=True, deadline=deadline))
         if batch.clients:
             queue.open = batch

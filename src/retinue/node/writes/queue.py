@@ -22,6 +22,16 @@ log = logging.getLogger("retinue.node.executor")
 _UNDELIVERED = "a result could not be delivered"
 
 
+class _AllKeys(set[str]):
+    """The set of all keys."""
+
+    def __contains__(self, key: object) -> bool:
+        return True
+
+    def __bool__(self) -> bool:
+        return True
+
+
 class WriteQueue:
     """Holds each write from its arrival until the core takes it, and gives it one result unless it is withdrawn."""
 
@@ -99,6 +109,8 @@ class WriteQueue:
     def hold(self, lane: Lane) -> None:
         """Defer a lane to the next step, and keep later writes of its keys behind it (*held keys*)."""
         self.lanes.append(lane)
+        if lane.holds_all_keys:
+            self.held = _AllKeys()
         self.held.update(lane.commands[0].keys, lane.waiter_keys)
 
     # --- batches ---
@@ -191,7 +203,7 @@ class WriteQueue:
                 command.finish(result)
             except Exception:
                 log.exception(_UNDELIVERED)
-        lane.is_active = False
+        lane.is_active = lane.holds_all_keys = False
         if lane.commands:
             self._enqueue(lane)
 

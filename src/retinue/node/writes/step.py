@@ -153,6 +153,7 @@ class StepRunner:
         self._items_left -= (len(keys) or 1) + state.work
         state.work = 0
         if len(keys) > known_keys and conflicts.must_wait(keys, True, state, leadership):
+            lane.holds_all_keys = state.has_listed_keys
             return None
         # The first command of a lane has either held its keys since before the wake, or is behind the waiter.
         if not is_first and self._waiters.deferred and self._waiters.is_deferred(keys):

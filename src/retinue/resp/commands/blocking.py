@@ -12,12 +12,12 @@ from retinue.node.writes.pop_receipts import Popped
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands import lists, sorted_sets
 from retinue.resp.commands.arguments import INTEGER_MAX, word_of
-from retinue.resp.commands.elements import MultiPop, answer, finish, is_first_of, multi_pop_of, read_later
+from retinue.resp.commands.elements import MultiPop, answer, is_first_of, multi_pop_of, read_later
 from retinue.resp.commands.stream_groups import read_groups
 from retinue.resp.commands.streams import read_options_of, read_streams, stream_keys, stream_read_of
 from retinue.resp.commands.table import NO_KEY, READ, TWO_KEYS, WRITE, command, counted_keys
 from retinue.resp.execution.blocking import Attempt, Blocking, Taken
-from retinue.resp.execution.draft import Atomic, Draft
+from retinue.resp.execution.draft import Atomic, Draft, finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.execution.writes import check_batch
 from retinue.resp.keys import ReplyTask

@@ -22,8 +22,7 @@ from retinue.resp.commands.arguments import (
 )
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command, subcommand_of
-from retinue.resp.execution.draft import Atomic, Draft
-from retinue.resp.execution.draft import finish as finish  # `blocking.py` imports it from here.
+from retinue.resp.execution.draft import Atomic, Draft, finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import KEYS_PER_SLICE, SCAN_LIMIT_BYTES, Pattern, ReplyTask, View
 from retinue.resp.protocol.floats import score_reply, score_text

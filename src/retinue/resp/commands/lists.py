@@ -12,7 +12,6 @@ from retinue.resp.commands.elements import (
     at_least,
     bulk_or_null,
     editing,
-    finish,
     is_first_of,
     listing,
     multi_pop_of,
@@ -22,7 +21,7 @@ from retinue.resp.commands.elements import (
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, TWO_KEYS, counted_keys
-from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.draft import Draft, finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.replies import NO_LIST, NULLS, OK, ZERO, CommandError, bulk, integer

@@ -10,7 +10,6 @@ from retinue.resp.commands.elements import (
     all_of,
     array_head,
     editing,
-    finish,
     listing,
     pop_count,
     random_elements,
@@ -19,6 +18,7 @@ from retinue.resp.commands.elements import (
     set_head,
 )
 from retinue.resp.commands.table import TWO_KEYS
+from retinue.resp.execution.draft import finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.replies import NULLS, ONE, ZERO, bulk, integer

@@ -12,7 +12,6 @@ from retinue.resp.commands.elements import (
     MultiPop,
     array_head,
     editing,
-    finish,
     listing,
     multi_pop_of,
     pair_listing,
@@ -23,7 +22,7 @@ from retinue.resp.commands.elements import (
     wrong_arity,
 )
 from retinue.resp.commands.table import NO_KEY, counted_keys
-from retinue.resp.execution.draft import Draft
+from retinue.resp.execution.draft import Draft, finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.floats import parse_score, score_reply

@@ -18,9 +18,10 @@ from retinue.core.streams import (
     id_text,
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, each_option, integer_of, printable, word_of
-from retinue.resp.commands.elements import array_head, editing, finish, listing
+from retinue.resp.commands.elements import array_head, editing, listing
 from retinue.resp.commands.streams import ReadOptions, bound_of, entry_parts, id_of, stream_head, streams_head
 from retinue.resp.commands.table import WRITE, container
+from retinue.resp.execution.draft import finish
 from retinue.resp.execution.edits import Edits
 from retinue.resp.protocol.replies import NO_LIST, OK, ZERO, CommandError, array, bulk, integer
 

@@ -206,6 +206,7 @@ class Draft(View):
             self._new_keys = SortedKeys()
             keys += self._untrusted_names()
             if self._state is not None:
+                self._state.has_listed_keys = True
                 keys += chain(self._state.batch.contents, self._node.unproposed_keys())
         rows = self._rows
         for key in keys:
