@@ -1,7 +1,8 @@
-"""Workers of Celery, RQ, dramatiq and huey with default settings drain a full store through a failover.
+"""Workers of job queues with default settings drain a full store through a failover.
 
     python bench/full_store.py                                    # about five minutes
     python bench/full_store.py --limit-mib 256 --ballast 0.95 --libraries huey --failing 1 --error-bytes 3000
+    python bench/full_store.py --libraries pydocket taskiq faststream --failing 0    # FastStream has no retries
 
 Each library gets a new cluster of three nodes behind a proxy; huey_expire is huey's RedisExpireHuey. A producer fills
 the store until it is refused, and then the worker starts. The producer keeps trying until as many jobs are done as the
@@ -25,6 +26,7 @@ if __name__ == "__main__":
 import msgspec
 
 from bench.harness.running import at_least, copy_logs, run_command
+from bench.queues import streams
 from bench.queues.draining import LIBRARIES, Plan, measure
 from retinue.errors import EXIT_DONE, EXIT_FAILED
 from retinue.lab.reports.folder import describe_host
@@ -35,7 +37,8 @@ COUNTS = ("first_fill", "accepted", "done", "repeated", "lost", "stuck", "exits"
 
 def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--libraries", nargs="+", choices=LIBRARIES, default=LIBRARIES, help="(all)")
+    choices = (*LIBRARIES, *streams.WORKERS)
+    parser.add_argument("--libraries", nargs="+", choices=choices, default=LIBRARIES, help=f"({' '.join(LIBRARIES)})")
     plan = Plan()
     for flag, minimum, default, meaning in (
         ("--limit-mib", 0.1, plan.limit_bytes / MIB, "max_data_bytes, in MiB"),

@@ -1,7 +1,8 @@
-"""Celery, RQ and dramatiq with default settings through leader faults: retinue's proxy beside Valkey with Sentinel.
+"""Job queues with default settings through leader faults: retinue's proxy beside Valkey with Sentinel.
 
     python bench/jobs.py --json jobs.json --plot jobs.png    # about 30 minutes, and more than two cores
     python bench/jobs.py --kills 5 --partitions 2 --systems retinue
+    python bench/jobs.py --libraries pydocket taskiq faststream    # installs requirements/streams.txt into .bench
 
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
 --partitions alone 50 kills. docs/reference/performance.md has the method. Each fault follows a job of 3 MiB. The
@@ -23,8 +24,9 @@ if __name__ == "__main__":
 import msgspec
 
 from bench.harness.running import at_least, console, copy_logs, new_table, optional_plot, run_command
+from bench.queues import streams
 from bench.queues.faults import KINDS, Fault, schedule
-from bench.queues.run import SYSTEMS, Run, measure_all
+from bench.queues.run import ALL_DATABASES, DATABASES, SYSTEMS, Run, measure_all
 from bench.queues.tally import Tally
 from retinue.errors import EXIT_DONE, EXIT_FAILED
 from retinue.lab.reports.folder import describe_host
@@ -57,6 +59,9 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="of the schedule (1)")
     parser.add_argument("--settle", type=at_least(0.0), default=150.0, help="least seconds for recovery (150)")
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS), help="(all)")
+    parser.add_argument(
+        "--libraries", nargs="+", choices=ALL_DATABASES, default=list(DATABASES), help=f"({' '.join(DATABASES)})"
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the schedule and the results")
     parser.add_argument("--beside", type=_report, metavar="FILE", help="add the other systems of an earlier --json")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="also draw the results, as PNG")
@@ -76,7 +81,8 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
     faults = arguments.faults
     plan = {name: faults[: arguments.slow_faults] if name == "valkey-default" else faults for name in arguments.systems}
     try:
-        runs = measure_all(plan, folder, arguments.settle, large_jobs=not arguments.no_large_jobs)
+        libraries = dict.fromkeys(arguments.libraries)
+        runs = measure_all(plan, folder, arguments.settle, large_jobs=not arguments.no_large_jobs, libraries=libraries)
     finally:
         copy_logs(folder, arguments.logs)
     own = [tally for run in runs if run.system == "retinue" for tally in run.tallies]
@@ -128,6 +134,8 @@ def _show(runs: Sequence[Run]) -> None:
 
 def _write(faults: list[Fault], runs: list[Run], file: Path) -> None:
     versions = {name: importlib.metadata.version(name) for name in ("celery", "kombu", "rq", "dramatiq", "redis")}
+    if any(tally.library in streams.WORKERS for run in runs for tally in run.tallies):
+        versions |= {each.name: each.version for each in importlib.metadata.distributions(path=[streams.installed()])}
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_bytes(msgspec.json.format(msgspec.json.encode(Report(dict(describe_host()), versions, faults, runs))))
 

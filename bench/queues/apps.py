@@ -19,7 +19,7 @@ from typing import Self
 import msgspec
 import psutil
 
-from bench.queues import program
+from bench.queues import program, streams
 from retinue.cluster import processes
 from retinue.errors import ClusterError
 
@@ -48,6 +48,8 @@ DEFAULTS = Recipes(
 
 def _worker_command(library: str, packages: Path | None, without_options: Sequence[str]) -> list[str]:
     """The page's command, with the program in `packages` or else of this Python environment."""
+    if library in streams.WORKERS:  # Two of them log to standard output.
+        return ["/bin/sh", "-c", f'exec "$0" -Pm {streams.WORKERS[library]} >&2', sys.executable]
     programs = packages / "bin" if packages else Path(sys.executable).parent
     if library.startswith("huey"):  # The page has no recipe for huey.
         return ["/usr/bin/env", sys.executable, str(programs / "huey_consumer"), f"{library}_app.huey"]
@@ -78,6 +80,7 @@ class App:
         self.exits_s: list[float] = []
         """When the supervisor had to restart the worker."""
         self._recipes = recipes
+        packages = streams.installed() if library in streams.WORKERS else packages
         self._command = _worker_command(library, packages, recipes.without_options)
         import_path = f"{folder}{os.pathsep}{packages}" if packages else str(folder)
         self.environment = {**os.environ, "PYTHONPATH": import_path, "C_FORCE_ROOT": "1"}

@@ -1,4 +1,4 @@
-"""One run of the job benchmark: the applications of all libraries through a schedule of faults on one system."""
+"""One run of the job benchmark: the applications of some libraries through a schedule of faults on one system."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
 from contextlib import AbstractContextManager, ExitStack
 from functools import partial
@@ -30,6 +30,9 @@ SYSTEMS: dict[str, Callable[[Path], AbstractContextManager[Store]]] = {
     "valkey-default": partial(valkey.valkey, valkey.DEFAULTS),
 }
 DATABASES = {"celery": 1, "rq": 2, "dramatiq": 0}
+"""The libraries of a run that names none."""
+
+ALL_DATABASES = DATABASES | {"pydocket": 3, "taskiq": 4, "faststream": 5}
 
 START_TIMEOUT_S, RESUME_TIMEOUT_S = 120.0, 30.0
 LARGE_TIMEOUT_S, LARGE_POLL_S = 10.0, 0.005
@@ -80,15 +83,17 @@ def measure_all(
     packages: Path | None = None,
     *,
     large_jobs: bool = True,
+    libraries: Collection[str] = tuple(DATABASES),
 ) -> list[Run]:
     """Measure these systems side by side, each with its faults. An error or an interrupt ends all of them.
 
     `packages` has other versions of the libraries. With `large_jobs`, each fault follows a large job.
     """
     pace = Pace(plan)
+    measure = partial(_measure, large_jobs=large_jobs, libraries=libraries)
     with ThreadPoolExecutor() as threads:
         futures = [
-            threads.submit(_measure, system, faults, folder / system, settle_s, packages, pace, large_jobs=large_jobs)
+            threads.submit(measure, system, faults, folder / system, settle_s, packages, pace)
             for system, faults in plan.items()
         ]
         try:
@@ -108,6 +113,7 @@ def _measure(
     pace: Pace,
     *,
     large_jobs: bool,
+    libraries: Collection[str],
 ) -> Run:
     begun_s, idle_faults, sleep = time.monotonic(), 0, pace.sleep
     faults_s: list[float] = []
@@ -122,8 +128,8 @@ def _measure(
     with ExitStack() as stack:
         store = stack.enter_context(SYSTEMS[system](folder))
         apps = [
-            stack.enter_context(App(library, store.url(database), folder / library, packages, DEFAULTS))
-            for library, database in DATABASES.items()
+            stack.enter_context(App(library, store.url(ALL_DATABASES[library]), folder / library, packages, DEFAULTS))
+            for library in libraries
         ]
         for app in apps:
             app.start_worker()
@@ -143,7 +149,7 @@ def _measure(
         ended_s, load, cpu_percent = time.time(), os.getloadavg()[1], psutil.cpu_percent()
         _finish(apps, settle_s, sleep)
         for app in apps:
-            with store.connect(DATABASES[app.library]) as client:
+            with store.connect(ALL_DATABASES[app.library]) as client:
                 tallies.append(count(system, app, client, faults_s, ended_s))
     return Run(
         system=system,

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from bench.queues import streams
 from bench.queues.apps import App
 from bench.queues.program import ACKNOWLEDGED, ERRORS, LARGE, noted
 
@@ -100,6 +101,10 @@ def stalls_s(runs_s: Iterable[float], faults_s: Sequence[float], ended_s: float)
 def stored_payloads(library: str, client: Any) -> list[bytes]:
     """Texts that include the argument of each job in the store."""
     reads = client.pipeline()
+    if library in streams.WORKERS:
+        for key in client.zrange("docket:queue", 0, -1):  # The jobs of pydocket that are not due.
+            reads.hget(b"docket:" + key, "args")
+        return [*filter(None, reads.execute()), *streams.unfinished_entries(client)]
     if library == "rq":
         for key in client.scan_iter("rq:job:*", count=1000, _type="hash"):
             reads.hmget(key, "description")
