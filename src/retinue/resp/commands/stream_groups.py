@@ -185,6 +185,8 @@ class _Delivery:
 
     def reply(self, *, has_words: bool = True) -> bytes:
         """The array of the entries, or of their ids. Raises `StepTooLarge`."""
+        if has_words:  # Not `Draft.take`, which lifts limits for a job's return: an entry stays in its stream.
+            self._draft.taken += [words for _, words in self.entries if words is not None]
         parts = self._parts() if has_words else (bulk(id_text(id_)) for id_, _ in self.entries)
         return finish(self._draft, listing(self._draft, array_head(len(self.entries)), parts))
 

@@ -84,7 +84,7 @@ class Draft(View):
         self.held_bytes = 0
         """The memory of the keys and changes, at the last `check`."""
         self.taken: list[bytes] = []
-        """The elements that were removed from lists and sorted sets, and may be jobs."""
+        """The elements that were removed from lists and sorted sets or delivered by groups, and may be jobs."""
         self.overwritten: set[str] = set()
         """The keys that got a value, and were changed again."""
         self.is_unfinished = False
