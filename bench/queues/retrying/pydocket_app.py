@@ -17,7 +17,9 @@ async def task(name: str, payload: str, retry: Retry = RETRY) -> str | None:
 
 @cache
 def _docket() -> Docket:
-    return wait(Docket(url=URL).__aenter__())
+    docket = wait(Docket(url=URL).__aenter__())
+    wait(docket.snapshot())  # This creates the group, as an earlier worker would have.
+    return docket
 
 
 def enqueue(name: str, payload: str) -> None:

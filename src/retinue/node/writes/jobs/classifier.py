@@ -15,7 +15,15 @@ from retinue.core.replica import Replica
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit
-from retinue.node.writes.jobs.contents import NAME_BYTES, WORKER_KEYS, Effect, effect_of, parts_of, values_of
+from retinue.node.writes.jobs.contents import (
+    NAME_BYTES,
+    WORKER_KEYS,
+    Effect,
+    adds_group_job,
+    effect_of,
+    parts_of,
+    values_of,
+)
 from retinue.node.writes.jobs.payloads import ids_in, is_digest_key, is_huey_error, is_job_key, is_retry, is_worker_key
 from retinue.node.writes.jobs.reserve import FRACTION, START_BYTES, Priority
 from retinue.node.writes.jobs.taken import TakenJobs
@@ -38,8 +46,11 @@ class Classifier:
         """
         if not (reads or self._job_ids_in([key.encode() for key, _ in writes[:1]])):
             return Priority.NONE
+        if adds_group_job(writes):  # If this is a worker's retry or subtask, its own job stays pending.
+            return Priority.NONE
         effect, rows = effect_of(writes, self.replica), self.replica.log.rows
-        has_queues = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
+        has_lists = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
+        has_queues = has_lists or self.replica.trusted_configuration.allows_groups
         if not (has_queues or LIST in effect.grown or self.taken_jobs.may_be_running):
             return Priority.NONE
         self._update_is_open()

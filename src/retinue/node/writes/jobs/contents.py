@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from retinue.core.collection import STREAM
 from retinue.core.datatypes import Stream
+from retinue.core.datatypes.groups import count_groups
 from retinue.core.entries import CollectionRow, RichValue
 from retinue.core.replica import Replica
-from retinue.core.streams import is_group_field
+from retinue.core.streams import ID_BYTES, is_group_field
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Writes
 
@@ -55,6 +56,16 @@ def changes_group(writes: Writes) -> bool:
             if not is_copy and any(map(is_group_field, content.patch.changes)):
                 return True
     return False
+
+
+def adds_group_job(writes: Writes) -> bool:
+    """Whether the writes add an entry to a stream that has a consumer group."""
+    return any(
+        count_groups(Stream(each.patch.collection)) > 0
+        and any(len(field) == ID_BYTES and value is not None for field, value in each.patch.changes.items())
+        for _, each in writes
+        if isinstance(each, PatchContent) and each.encoding == STREAM
+    )
 
 
 def values_of(writes: Writes, type_: int) -> list[bytes]:
