@@ -10,7 +10,7 @@ import pytest
 
 from bench.queues.faults import KINDS, Fault, inject, schedule
 from bench.queues.retinue import retinue
-from bench.queues.run import measure_all
+from bench.queues.run import DATABASES, measure_all
 from tests.waiting import wait_until
 
 CLIENTS = Path(__file__).parents[1] / "clients"
@@ -19,8 +19,8 @@ LATE_REPEATS_S = 15
 """A pop receipt that nobody claims gives its job back after 10 s."""
 
 
-def run_jobs(faults, folder, settle_s, packages=None, *, large_jobs=True):
-    (run,) = measure_all({"retinue": faults}, folder, settle_s, packages, large_jobs=large_jobs)
+def run_jobs(faults, folder, settle_s, packages=None, *, large_jobs=True, libraries=DATABASES):
+    (run,) = measure_all({"retinue": faults}, folder, settle_s, packages, large_jobs=large_jobs, libraries=libraries)
     for log in [*folder.glob("*/proxy.log"), *folder.glob("*/*/producer.log"), *folder.glob("*/*/worker.log")]:
         print(log, log.read_text()[-3000:], sep="\n")
     assert [tally for tally in run.tallies if not tally.is_clean] == []

@@ -54,7 +54,7 @@ class Workers:
         return False
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
-        """A command of this connection takes these elements of a list, a sorted set or a stream. See `TakenJobs.add`."""
+        """This connection takes these elements of a list, a sorted set or a stream. See `TakenJobs.add`."""
         size_bytes = sum(map(with_envelope, map(len, jobs)))
         lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
         return self._taken_jobs.add(jobs)
