@@ -135,7 +135,8 @@ def _show(runs: Sequence[Run]) -> None:
 def _write(faults: list[Fault], runs: list[Run], file: Path) -> None:
     versions = {name: importlib.metadata.version(name) for name in ("celery", "kombu", "rq", "dramatiq", "redis")}
     if any(tally.library in streams.WORKERS for run in runs for tally in run.tallies):
-        versions |= {each.name: each.version for each in importlib.metadata.distributions(path=[streams.installed()])}
+        packages = importlib.metadata.distributions(path=[str(streams.installed())])
+        versions |= {each.name: each.version for each in packages}
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_bytes(msgspec.json.format(msgspec.json.encode(Report(dict(describe_host()), versions, faults, runs))))
 
