@@ -19,6 +19,7 @@ OTHER_CODE = "OTHER"
 ERROR_CODES = (
     *REASONS,
     *("ERR", "EXECABORT", "NOPROTO", "NOSCRIPT", "NOTBUSY", "TRYAGAIN", "UNBLOCKED", "UNKNOWN", "WRONGTYPE"),
+    *("BUSYGROUP", "NOGROUP"),
     OTHER_CODE,
 )
 """The first words of errors. A script may reply with any other."""
