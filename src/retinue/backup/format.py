@@ -13,10 +13,13 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from retinue.backup.chunks import Binary, decode_chunk, encode_chunks
+from retinue.backup import streams
+from retinue.backup.chunks import decode_chunk, encode_chunks
+from retinue.backup.words import Binary
 from retinue.core.collection import HASH, STREAM, TYPE_NAMES, Collection, encode_patch
 from retinue.core.entries import CollectionRow, Encoding, Number, Row, Timestamp
 from retinue.core.names import DATABASES, Names
+from retinue.core.stream_copy import StreamCopy
 from retinue.errors import RetinueError
 
 FORMAT = "retinue-backup"
@@ -26,6 +29,9 @@ COLLECTIONS_VERSION = 2
 
 DATABASES_VERSION = 3
 """Adds the field `db`, and keys that are not text keys. It too is written only if it is needed."""
+
+GROUPS_VERSION = NEWEST_VERSION = 4
+"""Adds the counters and the consumer groups of streams, likewise."""
 
 _Database = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 
@@ -94,6 +100,8 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
     offset: Number = 0
     """The elements in its earlier records."""
     last_id: str = ""
+    max_deleted_id: str = ""
+    entries_added: str = ""
     expires_ms: Timestamp = 0
     db: _Database = 0
     elements: list[Any]
@@ -107,14 +115,22 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
         """Whether this is the next record of the same collection."""
         return self == msgspec.structs.replace(before, offset=before.end, elements=self.elements)
 
-    def stored(self) -> tuple[bytes, int]:
-        """The chunk as a patch, and its type. Raises `ValueError` and `msgspec.MsgspecError` unless it is valid."""
+    def stored(self, known_parts: set[bytes]) -> tuple[bytes, int]:
+        """The chunk as a patch, and its type. Raises `ValueError` and `msgspec.MsgspecError` unless it is valid.
+
+        All records of a key get the same `known_parts`, which is empty at first.
+        """
         if self.type not in TYPE_NAMES[HASH:]:
             raise ValueError(f"key {self.key!r} cannot have the type {self.type!r}")
         type_ = TYPE_NAMES.index(self.type)
         if self.end > self.count or not (self.elements or (type_ == STREAM and not self.count)):
             raise ValueError(f"key {self.key!r} has no elements, or more than its count")
-        return encode_patch((not self.offset, decode_chunk(type_, self.elements, self.offset, self.last_id))), type_
+        if type_ == STREAM:
+            head = streams.decode_head(self.last_id, self.max_deleted_id, self.entries_added)
+            changes = streams.decode_elements(head, self.elements, known_parts)
+        else:
+            changes = decode_chunk(type_, self.elements, self.offset)
+        return encode_patch((not self.offset, changes)), type_
 
 
 class Trailer(msgspec.Struct, frozen=True):
@@ -146,12 +162,12 @@ class Encoder:
         *,
         has_collections: bool = False,
         has_databases: bool = False,
+        has_groups: bool = False,
         nodes: int = 0,
     ) -> bytes:
-        """The first line. `has_databases`: see `Names.needs_databases`."""
-        format_version = (
-            DATABASES_VERSION if has_databases else COLLECTIONS_VERSION if has_collections else FORMAT_VERSION
-        )
+        """The first line. `has_databases`: see `Names.needs_databases`. `has_groups`: a stream may have counters."""
+        needs = {COLLECTIONS_VERSION: has_collections, DATABASES_VERSION: has_databases, GROUPS_VERSION: has_groups}
+        format_version = max([number for number, is_needed in needs.items() if is_needed], default=FORMAT_VERSION)
         return self._lines(
             [Header(FORMAT, format_version, cluster_id, version, taken_ms, node, label or UNSET, nodes or UNSET)]
         )
@@ -192,7 +208,12 @@ def _database_and_key(names: Names | None, name: str) -> tuple[int, str | Binary
 def _chunk_records(
     db: int, key: str | Binary, version: int, expires_ms: int, collection: Collection
 ) -> Iterator[ChunkRecord]:
-    count = collection.count - (collection.type == STREAM)  # Its last id is no element.
+    if collection.type == STREAM:
+        stream = StreamCopy(collection)
+        stored, count = stream.at(range(stream.parts.stop)), len(stream.entries) + len(stream.parts)
+        head = streams.encode_head(stream.head)
+    else:
+        stored, count, head = iter(collection.elements()), collection.count, {}
     record = ChunkRecord(
         key=key,
         version=version,
@@ -201,9 +222,10 @@ def _chunk_records(
         expires_ms=expires_ms,
         db=db,
         elements=[],
+        **head,
     )
-    for elements, last_id in encode_chunks(collection):
-        record = msgspec.structs.replace(record, offset=record.end, last_id=last_id, elements=elements)
+    for elements in encode_chunks(collection.type, stored):
+        record = msgspec.structs.replace(record, offset=record.end, elements=elements)
         yield record
 
 

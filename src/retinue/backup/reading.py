@@ -23,9 +23,10 @@ from msgspec import UNSET
 
 from retinue.backup.format import (
     COLLECTIONS_VERSION,
-    DATABASES_VERSION,
     FORMAT,
     FORMAT_VERSION,
+    GROUPS_VERSION,
+    NEWEST_VERSION,
     BackupError,
     ChunkRecord,
     Header,
@@ -84,6 +85,8 @@ class Reader:
         self._line_characters = _LINE_CHARACTERS
         self._unfinished: ChunkRecord | None = None
         """The last record, if its collection has more."""
+        self._known_parts: set[bytes] = set()
+        """See `ChunkRecord.stored`."""
         self.names = Names(new_mark(os.urandom))
         """Those of the rows. No key of the backup begins with a new mark."""
         self.keys = 0
@@ -115,8 +118,9 @@ class Reader:
                 is_continued = self._count(record)
                 if progress is not None and (is_continued or self.keys % _PROGRESS_KEYS == 0):
                     progress(self.keys, self._fraction())
+                stored = record.stored() if isinstance(record, KeyRecord) else self._stored_chunk(record)
                 key = record.key.encode() if isinstance(record.key, str) else record.key.base64
-                yield self.names.databases[record.db].name_of(key), Row(version, 0, *record.stored(), record.expires_ms)
+                yield self.names.databases[record.db].name_of(key), Row(version, 0, *stored, record.expires_ms)
             raise EOFError
 
     def verify(self, progress: OnProgress | None = None) -> Summary:
@@ -130,6 +134,13 @@ class Reader:
         if self.header.format_version >= COLLECTIONS_VERSION and record.text is record.json is record.base64 is UNSET:
             return _decode_chunk(line)
         return record
+
+    def _stored_chunk(self, record: ChunkRecord) -> tuple[bytes, int]:
+        if record.entries_added and self.header.format_version < GROUPS_VERSION:
+            raise ValueError(f"key {record.key!r} has counters, which need format {GROUPS_VERSION}")
+        if not record.offset:
+            self._known_parts.clear()
+        return record.stored(self._known_parts)
 
     def _count(self, record: KeyRecord | ChunkRecord) -> bool:
         """Count a record's key, unless it continues a collection: then return true. Raises `ValueError` at a gap."""
@@ -172,10 +183,10 @@ class Reader:
             fields = msgspec.json.decode(line)
         if not isinstance(fields, dict) or fields.get("format") != FORMAT:
             raise _no_header(self._name)
-        if isinstance(found := fields.get("format_version"), int) and not FORMAT_VERSION <= found <= DATABASES_VERSION:
+        if isinstance(found := fields.get("format_version"), int) and not FORMAT_VERSION <= found <= NEWEST_VERSION:
             raise BackupError(
                 f"{self._name} has backup format {found}, and this release reads formats {FORMAT_VERSION} to "
-                f"{DATABASES_VERSION}: use the release that wrote it, or a later one."
+                f"{NEWEST_VERSION}: use the release that wrote it, or a later one."
             )
         self._digest.update(line + b"\n")
         return msgspec.convert(fields, decodable(Header))

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.collection import HASH
-from retinue.core.entries import COLLECTIONS_FLAG, Configuration, Row, Slice, cut_slices
+from retinue.core.collection import HASH, STREAM, decode_patch
+from retinue.core.entries import COLLECTIONS_FLAG, GROUPS_FLAG, Configuration, Row, Slice, cut_slices
 from retinue.core.events import SaveSlice, SaveState
 from retinue.core.names import Names
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
+from retinue.core.streams import LAST_ID, Head
 from retinue.errors import DataDirError, DiskFull
 from retinue.files import delete_file, move
 from retinue.platforms import sync_path
@@ -61,14 +62,16 @@ def seed(
 ) -> None:
     """Save the keys as a checkpoint, and the state of a node that has bootstrapped the cluster and led it.
 
-    With a collection among them, the configuration gets the collections flag, and with a name that has the mark of
-    `names`, the databases flag.
+    With a collection among them, the configuration gets the collections flag; with a stream that has counters, the
+    groups flag; and with a name that has the mark of `names`, the databases flag.
     """
     blank, base = store.load().hard, base_version(cluster_id)
     for part in cut_slices(rows, requests, SLICE_BYTES):
         store.commit([SaveSlice(base, part, is_last=False)])
         if any(row.encoding >= HASH for row in part.rows.values()):
             configuration = configuration.changed(metadata=configuration.metadata | COLLECTIONS_FLAG)
+        if not configuration.allows_groups and any(map(_has_counters, part.rows.values())):
+            configuration = configuration.changed(metadata=configuration.metadata | GROUPS_FLAG)
         if names is not None and any(each.startswith(names.mark) for each in part.rows):
             configuration = configuration.changed(metadata=configuration.metadata | names.flag)
     hard = msgspec.structs.replace(
@@ -84,6 +87,11 @@ def seed(
         bootstrapped=True,
     )
     store.commit([SaveSlice(base, Slice(), is_last=True), SaveState(hard)])
+
+
+def _has_counters(chunk: Row) -> bool:
+    head = decode_patch(chunk.value)[1].get(LAST_ID) if chunk.encoding == STREAM else None
+    return isinstance(head, bytes) and Head.decode(head).has_counters
 
 
 def _move_database(staging: Path, data_dir: Path) -> None:

@@ -13,7 +13,7 @@ This module treats all types alike. Commands use the typed classes of `datatypes
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -45,6 +45,9 @@ _CONTAINERS: dict[int, type[Container]] = {HASH: Map, SET: Map, ZSET: ScoredMap,
 Changes = dict[Any, Any]
 """Fields with their new values; `None` removes."""
 
+Page = list[tuple[Any, Any]]
+"""Some fields of a collection with their values."""
+
 encode_patch = msgspec.msgpack.Encoder().encode
 decode_patch = msgspec.msgpack.Decoder(tuple[bool, dict[bytes | int, bytes | float | None]]).decode
 """Whether a patch is fresh, and its changes."""
@@ -59,6 +62,20 @@ def own_bytes_of(type_: int, elements: Changes) -> int:
     """The length of these fields and values. Positions and scores do not count."""
     fields_bytes = 0 if type_ == LIST else sum(map(len, elements))
     return fields_bytes + (0 if type_ == ZSET else sum(map(len, elements.values())))
+
+
+def pages_of(type_: int, elements: Iterable[tuple[Any, Any]], size_bytes: int) -> Iterator[tuple[Page, int]]:
+    """The elements in pages of about this size, each with its actual size."""
+    page: Page = []
+    held = 0
+    for element in elements:
+        page.append(element)
+        held += element_bytes(type_, *element)
+        if held >= size_bytes:
+            yield page, held
+            page, held = [], 0
+    if page:
+        yield page, held
 
 
 class Collection:

@@ -66,6 +66,14 @@ class Elements:
         # A generator keeps this object alive, so that its lists do not become garbage while they are read.
         yield from self._parts[0] if len(self._parts) == 1 else zip(*self._parts, strict=True)
 
+    def ranks_between(self, first: bytes, stop: bytes) -> range:
+        """The ranks of the fields from `first` up to, but without, `stop`. This must be the copy of a `Series`."""
+        return range(bisect_left(self._parts[0], (first,)), bisect_left(self._parts[0], (stop,)))
+
+    def at_ranks(self, ranks: range) -> Iterator[tuple[Any, Any]]:
+        """The pairs with these ranks in the copy of a `Series`."""
+        yield from map(self._parts[0].__getitem__, ranks)
+
 
 class PlaceIndex:
     """Fields in the order of their *place*, a hash that is the same on every node, in chunks that each cover a range.

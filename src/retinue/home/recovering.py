@@ -13,6 +13,7 @@ from itertools import count
 
 import msgspec
 
+from retinue.backup.mending import mended
 from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
 from retinue.backup.untrusted import taken_over
 from retinue.core.entries import Configuration, Image
@@ -51,7 +52,8 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
         metadata = {key: text for key, text in log.configuration.metadata.items() if not key.startswith(tickets.PREFIX)}
         if mark is not None:
             metadata.setdefault(DATABASES_FLAG, mark)
-        rows = ((key, msgspec.structs.replace(row, version=base, epoch=0)) for key, row in log.rows.live_items())
+        items = log.rows.live_items()  # A stream may lack the patches of a hole.
+        rows = ((key, msgspec.structs.replace(mended(row), version=base, epoch=0)) for key, row in items)
         requests = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
         directory = DataDirectory(home.data_dir)
         try:

@@ -49,6 +49,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
         label,
         has_collections=state.has_collections,
         has_databases=state.has_databases,
+        has_groups=state.has_groups,
         nodes=len(node.members),
     )
     try:

@@ -5,7 +5,7 @@
 | hash | an object; pairs of field and value if a field is not UTF-8 |
 | set, list | an array, a set's in the order of bytes |
 | zset | pairs of member and score, in order; an infinite score is `"inf"` or `"-inf"` |
-| stream | pairs of id and words, in order |
+| stream | pairs of id and words, in order, without the consumer groups |
 
 A string that is not UTF-8 is `{"base64": ...}`. The field `encoding` would not do: earlier clients ignore it beside
 anything but a string, and would take the base64 for the text.
@@ -20,10 +20,11 @@ from typing import Any, cast
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET
+from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET, own_bytes_of
 from retinue.core.datatypes import Hash, Set, SortedSet, Stream
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.streams import LAST_ID, decode_words, id_text
+from retinue.core.stream_copy import StreamCopy
+from retinue.core.streams import decode_words, id_text
 from retinue.errors import CollectionTooLarge, WrongType
 from retinue.http.schemas import CollectionType
 
@@ -59,7 +60,7 @@ def no_bytes(key: str, row: Row) -> WrongType:
 def json_from_collection(key: str, row: CollectionRow) -> object:
     """The elements as a JSON value. Raises `CollectionTooLarge`."""
     collection, type_ = row.collection, row.encoding
-    if count_of(row) > READ_LIMIT_ELEMENTS or collection.own_bytes > READ_LIMIT_BYTES:
+    if count_of(row) > READ_LIMIT_ELEMENTS or (type_ != STREAM and collection.own_bytes > READ_LIMIT_BYTES):
         raise _too_large(key, row)
     if type_ == STREAM:
         return _stream(key, row)
@@ -75,13 +76,16 @@ def json_from_collection(key: str, row: CollectionRow) -> object:
 
 
 def _stream(key: str, row: CollectionRow) -> list[tuple[str, list[Any]]]:
+    stream = Stream(row.collection)
+    stored = stream.encoded_at(stream.ranks_of_ids(0))
+    if own_bytes_of(STREAM, stored) > READ_LIMIT_BYTES:
+        raise _too_large(key, row)
     entries, words_left = [], 2 * READ_LIMIT_ELEMENTS
-    for id_, encoded in row.collection.elements():
-        if id_ != LAST_ID:
-            words = decode_words(encoded)
-            if (words_left := words_left - len(words)) < 0:
-                raise _too_large(key, row)
-            entries.append((id_text(id_).decode(), [*map(_string, words)]))
+    for id_, encoded in stored.items():
+        words = decode_words(encoded)
+        if (words_left := words_left - len(words)) < 0:
+            raise _too_large(key, row)
+        entries.append((id_text(id_).decode(), [*map(_string, words)]))
     return entries
 
 
@@ -101,12 +105,14 @@ def _too_large(key: str, row: CollectionRow) -> CollectionTooLarge:
     )
 
 
-def digests(page: list[tuple[str, Row]]) -> Generator[None, None, dict[str, str]]:
-    """A task that returns the digest of each collection by key, and removes its elements from the page."""
+def digests(page: list[tuple[str, Row]]) -> Generator[None, None, dict[str, tuple[int, str]]]:
+    """A task that returns each collection's count and digest by key, and removes its elements from the page."""
     found = {}
     for index, (key, row) in enumerate(page):
         if isinstance(row, CollectionRow):
-            found[key] = f"{(yield from row.collection.digest()):x}"
-            page[index] = key, msgspec.structs.replace(row, collection=row.collection.detached(with_elements=False))
+            collection = row.collection.detached()
+            page[index] = key, msgspec.structs.replace(row, collection=collection.detached(with_elements=False))
+            count = len(StreamCopy(collection).entries) if row.encoding == STREAM else collection.count
+            found[key] = count, f"{(yield from collection.digest()):x}"
             yield
     return found

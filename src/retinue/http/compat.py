@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from retinue.core.entries import Change, CollectionRow, Encoding, Kind
 from retinue.errors import BadRequest
-from retinue.http.collections import count_of, digests, type_of
+from retinue.http.collections import digests, type_of
 from retinue.http.expiry import ttl_ms
 from retinue.http.keys import delete_one, read_one, read_response, write_one
 from retinue.http.responses import JsonResponse, encode_json, streamed
@@ -102,7 +102,7 @@ async def _chunks(
         digest_of = await node.tasks.run(digests(items)) if has_collections else {}
         rows = iter(items)
         while page := next_page(rows, ROWS_PER_CHUNK):
-            yield separator + encode_json({key: _encode_row(row, digest_of.get(key, "")) for key, row in page})[1:-1]
+            yield separator + encode_json({key: _encode_row(row, digest_of.get(key)) for key, row in page})[1:-1]
             separator = b","
             await asyncio.sleep(0)
         # Yield to other requests, even if this client reads fast.
@@ -110,9 +110,10 @@ async def _chunks(
     yield (b"" if separator == b"," else separator) + closing
 
 
-def _encode_row(row: Row, digest: str) -> RowAnswer:
-    if isinstance(row, CollectionRow):
-        return RowAnswer(None, row.version, UNSET, row.expires_ms or UNSET, type_of(row), count_of(row), True, digest)
+def _encode_row(row: Row, summary: tuple[int, str] | None) -> RowAnswer:
+    if summary is not None:
+        count, digest = summary
+        return RowAnswer(None, row.version, UNSET, row.expires_ms or UNSET, type_of(row), count, True, digest)
     value, encoding = json_from_stored(row.value, row.encoding)
     return RowAnswer(value, row.version, encoding, row.expires_ms or UNSET)
 

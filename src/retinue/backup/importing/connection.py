@@ -58,10 +58,10 @@ class Connection:
         return self.checked(self.attempt(*command))
 
     def checked(self, reply: Any) -> Any:
-        """A reply that is no error; `None` if its key has vanished, or changed its type."""
+        """A reply that is no error; `None` if its key or group has vanished, or the key has another type."""
         if not isinstance(reply, ErrorReply):
             return reply
-        if reply.startswith(("WRONGTYPE", "ERR no such key")):
+        if reply.startswith(("WRONGTYPE", "ERR no such key", "NOGROUP")):
             return None
         advice = {
             "NOAUTH": "put its password into REDISCLI_AUTH, or into the URL",

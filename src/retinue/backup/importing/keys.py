@@ -8,18 +8,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 import msgspec
 
-from retinue.backup.importing import obstacles
+from retinue.backup.importing import groups, obstacles
 from retinue.backup.importing.connection import Command, Connection, ErrorReply
-from retinue.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages, stream_id
+from retinue.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages
 from retinue.backup.importing.server import Server
 from retinue.core.collection import HASH, STREAM, TYPE_NAMES, Changes
 from retinue.core.entries import Encoding
 from retinue.core.names import DATABASES, KEY_BYTES
-from retinue.core.streams import LAST_ID, id_field
+from retinue.core.streams import LAST_ID
 
 STRING = int(Encoding.RAW)
 SCAN_KEYS = 500
@@ -29,7 +28,7 @@ CLOCK_SKEW_MS = 1000
 
 _LATEST_MS = (1 << 63) - 1
 _TYPES = {name.encode(): type_ for type_, name in enumerate(TYPE_NAMES)} | {b"string": STRING}
-_UNPAGED_READS: dict[int, Command] = {STRING: (b"GET",), STREAM: (b"XINFO", b"STREAM")}
+_UNPAGED_READS: dict[int, list[Command]] = {STRING: [(b"GET",)], STREAM: [(b"XINFO", b"GROUPS"), (b"XINFO", b"STREAM")]}
 
 
 class Key(msgspec.Struct, gc=False):
@@ -124,12 +123,13 @@ class KeyReader:
             mean_bytes = sum(page.size_bytes for page in pages.values()) // len(pages)
             self._collection_bytes = max(2 * mean_bytes, self._collection_bytes // 2)
         self._check_field_ttls([(key, pages[key.raw]) for key in keys if key.type == HASH])
-        commands = [(*_UNPAGED_READS[key.type], key.raw) for key in keys if key.type in _UNPAGED_READS]
+        commands = [(*words, key.raw) for key in keys for words in _UNPAGED_READS.get(key.type, ())]
         replies = map(self._connection.checked, self._connection.exchange(commands))
         for key in keys:
             if key.type == STREAM:
+                found = [*map(groups.info_of, next(replies) or ())]
                 if info := next(replies):
-                    yield key, self._stream_pages(key, pages[key.raw], dict(zip(info[::2], info[1::2], strict=True)))
+                    yield key, self._stream_pages(key, pages[key.raw], groups.info_of(info), found)
             elif key.type != STRING:
                 yield key, self._pages(key, pages[key.raw])
             elif (value := next(replies)) is not None and self._fits(key, len(value)):
@@ -153,11 +153,11 @@ class KeyReader:
             elif any(ttl_ms >= 0 for ttl_ms in self._connection.checked(reply) or ()):
                 self.obstacles.add(obstacles.FIELD_TTLS, key.database, key.raw)
 
-    def _stream_pages(self, key: Key, first: Page, info: dict[bytes, Any]) -> Iterator[Changes]:
-        """The last id, and the entries up to it."""
-        if info[b"groups"]:
-            self.obstacles.add(obstacles.CONSUMER_GROUPS, key.database, key.raw)
-        last = id_field(stream_id(info[b"last-generated-id"]))
-        yield {LAST_ID: last}
+    def _stream_pages(self, key: Key, first: Page, info: groups.Info, found: list[groups.Info]) -> Iterator[Changes]:
+        """The head, the entries up to its last id, and the groups that were `found`."""
+        head = groups.head_of(info, has_groups=bool(found))
+        yield {LAST_ID: head.encode()}
         for entries in self._pages(key, first):
-            yield {id_: words for id_, words in entries.items() if id_ <= last}
+            yield {id_: words for id_, words in entries.items() if id_ <= head.last_id}
+        for group in found:
+            yield from groups.group_pages(self._connection, key.raw, group, head.last_id)

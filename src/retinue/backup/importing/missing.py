@@ -17,8 +17,8 @@ _ADMINISTRATIVE = re.compile(
 )
 """The commands of operators and their tools. The source has flags for these, but a reader may not call `COMMAND`."""
 
-_OWN = {"hpttl", "xinfo", "xinfo|stream"}
-"""The commands that an import sends, and the cluster lacks. Redis 6 does not count subcommands separately."""
+_OWN = {"hpttl"}
+"""The commands that an import sends, and the cluster lacks."""
 
 
 def missing_features(server: Server, hyperloglogs: Sequence[str], commands: Set[str]) -> list[str]:

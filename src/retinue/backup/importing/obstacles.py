@@ -23,9 +23,6 @@ class Obstacle(NamedTuple):
     """What its keys lose if they are imported anyway. If this is empty, they are left out."""
 
 
-CONSUMER_GROUPS = Obstacle(
-    "Streams with consumer groups (their workers cannot run on retinue)", "keep their entries and lose their groups"
-)
 FIELD_TTLS = Obstacle("Hashes with TTLs on fields", "keep those fields, which then never expire")
 HIGH_DATABASE = Obstacle(f"Keys in a database above {DATABASES - 1}")
 LONG_KEY = Obstacle(f"Keys of more than {KEY_BYTES} bytes")

@@ -11,20 +11,23 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
+from typing import Any
 
 import msgspec
 
-from retinue.backup.format import DATABASES_VERSION, FORMAT, BackupError, Header
+from retinue.backup.format import FORMAT, NEWEST_VERSION, BackupError, Header
 from retinue.backup.importing.connection import Connection
+from retinue.backup.importing.groups import without_times
 from retinue.backup.importing.keys import CLOCK_SKEW_MS, Content, Key, KeyReader, now_ms
 from retinue.backup.importing.missing import HYPERLOGLOG_HEADERS
 from retinue.backup.importing.obstacles import Obstacles, describe, listing
 from retinue.backup.importing.server import Server
 from retinue.backup.reading import OnProgress
 from retinue.backup.seeding import SLICE_BYTES
-from retinue.core.collection import CONTAINER_BYTES, HASH, Changes, decode_patch, element_bytes, encode_patch
+from retinue.core.collection import CONTAINER_BYTES, HASH, STREAM, Changes, decode_patch, element_bytes, encode_patch
 from retinue.core.entries import Row, Slice
 from retinue.core.names import Names, new_mark
+from retinue.core.streams import is_group_field
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.limits import StepLimits
 from retinue.node.memory import default_max_data_bytes, usable_bytes
@@ -57,7 +60,7 @@ class RedisSource:
         ignores_changes: bool,
         skips_unsupported: bool = False,
     ) -> None:
-        self.header = Header(FORMAT, DATABASES_VERSION, "", 0, now_ms(), str(connection.url))
+        self.header = Header(FORMAT, NEWEST_VERSION, "", 0, now_ms(), str(connection.url))
         self.names = Names(new_mark(os.urandom))
         self.keys = self.elements = 0
         self.changed: list[str] = []
@@ -188,5 +191,7 @@ def _chunks(type_: int, pages: Iterable[Changes]) -> Iterator[tuple[Changes, int
 
 def _hash(row: Row) -> int:
     """Its sum over a collection's rows does not depend on how the elements are spread over them."""
-    elements = decode_patch(row.value)[1].items() if row.encoding >= HASH else [row.value]
+    elements: Iterable[Any] = decode_patch(row.value)[1].items() if row.encoding >= HASH else [row.value]
+    if row.encoding == STREAM:
+        elements = [without_times(*each) if is_group_field(each[0]) else each for each in elements]
     return sum([hash(encode_patch((row.encoding, element))) for element in elements])

@@ -19,6 +19,8 @@ from retinue.backup.salvage.history import History
 from retinue.backup.salvage.remains import Remains
 from retinue.backup.salvage.replay import Replay
 from retinue.backup.saving import GZIP_LEVEL
+from retinue.core.collection import STREAM
+from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow, Kind, Row
 from retinue.core.log import decode_configuration
 from retinue.core.names import DATABASES_FLAG, Names, likely_mark, new_mark
@@ -124,14 +126,15 @@ def _report(history: History, replay: Replay, names: Names) -> Salvaged:
 
 def _encoded(report: Salvaged, node: str, rows: dict[str, Row], names: Names) -> Iterator[bytes]:
     encoder, items, now_ms = Encoder(names), iter(rows.items()), time.time_ns() // 1_000_000
-    has_collections = any(isinstance(row, CollectionRow) for row in rows.values())
+    collections = [row.collection for row in rows.values() if isinstance(row, CollectionRow)]
     yield encoder.header(
         report.cluster_id,
         report.version,
         now_ms,
         node,
-        has_collections=has_collections,
+        has_collections=bool(collections),
         has_databases=names.needs_databases(rows),
+        has_groups=any(each.type == STREAM and Stream(each).has_counters for each in collections),
         nodes=report.nodes,
     )
     while step := list(islice(items, _STEP_ROWS)):

@@ -34,6 +34,7 @@ class BackupState(NamedTuple):
     """Whether a row had not expired at `taken_ms`."""
     has_collections: bool = False
     has_databases: bool = False
+    has_groups: bool = False
 
 
 class Backups:
@@ -68,9 +69,8 @@ class Backups:
         table = replica.log.rows
         rows, has_collections = table.snapshot(), table.collection_count > table.internal_count
         has_databases = replica.log.names.needs_databases(table.prefix_counts)
-        state = BackupState(
-            replica.cluster_id, replica.log.trusted, now_ms(), rows, alive_now(replica), has_collections, has_databases
-        )
+        needs = has_collections, has_databases, replica.trusted_configuration.allows_groups
+        state = BackupState(replica.cluster_id, replica.log.trusted, now_ms(), rows, alive_now(replica), *needs)
         if driver.is_syncing():
             await driver.synced()
         return state

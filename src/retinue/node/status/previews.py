@@ -47,7 +47,9 @@ class Preview(Struct):
 
     key: str
     type: Annotated[str, Meta(description="`string`, `hash`, `set`, `zset`, `list` or `stream`.")]
-    size_bytes: Annotated[int, Meta(description="The length of a string, or of all elements; a score has 8 bytes.")]
+    size_bytes: Annotated[
+        int, Meta(description="The length of a string, or of all elements and consumer groups; a score has 8 bytes.")
+    ]
     count: Annotated[int | None, Meta(description="The number of elements; null for a string.")]
     ttl_ms: Annotated[int | None, Meta(description="The time until it expires; null if it does not.")]
     version: int

@@ -45,6 +45,7 @@ class PsyncReplica:
         replica_log = client.node.replica.log
         self._rows = (Table() if client.rdb_without_keys else replica_log.rows).snapshot()
         self._version = replica_log.trusted
+        self._head = rdb.GROUPS_HEAD if client.node.replica.trusted_configuration.allows_groups else rdb.HEAD
         self._translator = Translator(client.node.names)
         if with_offset:
             # A random replication id, so that no partial resynchronization can ever continue from this stream.
@@ -79,7 +80,7 @@ class PsyncReplica:
 
     async def _send_rdb(self) -> None:
         eof_marker = secrets.token_hex(20).encode()
-        await self._send(b"$EOF:%b\r\n%b" % (eof_marker, rdb.HEAD))
+        await self._send(b"$EOF:%b\r\n%b" % (eof_marker, self._head))
         translator = None if self._client.rdb_only else self._translator
         for chunk in rdb.rdb_chunks(self._rows.drain(), self._client.node.names, translator):
             await self._send(chunk)

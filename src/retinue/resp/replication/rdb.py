@@ -1,22 +1,37 @@
-"""The RDB file of a full sync, in format 9: that of Redis 5, which every later server reads."""
+"""The RDB file of a full sync, in format 9: that of Redis 5, which every later server reads.
+
+A cluster with the groups flag writes format 10, that of Redis 7, because format 9 lacks the counters of streams.
+"""
 
 from __future__ import annotations
 
 import logging
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, starmap
+from itertools import starmap
 from typing import Any
 
-from retinue.core.collection import CONTAINER_BYTES, HASH, LIST, SET, STREAM, ZSET, Collection, element_bytes
+from retinue.core.collection import (
+    CONTAINER_BYTES,
+    ELEMENT_BYTES,
+    HASH,
+    LIST,
+    SET,
+    STREAM,
+    ZSET,
+    Collection,
+    Page,
+    pages_of,
+)
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.names import Names, is_internal
-from retinue.core.streams import decode_words
+from retinue.core.stream_copy import StreamCopy
+from retinue.core.streams import CONSUMERS, CURSORS, ID_BYTES, OWNED, PENDING, Cursor, decode_words, prefix_of
 from retinue.resp.replication.translation import Translator
 
 log = logging.getLogger("retinue.resp.rdb")
 
-HEAD = b"REDIS0009"
+HEAD, GROUPS_HEAD = b"REDIS0009", b"REDIS0010"
 END = b"\xff" + bytes(8)  # without a checksum
 
 CHUNK_BYTES = 64 << 10
@@ -32,11 +47,12 @@ _EXPIRES_MS = b"\xfc"
 _SELECT = b"\xfe"
 _STRING = b"\x00"
 _TYPES = {LIST: b"\x01", SET: b"\x02", HASH: b"\x04", ZSET: b"\x05", STREAM: b"\x0f"}
+_STREAM_WITH_COUNTERS = b"\x13"
 
 _pack_score = struct.Struct("<d").pack
+_pack_time = struct.Struct("<q").pack
 _unpack_id = struct.Struct(">QQ").unpack
 
-_Page = list[tuple[Any, Any]]
 _Parts = Iterator[tuple[bytes, int]]
 """Parts of the file, each with what it counts towards `CHUNK_BYTES`."""
 
@@ -93,24 +109,10 @@ def _collection(
 ) -> _Parts:
     type_ = collection.type
     yield _head(raw_key, _TYPES[type_], expires_ms) + _length(collection.count), len(key) + CONTAINER_BYTES
-    for page, size_bytes in _pages(type_, collection.elements(), CHUNK_BYTES):
+    for page, size_bytes in pages_of(type_, collection.elements(), CHUNK_BYTES):
         if type_ == LIST and translator is not None:
             translator.add_positions(key, [position for position, _ in page])
         yield b"".join(starmap(_ELEMENTS[type_], page)), size_bytes
-
-
-def _pages(type_: int, elements: Iterable[tuple[Any, Any]], size_bytes: int) -> Iterator[tuple[_Page, int]]:
-    """The elements in pages of about this size, each with its actual size."""
-    page: _Page = []
-    held = 0
-    for element in elements:
-        page.append(element)
-        held += element_bytes(type_, *element)
-        if held >= size_bytes:
-            yield page, held
-            page, held = [], 0
-    if page:
-        yield page, held
 
 
 def _length(number: int) -> bytes:
@@ -129,11 +131,13 @@ def _string(raw: bytes) -> bytes:
 # --- streams ---
 
 
-def _stream(key: str, raw_key: bytes, stream: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
-    """The number of nodes, which takes a pass of its own; the nodes; the length, the last id, and no groups."""
+def _stream(key: str, raw_key: bytes, collection: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
+    """The number of nodes, which takes a pass of its own; the nodes; the length, the head, and the groups."""
+    stream = StreamCopy(collection)
+    head = stream.head
 
-    def nodes() -> Iterator[tuple[_Page, int]]:
-        return _pages(STREAM, islice(stream.elements(), 1, None), LISTPACK_BYTES)
+    def nodes() -> Iterator[tuple[Page, int]]:
+        return pages_of(STREAM, stream.at(stream.entries), LISTPACK_BYTES)
 
     count, is_portable = 0, True
     for entries, size_bytes in nodes():
@@ -147,18 +151,45 @@ def _stream(key: str, raw_key: bytes, stream: Collection, expires_ms: int, trans
         log.warning(
             "The RDB file needs Valkey 9.1 or newer, because of the length of a value in the stream %r.", raw_key
         )
-    yield _head(raw_key, _TYPES[STREAM], expires_ms) + _length(count), len(key) + CONTAINER_BYTES
+    if translator is not None:
+        translator.add_stream(key, stream)
+    type_ = _STREAM_WITH_COUNTERS if head.has_counters else _TYPES[STREAM]
+    yield _head(raw_key, type_, expires_ms) + _length(count), len(key) + CONTAINER_BYTES
     for entries, size_bytes in nodes():
         yield _string(entries[0][0]) + _string(_listpack(entries)), size_bytes
-    _, last_id = next(iter(stream.elements()))
-    yield b"".join(map(_length, (stream.count - 1, *_unpack_id(last_id), 0))), 0
+    yield _length(len(stream.entries)) + _id(head.last_id), 0
+    if head.has_counters:
+        first_id, _ = next(stream.at(stream.entries), (bytes(ID_BYTES), b""))
+        yield _id(first_id) + _id(head.max_deleted_id) + _length(head.entries_added), 0
+    yield _length(len(cursors := stream.under(CURSORS))), 0
+    for cursor in stream.parts_at(cursors):
+        yield from _group(stream, cursor)
+
+
+def _group(stream: StreamCopy, cursor: Cursor) -> _Parts:
+    """The cursor, the pending entries, and each consumer with the ids of its own."""
+    group, last_delivered_id, entries_read = cursor
+    yield _string(group) + _id(last_delivered_id) + _length(entries_read % (1 << 64)), ELEMENT_BYTES[STREAM]
+    yield _length(len(ranks := stream.under(prefix_of(PENDING, group)))), 0
+    for each in stream.parts_at(ranks):
+        yield each.id + _pack_time(each.delivered_ms) + _length(each.deliveries), ELEMENT_BYTES[STREAM]
+    yield _length(len(ranks := stream.under(prefix_of(CONSUMERS, group)))), 0
+    for consumer in stream.parts_at(ranks):
+        owned = stream.under(prefix_of(OWNED, group, consumer.name))
+        yield _string(consumer.name) + _pack_time(consumer.seen_ms) + _length(len(owned)), ELEMENT_BYTES[STREAM]
+        for field, _ in stream.at(owned):
+            yield field[-ID_BYTES:], ELEMENT_BYTES[STREAM]
+
+
+def _id(stored: bytes) -> bytes:
+    return b"".join(map(_length, _unpack_id(stored)))
 
 
 def _is_portable(words: bytes) -> bool:
     return len(words) < _DISPUTED_LENGTHS[0] or all(len(word) not in _DISPUTED_LENGTHS for word in decode_words(words))
 
 
-def _listpack(entries: _Page) -> bytes:
+def _listpack(entries: Page) -> bytes:
     """A node: a master entry without fields, and the entries with their ids relative to the first."""
     first_ms, first_sequence = _unpack_id(entries[0][0])
     items = [_integer(len(entries)), *[_integer(0)] * 3]  # none deleted, no fields, the end of the master entry

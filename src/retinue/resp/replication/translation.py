@@ -9,18 +9,20 @@ from __future__ import annotations
 import secrets
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from typing import Any
 
 from sortedcontainers import SortedList
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Changes, Collection, decode_patch
+from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Changes, decode_patch
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import Row
 from retinue.core.garbage import Garbage
 from retinue.core.names import Names
-from retinue.core.streams import LAST_ID, decode_words, id_text
+from retinue.core.stream_copy import StreamCopy
+from retinue.core.streams import CURSORS
 from retinue.resp.protocol.replies import array, bulk
+from retinue.resp.replication.streams import ReplicaStream
 
 POSTPONED_BYTES = 64 << 10
 STEP_COMMANDS = 500
@@ -52,13 +54,19 @@ class Translator:
         self._positions: defaultdict[str, Any] = defaultdict(SortedList)
         self._marker = secrets.token_hex(20).encode()
         """Stands in for an element within a transaction. No element has this value."""
-        self._postponed: list[tuple[str, Collection, int]] = []
+        self._streams: dict[str, ReplicaStream] = {}
+        self._postponed: list[tuple[str, StreamCopy, int]] = []
 
     def add_positions(self, key: str, positions: list[int]) -> None:
         """The replica's list has these positions, as the RDB file gave it."""
         self._positions[key].update(positions)
 
-    def postpone(self, key: str, stream: Collection, expires_ms: int) -> None:
+    def add_stream(self, key: str, stream: StreamCopy) -> None:
+        """The replica has this stream, as the RDB file gave it."""
+        groups = [cursor.group for cursor in stream.parts_at(stream.under(CURSORS))]
+        self._streams[key] = ReplicaStream(self._names.key_of(key), stream.head, groups)
+
+    def postpone(self, key: str, stream: StreamCopy, expires_ms: int) -> None:
         """The RDB file lacks this stream."""
         self._postponed.append((key, stream, expires_ms))
 
@@ -66,18 +74,18 @@ class Translator:
         """The commands that make those streams, a part at a time. They precede all changes."""
         while self._postponed:
             key, stream, expires_ms = self._postponed.pop()
-            raw_key, last_id = self._names.key_of(key), None
-            yield self._select(key)
-            for chunk in stream.chunks(POSTPONED_BYTES):
-                entries: Changes = decode_patch(chunk)[1]
-                last_id = entries.pop(LAST_ID, last_id)
-                yield b"".join(_change_stream(raw_key, entries, is_fresh=False))
-            yield b"".join([*_change_stream(raw_key, {LAST_ID: last_id}, is_fresh=False), _ttl(raw_key, expires_ms)])
+            part = bytearray(self._select(key))
+            for words in self._stream(key).create(stream):
+                part += command(*words)
+                if len(part) >= POSTPONED_BYTES:
+                    yield bytes(part)
+                    part.clear()
+            yield bytes(part) + _ttl(self._names.key_of(key), expires_ms)
 
     def release(self, garbage: Garbage) -> None:
         """The replica is gone: have the positions freed in steps."""
         garbage.add([each for each in self._positions.values() if len(each) > SMALL_ELEMENTS])
-        garbage.add([self._positions])
+        garbage.add([self._positions, self._streams])
 
     def translate(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
         """The commands for the changes of a `WatchUpdate`, in one or more parts; with a patch, a transaction."""
@@ -101,8 +109,15 @@ class Translator:
         before, self._database = self._database, self._names.number_of(key)
         return b"" if before == self._database else command(b"SELECT", b"%d" % self._database)
 
-    def _string(self, key: str, row: Row) -> bytes:
+    def _forget(self, key: str) -> None:
         self._positions.pop(key, None)
+        self._streams.pop(key, None)
+
+    def _stream(self, key: str) -> ReplicaStream:
+        return self._streams.setdefault(key, ReplicaStream(self._names.key_of(key)))
+
+    def _string(self, key: str, row: Row) -> bytes:
+        self._forget(key)
         raw_key = self._names.key_of(key)
         if row.deleted:
             return command(b"DEL", raw_key)
@@ -111,12 +126,12 @@ class Translator:
     def _patch(self, key: str, row: Row) -> Iterator[bytes]:
         raw_key, (is_fresh, changes) = self._names.key_of(key), decode_patch(row.value)
         if is_fresh:
-            self._positions.pop(key, None)
+            self._forget(key)
             yield command(b"DEL", raw_key)
         if row.encoding == LIST:
             yield from self._change_list(raw_key, self._positions[key], changes)
         elif row.encoding == STREAM:
-            yield from _change_stream(raw_key, changes, is_fresh=is_fresh)
+            yield from starmap(command, self._stream(key).patch(changes))
         else:
             yield from _change_map(raw_key, row.encoding, changes)
         # The TTL is always sent, because a collection that was empty for a moment has lost its TTL.
@@ -180,16 +195,3 @@ def _change_map(key: bytes, type_: int, changes: Changes) -> Iterator[bytes]:
         written = [(field,) if type_ == SET else (b"%r" % score, field) for field, score in written]
     if written:
         yield command(_ADD[type_], key, *chain.from_iterable(written))
-
-
-def _change_stream(key: bytes, changes: Changes, *, is_fresh: bool) -> Iterator[bytes]:
-    last_id = changes.pop(LAST_ID, None)
-    if removed := [id_text(id_) for id_, words in changes.items() if words is None]:
-        yield command(b"XDEL", key, *removed)
-    added = sorted([id_ for id_, words in changes.items() if words is not None])
-    for id_ in added:
-        yield command(b"XADD", key, id_text(id_), *decode_words(changes[id_]))
-    if is_fresh and not added:  # This is how Redis itself writes an empty stream.
-        yield command(b"XADD", key, b"MAXLEN", b"0", b"0-1", b"x", b"y")
-    if last_id is not None and [last_id] != added[-1:]:
-        yield command(b"XSETID", key, id_text(last_id))

@@ -1,0 +1,57 @@
+"""Making a stream consistent that may have lost a patch or a chunk. A job is repeated rather than dropped."""
+
+from __future__ import annotations
+
+import msgspec
+
+from retinue.core.collection import STREAM, Changes
+from retinue.core.datatypes import Stream
+from retinue.core.entries import CollectionRow, Row
+from retinue.core.streams import (
+    CONSUMERS,
+    CURSORS,
+    LAST_ID,
+    OWNED,
+    PENDING,
+    UNKNOWN,
+    Consumer,
+    Cursor,
+    Pending,
+    decode_part,
+    id_field,
+)
+
+
+def mended(row: Row) -> Row:
+    """The row with all that the commands expect of a stream. Any other row, and an intact stream, stay as they are."""
+    if not isinstance(row, CollectionRow) or row.encoding != STREAM:
+        return row
+    stream = Stream(row.collection)
+    if stream.get(LAST_ID) is None:
+        stream.put(LAST_ID, id_field(0))
+    if stream.length and stream.newest_id > stream.last_id:
+        head = stream.head._replace(last_id=id_field(stream.newest_id))
+        stream.put(LAST_ID, head.encode() if stream.has_counters else head.last_id)
+    if stored := stream.encoded_at(range(1 + stream.length, stream.count)):
+        stream.start_counting()
+        wanted = _consistent(stored)
+        stream.update({field: wanted.get(field) for field in stored | wanted if stored.get(field) != wanted.get(field)})
+    return msgspec.structs.replace(row, collection=stream.collection)
+
+
+def _consistent(stored: dict[bytes, bytes]) -> Changes:
+    """The fields of the groups that these ordered fields belong to."""
+    parts = {
+        kind: [decode_part(field, value) for field, value in stored.items() if field.startswith(kind)]
+        for kind in (CURSORS, CONSUMERS, OWNED, PENDING)
+    }
+    # The index stands in for a pending entry that is lost, and a lost cursor was at least at the last pending entry.
+    pending = {(each.group, each.id): each for each in parts[OWNED] + parts[PENDING] if isinstance(each, Pending)}
+    implied: list[Cursor | Consumer | Pending] = [Cursor(each.group, id_field(0), UNKNOWN) for each in parts[CONSUMERS]]
+    for each in sorted(pending.values()):
+        consumer = Consumer(each.group, each.consumer, each.delivered_ms, each.delivered_ms)
+        implied += Cursor(each.group, each.id, UNKNOWN), consumer, each
+    wanted: Changes = {}
+    for part in implied + parts[CURSORS] + parts[CONSUMERS]:
+        wanted |= part.fields()
+    return wanted

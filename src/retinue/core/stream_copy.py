@@ -1,0 +1,34 @@
+"""Reading a whole stream, for as long as that takes. `streams.py` has its layout."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import starmap
+from typing import Any
+
+from retinue.core.collection import Collection
+from retinue.core.streams import CURSORS, OWNED, Head, decode_part, id_field
+
+
+class StreamCopy:
+    """The fields of a stream as they were at one time. Unlike `Stream`, it can be made from a detached collection."""
+
+    def __init__(self, collection: Collection) -> None:
+        self._elements = elements = collection.elements()
+        self.head = Head.decode(next(iter(elements))[1])
+        self.entries = elements.ranks_between(id_field(0), CURSORS)
+        """The ranks of the entries."""
+        self.parts = elements.ranks_between(CURSORS, OWNED)
+        """The ranks of the parts of all groups, without the index."""
+
+    def under(self, prefix: bytes) -> range:
+        """The ranks of the parts whose fields have this prefix."""
+        return self._elements.ranks_between(prefix, prefix[:-1] + b"\1")
+
+    def at(self, ranks: range) -> Iterator[tuple[bytes, bytes]]:
+        """The fields with these ranks, and their stored values."""
+        return self._elements.at_ranks(ranks)
+
+    def parts_at(self, ranks: range) -> Iterator[Any]:
+        """The cursors, consumers or pending entries with these ranks."""
+        return starmap(decode_part, self.at(ranks))
