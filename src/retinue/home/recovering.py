@@ -52,7 +52,7 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
         metadata = {key: text for key, text in log.configuration.metadata.items() if not key.startswith(tickets.PREFIX)}
         if mark is not None:
             metadata.setdefault(DATABASES_FLAG, mark)
-        items = log.rows.live_items()  # A stream may lack the patches of a hole.
+        items = ((key, log.rows[key]) for key in log.rows)  # A stream may lack the patches of a hole.
         rows = ((key, msgspec.structs.replace(mended(row), version=base, epoch=0)) for key, row in items)
         requests = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
         directory = DataDirectory(home.data_dir)
