@@ -116,7 +116,7 @@ REFUSED = {
     "If it is encrypted": b"\x8c\x0d\x04\x09\x03\x02\xff",  # by gpg --symmetric
     "line 2: zero bytes": CONTENT.splitlines(keepends=True)[0] + bytes(4096),
     "does not begin with the header": b'{"key":"a","value":1}\n',
-    "has backup format 4": edited(b'"format_version":1', b'"format_version":4'),
+    "has backup format 5": edited(b'"format_version":1', b'"format_version":5'),
     "truncated after 8 keys": CONTENT[:-20],
     "checksum is wrong": CONTENT.replace(b"blue", b"pink"),
     "it has 7 keys": CONTENT.replace(CONTENT.splitlines(keepends=True)[1], b""),

@@ -127,7 +127,7 @@ def test_one_run_names_all_that_cannot_be_taken_and_the_advice_helps(source, tmp
     source.mset(dict.fromkeys(range(20), bytes(1 << 19)))
     with pytest.raises(BackupError) as refused:
         imported(url_of(source), tmp_path, value_limit_bytes=1 << 20, max_data_bytes=8 << 20)
-    for named in ('"events"', '"session"', '"far" (database 17)', 'kkk..."', '"big"', '"jobs"', "max_data_bytes"):
+    for named in ('"session"', '"far" (database 17)', 'kkk..."', '"big"', '"jobs"', "max_data_bytes"):
         assert named in refused.value.detail
     assert not has_data(tmp_path)
     assert not re.search(r"\b[A-Z]{3,}\b|delete|remove", refused.value.detail)  # It names no command for the source.
@@ -137,11 +137,11 @@ def test_one_run_names_all_that_cannot_be_taken_and_the_advice_helps(source, tmp
     changes = source.info()["rdb_changes_since_last_save"]
     assert main(["restore", url_of(source), *options, *advised, "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
-    assert (result["keys"], result["changed"], len(result["unsupported"])) == (23, [], 5)
+    assert (result["keys"], result["changed"], len(result["unsupported"])) == (23, [], 4)
     assert all(key in " ".join(result["warnings"]) for (key,) in result["unsupported"].values())
     with redis.Redis(port=int(options[3]) - RESP_PORT_OFFSET) as new:
         assert (new.dbsize(), new.exists("jobs"), new.strlen("big")) == (23, 0, 2 << 20)
-        assert (new.xlen("events"), new.hget("session", "field")) == (1, b"1")
+        assert (new.xinfo_stream("events")["groups"], new.xlen("events"), new.hget("session", "field")) == (1, 1, b"1")
     assert source.info()["rdb_changes_since_last_save"] == changes
 
 

@@ -15,10 +15,11 @@ from retinue import AsyncClient, Client
 from retinue.cli import main
 from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
 from retinue.core.names import POP_RECEIPTS_NAME
-from retinue.core.streams import LAST_ID, encode_words, id_field
+from retinue.core.streams import LAST_ID, Cursor, encode_words, id_field
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, CollectionTooLarge, LockLost, WrongType
 from retinue.http.collections import READ_LIMIT_BYTES, READ_LIMIT_ELEMENTS
 from retinue.live.events import TickEvent, WriteEvent
+from retinue.node.status import previews
 from tests.http.patches import put_patch
 from tests.http.test_live import Viewer
 from tests.resp.serving import Raw
@@ -281,3 +282,30 @@ def test_verify_finds_one_element_that_differs_in_a_large_collection(host, nodes
     (difference,) = json.loads(capsys.readouterr().out)["differences"]
     assert (difference["node"], difference["key"], difference["state"]) == ("follower2", "k", "different")
     assert difference["here"]["value"].startswith("hash of 6000, digest ")
+
+
+def test_a_stream_shows_its_entries_and_verify_also_compares_its_groups(host, nodes, redis, client, capsys):
+    redis("XGROUP", "CREATE", "k", "g", 0, "MKSTREAM")
+    for number in range(1, 4):
+        redis("XADD", "k", number, "f", "v")
+        redis("XREADGROUP", "GROUP", "g", b"%d" % number * (READ_LIMIT_BYTES // 8), "STREAMS", "k", ">")
+    redis("XDEL", "k", 2)
+    body = nodes.leader("GET", "/kv/k").json()
+    assert (body["value"], body["count"]) == ([["1-0", ["f", "v"]], ["3-0", ["f", "v"]]], 2)
+    assert (
+        nodes.leader("GET", "/kv").json()["items"][0]["count"] == nodes.leader("GET", "/dump").json()["k"]["count"] == 2
+    )
+    (preview,) = host.run(previews.page(nodes.leader.node, 0, "", None, 10)).items
+    assert (preview.value, preview.count) == ("1-0: f v, 3-0: f v", 2)
+    command = ["verify", f"--url={url_of(nodes.leader)}", "--json"]
+    assert main(command) == EXIT_DONE
+    capsys.readouterr()
+
+    async def damage():
+        container = nodes.followers[1].node.replica.read_local("k").collection.open()
+        container.put(*Cursor(b"g", bytes(16), 3).fields().popitem())
+
+    host.run(damage())
+    assert main([*command, "--quiet=0.01"]) == EXIT_VIOLATION
+    (difference,) = json.loads(capsys.readouterr().out)["differences"]
+    assert (difference["node"], difference["state"]) == ("follower2", "different")

@@ -4,6 +4,7 @@ import pytest
 
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
+from retinue.links.handshake import PROTOCOLS
 from retinue.node.writes.commands import LISTED_KEYS
 from tests.cluster.verification import agree, led, status
 from tests.clusters import RecordedCluster
@@ -31,12 +32,12 @@ def test_a_flush_raises_the_store_format_only_after_the_last_upgrade(tmp_path):
         cluster.start(["leader", "follower1"])
         with cluster.old_release():
             cluster.start(["follower2"])
-        wait_for_protocols(13, 12)
+        wait_for_protocols(PROTOCOLS.newest, 12)
         with ProxyProcess(map(cluster.url, cluster.names)) as proxy:
             conn = proxy.connect()
             assert formats_after_flush(LISTED_KEYS + 1) == {5}
             cluster.restart("follower2")
-            wait_for_protocols(13, 13)
+            wait_for_protocols(PROTOCOLS.newest, PROTOCOLS.newest)
             assert formats_after_flush(1) == {5}
             assert formats_after_flush(LISTED_KEYS + 1) == {8}
         cluster.stop(["follower2"])
