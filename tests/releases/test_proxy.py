@@ -46,12 +46,12 @@ def test_it_forwards_during_a_rolling_upgrade_and_hides_a_failover_after_it(tmp_
             increment(old)
             cluster.restart("leader")
             assert old.rest() == b""
-            wait_for_protocols(13, 9)
+            wait_for_protocols(14, 9)
             increment(mixed := connect())
             assert "a member runs another release" in proxy.log
 
             cluster.restart("follower2")
-            wait_for_protocols(13, 13)
+            wait_for_protocols(14, 14)
             increment(mixed)
             increment(upgraded := connect())
 

@@ -77,7 +77,7 @@ def test_a_cluster_is_upgraded_node_by_node_and_a_node_can_go_back(
         cluster.restart("leader")
         write_through(cluster, "follower1", "mixed-followers")
         if release == OLDEST:
-            assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [13, 6]
+            assert [each["link"]["protocol"] for each in status(cluster, "follower1")["followers"]] == [14, 6]
             with connect(cluster.ports[1]) as client, pytest.raises(redis.ResponseError, match="upgrade all members"):
                 client.flushall()
             assert "upgrade it first" in remove("leader")
@@ -128,7 +128,7 @@ def test_an_upgrade_under_load_loses_nothing_and_is_linearizable(
                 cluster.start([name])
             wait_until(lambda: led(cluster) == "leader" and is_whole(), "the configured leader has returned")
             load.wait_for_writes(50)
-        assert [each["link"]["protocol"] for each in status(cluster, "leader")["followers"]] == [13, 13]
+        assert [each["link"]["protocol"] for each in status(cluster, "leader")["followers"]] == [14, 14]
         verify(cluster, history)
     finally:
         cluster.stop()
