@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from retinue.backup.format import BackupError, Encoder
-from retinue.backup.mending import mended
+from retinue.backup.incomplete_streams import made_consistent
 from retinue.backup.reading import check
 from retinue.backup.restoring import restore_into
 from retinue.core.collection import STREAM, Changes, encode_patch
@@ -113,12 +113,12 @@ def test_an_invalid_group_restores_nothing(tmp_path: Path, old: str, new: str, m
     assert {each.name for each in (tmp_path / "data").glob("*")} <= {"lock"}
 
 
-def test_a_stream_that_has_lost_any_fields_is_mended(tmp_path: Path) -> None:
-    assert dict(mended(collection_row(STREAM, JOBS)).collection.elements()) == JOBS
+def test_a_stream_that_has_lost_any_fields_is_made_consistent(tmp_path: Path) -> None:
+    assert dict(made_consistent(collection_row(STREAM, JOBS)).collection.elements()) == JOBS
     fields = sorted(JOBS)
     for first, stop in combinations(range(len(fields) + 1), 2):
         left = {field: JOBS[field] for field in fields[:first] + fields[stop:]}
-        row = mended(collection_row(STREAM, left))
+        row = made_consistent(collection_row(STREAM, left))
         found = dict(row.collection.elements())
         assert left.items() <= found.items()
         assert fields_of(*[decode_part(*each) for each in found.items() if len(each[0]) > 16]).items() <= found.items()

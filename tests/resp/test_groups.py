@@ -6,6 +6,7 @@ import pytest
 import redis
 
 from retinue.core.streams import DELIVERY_BYTES
+from retinue.settings import MIB
 from tests.resp.serving import encoded
 from tests.resp.test_blocking import block, fail_over, three  # noqa: F401
 from tests.waiting import wait_until
@@ -164,6 +165,20 @@ def test_reads_and_claims_without_a_count_pass_through_any_backlog(client):
         start, entries, _ = client.xautoclaim("s", "g", "b", 0, start, count=10**9)
         assert ids_of(entries) == part
     assert start == b"0-0"
+
+
+@pytest.mark.parametrize("limit", ["batch_limit_bytes", "entry_limit_bytes"])
+def test_a_read_without_a_count_fits_into_a_lowered_limit(start_leader, open_client, limit):
+    client, counts = open_client(start_leader(**{limit: MIB})), []
+    client.xgroup_create("s", "g", 0, mkstream=True)
+    with client.pipeline(transaction=False) as pipeline:
+        for _ in range(1000):
+            pipeline.xadd("s", {"f": "v"})
+        pipeline.execute()
+    while found := client.xreadgroup("g", "c" * 1000, {"s": ">"}):
+        counts.append(len(found[0][1]))
+    assert sum(counts) == 1000
+    assert client.xautoclaim("s", "g", "d" * 1000, 0, count=1000)[1]
 
 
 def test_a_stream_counts_its_entries_from_the_first_group_of_the_cluster(start_leader, open_client):

@@ -13,7 +13,7 @@ from itertools import count
 
 import msgspec
 
-from retinue.backup.mending import mended
+from retinue.backup.incomplete_streams import made_consistent
 from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
 from retinue.backup.untrusted import taken_over
 from retinue.core.entries import Configuration, Image
@@ -53,7 +53,7 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
         if mark is not None:
             metadata.setdefault(DATABASES_FLAG, mark)
         items = ((key, log.rows[key]) for key in log.rows)  # A stream may lack the patches of a hole.
-        rows = ((key, msgspec.structs.replace(mended(row), version=base, epoch=0)) for key, row in items)
+        rows = ((key, msgspec.structs.replace(made_consistent(row), version=base, epoch=0)) for key, row in items)
         requests = {request_id: (base, fingerprint) for request_id, (_, fingerprint) in log.requests.items()}
         directory = DataDirectory(home.data_dir)
         try:

@@ -69,6 +69,12 @@ def test_no_connection_adds_a_job_or_copies_the_stream(producer, worker):
                 client.execute_command(*command)
 
 
+def test_new_streams_leave_room_for_reads(producer, worker):
+    accepted = fill(producer, size_bytes=100)
+    count_accepted(lambda number: producer.xgroup_create(f"session:{number}", "g" * 10_000, mkstream=True))
+    assert len(read(worker)) == accepted
+
+
 def test_a_worker_takes_its_lock_before_its_first_read(producer, worker):
     fill(producer)
     assert worker.set("lock", "first", nx=True, px=60_000)

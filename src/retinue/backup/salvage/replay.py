@@ -12,7 +12,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from retinue.backup.mending import mended
+from retinue.backup.incomplete_streams import made_consistent
 from retinue.backup.salvage.history import Checkpoint, History
 from retinue.core.collection import HASH, STREAM, decode_patch
 from retinue.core.entries import FLUSH_KINDS, CollectionRow, Entry, Row, patched_row
@@ -57,7 +57,7 @@ class Replay:
                 self.may_lack_keys = True
         for key in [key for key in self.in_doubt if _is_remnant(self.rows.get(key))]:
             del self.rows[key]
-        self.rows |= {key: mended(self.rows[key]) for key in self.in_doubt & self.rows.keys()}
+        self.rows |= {key: made_consistent(self.rows[key]) for key in self.in_doubt & self.rows.keys()}
         for name in [*filter(is_internal, self.rows)]:
             del self.rows[name]
         self.in_doubt -= {*filter(is_internal, self.in_doubt)}

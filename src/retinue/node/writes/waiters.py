@@ -204,6 +204,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self.deferred: dict[str, _Deferred] = {}
         """By key, the last waiter that was deferred."""
         self._queue = queue
+        self._group_keys: set[str] = set()
+        """The keys whose waiters may include the reader of a group."""
         self._may_have_missed = False
         """Whether a patch may have passed a waiter by: during draining, or between two leaderships."""
 
@@ -221,6 +223,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self._may_have_missed |= self.pop_receipts.is_draining
         for key in waiter.keys:
             self.setdefault(key, {})[waiter] = None
+        if waiter.group is not None:
+            self._group_keys.update(waiter.keys)
 
     def leave(self, waiter: Waiter) -> None:
         """Remove a waiter. It may have been woken for an element that it has not taken."""
@@ -229,6 +233,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 others.pop(waiter, None)
                 if not others:
                     del self[key]
+                    self._group_keys.discard(key)
                     self.deferred.pop(key, None)
                 elif waiter.type != STREAM:
                     self.look_again(key)
@@ -319,9 +324,9 @@ class Waiters(dict[str, dict[Waiter, None]]):
 
     def _wake_orphans(self) -> None:
         """Wake the readers of groups whose key has lost its stream. Many paths delete keys, and none is a patch."""
-        for key, waiters in self.items():
+        for key in self._group_keys:
             row = self._queue.replica.read_committed(key)
             if row is None or row.encoding != STREAM:
-                for waiter in waiters:
+                for waiter in self[key]:
                     if waiter.group is not None and waiter.attempt is None:
                         self.submit(waiter)

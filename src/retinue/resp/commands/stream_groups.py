@@ -148,12 +148,15 @@ def xack(edits: Edits, arguments: list[bytes]) -> bytes:
 class _Delivery:
     """The entries of one stream that one command gives to a consumer, who is created if necessary."""
 
-    def __init__(self, edits: Edits, raw_key: bytes, group: Group, consumer: bytes, room_bytes: int) -> None:
+    def __init__(self, edits: Edits, raw_key: bytes, group: Group, consumer: bytes, streams: int = 1) -> None:
         draft = self._draft = edits.draft
+        limits = draft.limits
         self.group, self.consumer, self.now_ms = group, consumer, draft.now_ms()
         self.entries: list[tuple[bytes, bytes | None]] = []
         """Their ids and stored words. An entry that was removed from the stream has none."""
-        self._room_bytes = room_bytes
+        # A read that exceeded a limit would be refused again and again. Half of it leaves room for base64.
+        room_bytes = min(DELIVERY_BYTES, min(limits.batch_bytes, limits.entry_bytes, limits.step_bytes) / 2)
+        self._room_bytes = int(room_bytes) // streams
         self._pending_bytes = _PENDING_BYTES + 2 * len(group.name) + 3 * len(consumer)
         self._has_charged = False
         group.add_consumer(consumer, self.now_ms)
@@ -207,7 +210,7 @@ def read_groups(edits: Edits, wanted: ReadOptions) -> bytes:
         reads.append((raw_key, group, _history_after(raw_id)))
     replies = []
     for raw_key, group, after in reads:
-        delivery = _Delivery(edits, raw_key, group, wanted.consumer, DELIVERY_BYTES // len(reads))
+        delivery = _Delivery(edits, raw_key, group, wanted.consumer, len(reads))
         if after == MAX_ID:
             _read_new(delivery, wanted)
         else:
@@ -302,7 +305,7 @@ def xclaim(edits: Edits, arguments: list[bytes]) -> bytes:
     options = _ClaimOptions(arguments[5:], edits.draft.now_ms())
     if options.last_id > (cursor := group.cursor).last_delivered_id:
         group.put(cursor._replace(last_delivered_id=options.last_id))
-    delivery = _Delivery(edits, arguments[1], group, arguments[3], DELIVERY_BYTES)
+    delivery = _Delivery(edits, arguments[1], group, arguments[3])
     for id_ in options.ids:
         pending = group.pending(id_)
         if (words := group.stream.get(id_)) is None:
@@ -332,7 +335,7 @@ def xautoclaim(edits: Edits, arguments: list[bytes]) -> bytes:
     start = bound_of(arguments[5], is_start=True)
     most, has_words = _autoclaim_options(arguments[6:])
     group = existing_group(edits.stream(arguments[1]), arguments[1], arguments[2])
-    delivery = _Delivery(edits, arguments[1], group, arguments[3], DELIVERY_BYTES)
+    delivery = _Delivery(edits, arguments[1], group, arguments[3])
     ranks = group.pending_ranks(start)
     attempts = len(delivery.limit(ranks, most * ATTEMPTS_PER_CLAIM))
     removed, following = list[bytes](), id_field(0)

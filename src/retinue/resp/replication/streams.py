@@ -72,9 +72,10 @@ class ReplicaStream:
         key, is_new, before = self._key, self._head is None, self._head or _NO_HEAD
         self._head = head
         removed: list[bytes] = []
-        trimmed, has_kept = None, False
+        trimmed, has_kept, last_id = None, False, before.last_id
         for id_, words in entries:
             if id_ > before.last_id:
+                last_id = id_
                 yield b"XADD", key, id_text(id_), *(decode_words(words) if words else _PLACEHOLDER)
             if words:
                 has_kept = True
@@ -89,7 +90,8 @@ class ReplicaStream:
             yield _trim(key, int.from_bytes(trimmed))
         if removed:
             yield b"XDEL", key, *removed
-        if is_new or head != before:
+        # Without counters, the head is what the last XADD has made it.
+        if (is_new or head != before) and (head != Head(last_id) or head == _NO_HEAD):
             counters = b"ENTRIESADDED", _count(head.entries_added), b"MAXDELETEDID", id_text(head.max_deleted_id)
             yield b"XSETID", key, id_text(head.last_id), *(counters if head.has_counters else ())
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
-from retinue.core.collection import STREAM
+from retinue.core.collection import STREAM, Patch
 from retinue.core.datatypes import Stream
 from retinue.core.datatypes.groups import count_groups
 from retinue.core.entries import CollectionRow, RichValue
@@ -48,14 +48,14 @@ def effect_of(writes: Writes, replica: Replica) -> Effect:
     return Effect(grown, has_removed, has_ttl)
 
 
-def changes_group(writes: Writes) -> bool:
-    """Whether the writes are those of a command on a consumer group. A stream that is written again whole is not."""
+def group_change(writes: Writes) -> Patch | None:
+    """The first patch of a command on a consumer group. A stream that is written again whole is none."""
     for _, content in writes:
         if isinstance(content, PatchContent) and content.encoding == STREAM:
             is_copy = content.patch.is_fresh and Stream(content.patch.collection).length > 0
             if not is_copy and any(map(is_group_field, content.patch.changes)):
-                return True
-    return False
+                return content.patch
+    return None
 
 
 def adds_group_job(writes: Writes) -> bool:

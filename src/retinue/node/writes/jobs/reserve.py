@@ -46,12 +46,12 @@ class Priority(IntEnum):
     """A job only changes its place."""
 
 
-def groups_reserve_bytes(max_bytes: int, limits: StepLimits) -> int:
+def groups_reserve_bytes(max_bytes: int, limits: StepLimits, *, is_new_stream: bool) -> int:
     """How far a step that changes a consumer group may take the data above the limit.
 
-    Whatever an application has stored as `Priority.STATE`, there is room for the largest read.
+    Whatever an application has stored as `Priority.STATE` or as new streams, there is room for the largest read.
     """
-    return reserve_bytes(Priority.STATE, max_bytes, limits) + DELIVERY_BYTES + START_BYTES
+    return reserve_bytes(Priority.STATE, max_bytes, limits) + (0 if is_new_stream else DELIVERY_BYTES + START_BYTES)
 
 
 def reserve_bytes(priority: Priority, max_bytes: int, limits: StepLimits) -> int:

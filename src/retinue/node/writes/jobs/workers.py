@@ -9,7 +9,7 @@ from retinue.node.limits import StepLimits, with_envelope
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.jobs.classifier import Classifier
-from retinue.node.writes.jobs.contents import WORKER_KEYS, changes_group
+from retinue.node.writes.jobs.contents import WORKER_KEYS, group_change
 from retinue.node.writes.jobs.payloads import MIN_JOB_BYTES
 from retinue.node.writes.jobs.records import claim_record, give_back_recorded
 from retinue.node.writes.jobs.refusals import WorkerRefusals
@@ -38,8 +38,9 @@ class Workers:
     def admit(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> bool:
         """Charge writes that the data limit has refused. False unless they are a worker's, and the reserve has room."""
         limit = self._data_limit
-        if changes_group(writes):
-            priority, room_bytes = Priority.MOVE, groups_reserve_bytes(limit.max_bytes, self._limits)
+        if (patch := group_change(writes)) is not None:
+            priority = Priority.STATE if patch.is_fresh else Priority.MOVE
+            room_bytes = groups_reserve_bytes(limit.max_bytes, self._limits, is_new_stream=patch.is_fresh)
         elif claim_record(self._pop_receipts, writes, size_bytes):
             priority, room_bytes = Priority.MOVE, self._replica.log.rows.data_bytes + 2 * size_bytes
         else:

@@ -1,4 +1,4 @@
-"""Making a stream consistent that may have lost a patch or a chunk. A job is repeated rather than dropped."""
+"""Making a stream consistent that may have lost a patch or a chunk, so that the commands can use it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from retinue.core.streams import (
 )
 
 
-def mended(row: Row) -> Row:
+def made_consistent(row: Row) -> Row:
     """The row with all that the commands expect of a stream. Any other row, and an intact stream, stay as they are."""
     if not isinstance(row, CollectionRow) or row.encoding != STREAM:
         return row
