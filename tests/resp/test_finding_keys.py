@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import select
 import time
+from contextlib import closing
 
 import pytest
 from hypothesis import given
@@ -11,7 +13,7 @@ from hypothesis import strategies as st
 
 from retinue.resp.keys import Pattern
 from tests.resp.serving import Connect, encoded, scanned
-from tests.serving import StartLeader
+from tests.serving import Host, StartLeader
 
 ALPHABET = b"ab-]"
 keys = st.lists(st.sampled_from(list(ALPHABET)), max_size=8).map(bytes)
@@ -122,7 +124,7 @@ def test_a_cursor_is_all_that_a_scan_needs(start_leader: StartLeader, connect: C
     assert set(found) == names
 
 
-def test_no_pattern_keeps_others_waiting(start_leader: StartLeader, connect: Connect) -> None:
+def test_no_pattern_keeps_others_waiting(host: Host, start_leader: StartLeader, connect: Connect) -> None:
     served = start_leader()
     searching, other = connect(served), connect(served)
     other("MSET", *[part for number in range(400) for part in (f"{'a' * 1000}{number}", "v")])
@@ -130,12 +132,15 @@ def test_no_pattern_keeps_others_waiting(start_leader: StartLeader, connect: Con
         assert searching(*command, "a" * 500_000).startswith(b"-ERR ")
     assert searching("CONFIG", "GET", *["a"] * 50_000).startswith(b"-ERR ")
 
-    def is_served_meanwhile() -> bool:
-        searching.send(encoded("KEYS", "*?" + "a" * 500 + "b*"))
-        assert [other("PING") for _ in range(3)] == [b"+PONG"] * 3
-        searches_still = not select.select([searching.socket], [], [], 0)[0]
-        assert searching.reply() == b"*0\r\n"
-        return searches_still
+    # This client runs in the node's loop, because a busy loop may keep the interpreter's lock from another thread.
+    async def is_served_meanwhile() -> bool:
+        reader, writer = await asyncio.open_connection("127.0.0.1", served.resp.port)
+        with closing(writer):
+            searching.send(encoded("KEYS", "*?" + "a" * 500 + "b*"))
+            for _ in range(3):
+                writer.write(encoded("PING"))
+                assert await reader.readline() == b"+PONG\r\n"
+            return not select.select([searching.socket], [], [], 0)[0]
 
-    # A busy machine may let this test wait until the search is over, but not every time.
-    assert any(is_served_meanwhile() for _ in range(20))
+    assert host.run(is_served_meanwhile())
+    assert searching.reply() == b"*0\r\n"
