@@ -42,7 +42,6 @@ from tests.waiting import wait_until
 STEPS = 30
 DEFAULT_SEEDS = range(45)
 DEFAULT_GROUP_SEEDS = range(GROUP_SEEDS, GROUP_SEEDS + 25)
-RARE_SEEDS = (1679, 1911, 2696, 3976)  # `XREAD` with `+`, a score in `ZSCAN`, and a NUL in `redis.error_reply`
 LONG_SEEDS = [*campaign_seeds(45, 45, 45), *campaign_seeds(1000, 4000, 500)]
 LONG_SEEDS += campaign_seeds(GROUP_SEEDS + 25, 1000, 500)
 CLOCK_TOLERANCE_S = 100
@@ -140,14 +139,15 @@ def normalized(request: Request, reply: Reply) -> object:
 
 
 def with_shortest_scores(reply: Reply) -> Reply:
-    """Valkey's reply, with our digits where it has used more than the same double needs."""
+    """Valkey's reply, with our digits where it has used more than the same double needs, or rounded a tie up."""
     kind, content = reply
     if isinstance(content, list):
         return kind, list(map(with_shortest_scores, content))
     if number := re.fullmatch(rb"(=?)(-?[0-9.]{16,}(?:e[+-][0-9]+)?)", content) if kind in b",$" else None:
         texts = score_text(float(number[2])), number[2]
         ours, theirs = (len(text.partition(b"e")[0].replace(b".", b"").strip(b"-0")) for text in texts)
-        return kind, number[1] + texts[0] if ours < theirs and float(texts[0]) == float(texts[1]) else content
+        is_allowed = ours < theirs or texts[0][:-1] == texts[1][:-1]
+        return kind, number[1] + texts[0] if is_allowed and float(texts[0]) == float(texts[1]) else content
     return reply
 
 
@@ -303,7 +303,7 @@ def cluster(host: Host) -> Iterator[Cluster]:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "seeds",
-    [DEFAULT_SEEDS, DEFAULT_GROUP_SEEDS, RARE_SEEDS, *LONG_SEEDS],
+    [DEFAULT_SEEDS, DEFAULT_GROUP_SEEDS, *LONG_SEEDS],
     ids=str,
 )
 def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
@@ -379,6 +379,9 @@ WATCH k; EVAL redis.call('incr','k')redis.call('del','k') 0; MULTI; EXEC
 COMMAND GETKEYS LMPOP 2 a b LEFT; COMMAND GETKEYS ZUNIONSTORE d 2 a b WEIGHTS 1 2; COMMAND GETKEYS SINTERCARD 1 a
 COMMAND GETKEYS XREAD COUNT 1 STREAMS a b 0 0; COMMAND GETKEYS ZDIFF 9 a; COMMAND GETKEYS ZMPOP x a MIN
 COMMAND GETKEYS ZUNIONSTORE d 9 a; COMMAND GETKEYS EVAL s 0; COMMAND GETKEYS LMOVE a b LEFT LEFT
+XADD k 1 f v; XADD k 2 f v; XDEL k 2; XREAD STREAMS k +; XREAD STREAMS k k + 2; XADD j 1 f v; XREAD STREAMS k j + 0
+ZADD k 7.04166e20 a 900719925474099.25 b; ZRANGE k 0 -1 WITHSCORES; ZSCAN k 0
+EVAL return(redis.error_reply('MY'..string.char(32,97,0,98))) 0
 COMMAND GETKEYS XREADGROUP GROUP STREAMS c NOACK STREAMS a b > >; COMMAND GETKEYS XGROUP DESTROY k g; XGROUP NOPE k g
 XREADGROUP COUNT 1 COUNT 1 STREAMS k >; XREADGROUP GROUP g c STREAMS k j >; XREADGROUP GROUP g c NOACK NOACK STREAMS
 XGROUP CREATE k g 0 MKSTREAM MKSTREAM ENTRIESREAD 1; XGROUP CREATE k g 0 MKSTREAM; XGROUP SETID k g + ENTRIESREAD 1 x
