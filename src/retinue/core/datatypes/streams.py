@@ -107,10 +107,11 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
 
     def add(self, id_: int, words: list[bytes]) -> bytes:
         """Add an entry with an id above `last_id`, and return the text of that id."""
-        field = id_field(id_)
-        if len(before := self.put(LAST_ID, field) or NO_ID) > ID_BYTES:
-            head = Head.decode(before)
-            self.put(LAST_ID, Head(field, head.max_deleted_id, head.entries_added + 1).encode())
+        field = stored_head = id_field(id_)
+        if self.has_counters:
+            head = self.head
+            stored_head = Head(field, head.max_deleted_id, head.entries_added + 1).encode()
+        self.put(LAST_ID, stored_head)
         self.put(field, encode_words(words))
         return id_text(field)
 
