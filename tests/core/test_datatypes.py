@@ -198,4 +198,4 @@ def test_entries_of_a_stream_can_be_read_without_decoding_them():
     stream = Stream.fresh()
     for id_ in 1, 2:
         stream.add(id_, [b"field", b"%d" % id_])
-    assert stream.encoded_at(range(2, 3)) == {id_field(2): encode_words([b"field", b"2"])}
+    assert dict(stream.encoded_at(range(2, 3))) == {id_field(2): encode_words([b"field", b"2"])}

@@ -9,7 +9,18 @@ from retinue.core.datatypes import Group, Stream
 from retinue.core.datatypes.groups import count_groups, groups_of
 from retinue.core.entries import GROUPS_FLAG, Configuration
 from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import CURSORS, MAX_ID, UNKNOWN, Consumer, Cursor, Head, Pending, id_field, is_group_field
+from retinue.core.streams import (
+    CURSORS,
+    MAX_ID,
+    UNKNOWN,
+    Consumer,
+    Cursor,
+    Head,
+    Pending,
+    id_field,
+    idle_ms,
+    is_group_field,
+)
 from tests.core.test_datatypes import Unlimited
 
 NAMES = b"", b"a", b"a\0", b"ab", b"\xff"
@@ -86,6 +97,10 @@ def test_a_copy_tells_entries_from_parts_and_stays_as_it_was():
     assert [len(page) for page, _ in pages_of(STREAM, copy.at(copy.entries), 1000)] == [2]
 
 
+def test_a_time_from_a_faster_clock_counts_as_now():
+    assert [idle_ms(10, since_ms) for since_ms in (3, 10, 11)] == [7, 0, 0]
+
+
 def test_a_stream_keeps_its_old_form_until_it_starts_counting():
     stream = Stream.fresh()
     for id_ in 1, 2, 3:
@@ -117,7 +132,7 @@ def test_the_counters_follow_those_of_valkey(ids, deleted, after, lag, entries_r
     for id_ in deleted:
         stream.remove(id_)
     assert group.lag() == lag
-    for id_ in stream.encoded_at(group.unread()):
+    for id_, _ in stream.encoded_at(group.unread()):
         group.advance([id_])
         counted.append(group.cursor.entries_read)
     assert (counted, group.lag()) == (entries_read, 0)

@@ -32,7 +32,7 @@ def made_consistent(row: Row) -> Row:
     if stream.length and stream.newest_id > stream.last_id:
         head = stream.head._replace(last_id=id_field(stream.newest_id))
         stream.put(LAST_ID, head.encode() if stream.has_counters else head.last_id)
-    if stored := stream.encoded_at(range(1 + stream.length, stream.count)):
+    if stored := dict(stream.encoded_at(range(1 + stream.length, stream.count))):
         stream.start_counting()
         wanted = _consistent(stored)
         stream.update({field: wanted.get(field) for field in stored | wanted if stored.get(field) != wanted.get(field)})

@@ -7,7 +7,7 @@ from itertools import starmap
 from typing import Any
 
 from retinue.core.collection import Collection
-from retinue.core.streams import CURSORS, OWNED, Head, decode_part, id_field
+from retinue.core.streams import CURSORS, OWNED, Head, decode_part, end_of, id_field
 
 
 class StreamCopy:
@@ -23,7 +23,7 @@ class StreamCopy:
 
     def under(self, prefix: bytes) -> range:
         """The ranks of the parts whose fields have this prefix."""
-        return self._elements.ranks_between(prefix, prefix[:-1] + b"\1")
+        return self._elements.ranks_between(prefix, end_of(prefix))
 
     def at(self, ranks: range) -> Iterator[tuple[bytes, bytes]]:
         """The fields with these ranks, and their stored values."""

@@ -82,6 +82,11 @@ def prefix_of(kind: bytes, *names: bytes) -> bytes:
     return kind + b"".join([b"%b%b\0" % (len(name).to_bytes(4), name) for name in names])
 
 
+def end_of(prefix: bytes) -> bytes:
+    """What sorts right behind all fields with one of these prefixes."""
+    return prefix[:-1] + b"\1"
+
+
 class Cursor(NamedTuple):
     """How far a group has read. The group exists as long as this does."""
 
@@ -122,6 +127,11 @@ class Pending(NamedTuple):
         """The stored form, with its place in the index."""
         prefixes = prefix_of(PENDING, self.group), prefix_of(OWNED, self.group, self.consumer)
         return dict.fromkeys([prefix + self.id for prefix in prefixes], _encode(self[2:]))
+
+
+def idle_ms(now_ms: int, since_ms: int) -> int:
+    """The time since one of a group's timestamps, which an earlier leader's clock may have put in the future."""
+    return max(now_ms - since_ms, 0)
 
 
 def split_field(field: bytes) -> tuple[bytes, bytes, bytes]:

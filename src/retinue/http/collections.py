@@ -77,7 +77,7 @@ def json_from_collection(key: str, row: CollectionRow) -> object:
 
 def _stream(key: str, row: CollectionRow) -> list[tuple[str, list[Any]]]:
     stream = Stream(row.collection)
-    stored = stream.encoded_at(stream.ranks_of_ids(0))
+    stored = dict(stream.encoded_at(stream.ranks_of_ids(0)))
     if own_bytes_of(STREAM, stored) > READ_LIMIT_BYTES:
         raise _too_large(key, row)
     entries, words_left = [], 2 * READ_LIMIT_ELEMENTS

@@ -6,7 +6,6 @@ that is delivered in between is then after its cursor, and will be delivered aga
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,6 +13,7 @@ from retinue.backup.importing.connection import Connection
 from retinue.backup.importing.pages import PAGE_ELEMENTS, stream_id
 from retinue.core.collection import Changes
 from retinue.core.streams import UNKNOWN, Consumer, Cursor, Head, Pending, decode_part, id_field, id_text
+from retinue.node.ttl import now_ms
 
 Info = dict[bytes, Any]
 """A reply of `XINFO`. Redis 6 has no counters in it, and Redis 7.0 no `inactive`."""
@@ -70,7 +70,7 @@ def _pending(connection: Connection, key: bytes, group: bytes, last_id: bytes) -
 
 def _time_ms(idle_ms: int) -> int:
     """The time by this machine's clock, so that an idle time stays as it is if the source's clock differs."""
-    return UNKNOWN if idle_ms == UNKNOWN else max(time.time_ns() // 1_000_000 - idle_ms, 0)
+    return UNKNOWN if idle_ms == UNKNOWN else max(now_ms() - idle_ms, 0)
 
 
 def _id(text: bytes) -> bytes:

@@ -19,18 +19,19 @@ from retinue.core.streams import (
     Cursor,
     Pending,
     decode_part,
+    end_of,
     id_field,
     prefix_of,
 )
 
 
 def _ranks_under(stream: Stream, prefix: bytes) -> range:
-    return stream.ranks_of_fields(prefix, prefix[:-1] + b"\1")
+    return stream.ranks_of_fields(prefix, end_of(prefix))
 
 
 def _parts_at(stream: Stream, ranks: range) -> Iterator[Any]:
     """The parts are copied at once, and decoded when they are needed."""
-    return starmap(decode_part, stream.copy_at(ranks))
+    return starmap(decode_part, stream.encoded_at(ranks))
 
 
 def count_groups(stream: Stream) -> int:

@@ -91,16 +91,12 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
 
     def at_ranks(self, ranks: range) -> Iterable[tuple[bytes, list[bytes]]]:
         """See `Ranked`. An entry is the text of its id, and its words."""
-        return ((id_text(field), decode_words(words)) for field, words in self.copy_at(ranks))
+        return ((id_text(field), decode_words(words)) for field, words in self.encoded_at(ranks))
 
-    def copy_at(self, ranks: range) -> Elements:
+    def encoded_at(self, ranks: range) -> Elements:
         """A copy of the fields with these ranks, and their stored values. It takes no longer for large entries."""
         container = self._open()
         return Elements(container.garbage, container.order.at_ranks(ranks))
-
-    def encoded_at(self, ranks: range) -> dict[bytes, bytes]:
-        """Like `copy_at`, as a dictionary."""
-        return self._fields_at([ranks])
 
     def _fields_at(self, spans: Sequence[range]) -> Changes:
         return self._open().fields_at(spans)

@@ -151,7 +151,7 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
         items = fields.items() if fields.count <= SMALL_ELEMENTS else fields.page(0, _ELEMENTS, _ENTRY_BYTES)[1]
         return ((field, b": ", value) if collection.type == HASH else (field,) for field, value in sorted(items))
     stream = Stream(collection)
-    entries = stream.encoded_at(stream.ranks_of_ids(0)[:_ELEMENTS]).items()
+    entries = stream.encoded_at(stream.ranks_of_ids(0)[:_ELEMENTS])
     return ((id_text(id_), b": ", _words(encoded)) for id_, encoded in entries)
 
 

@@ -16,6 +16,7 @@ from retinue.core.streams import (
     decode_words,
     id_field,
     id_text,
+    idle_ms,
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, each_option, integer_of, printable, word_of
 from retinue.resp.commands.elements import array_head, editing, listing
@@ -183,8 +184,8 @@ class _Delivery:
             self.group.put(Consumer(self.group.name, self.consumer, self.now_ms, self.now_ms))
 
     def is_idle(self, pending: Pending, min_idle_ms: int) -> bool:
-        """Whether the entry may be claimed. After a failover, its time may be ahead of this node's clock."""
-        return max(self.now_ms - pending.delivered_ms, 0) >= min_idle_ms
+        """Whether the entry may be claimed."""
+        return idle_ms(self.now_ms, pending.delivered_ms) >= min_idle_ms
 
     def reply(self, *, has_words: bool = True) -> bytes:
         """The array of the entries, or of their ids. Raises `StepTooLarge`."""
@@ -234,7 +235,7 @@ def _history_after(raw_id: bytes) -> int:
 
 def _read_new(delivery: _Delivery, wanted: ReadOptions) -> None:
     group = delivery.group
-    for id_, words in group.stream.copy_at(delivery.limit(group.unread(), wanted.most)):
+    for id_, words in group.stream.encoded_at(delivery.limit(group.unread(), wanted.most)):
         if not delivery.charge(words):
             break
         if wanted.needs_acks:

@@ -7,7 +7,7 @@ from itertools import chain
 
 from retinue.core.datatypes import Group, Stream
 from retinue.core.datatypes.groups import count_groups, groups_of
-from retinue.core.streams import UNKNOWN, Consumer, Pending, id_text
+from retinue.core.streams import UNKNOWN, Consumer, Pending, id_text, idle_ms
 from retinue.node.work import COPIES_PER_ITEM
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, integer_of, word_of
@@ -26,10 +26,6 @@ Parts = Iterable[bytes]
 
 def _id(stored: bytes) -> bytes:
     return bulk(id_text(stored))
-
-
-def _idle_ms(now_ms: int, since_ms: int) -> int:
-    return max(now_ms - since_ms, 0)
 
 
 def _pending_at(view: View, group: Group, ranks: range) -> Iterator[Pending]:
@@ -79,9 +75,9 @@ def _idle_entries(view: View, entries: Iterator[Pending], min_idle_ms: int, most
     for number, pending in enumerate(entries, 1):
         if len(replies) == most:
             break
-        if (idle_ms := _idle_ms(now_ms, pending.delivered_ms)) >= min_idle_ms:
+        if (waited_ms := idle_ms(now_ms, pending.delivered_ms)) >= min_idle_ms:
             replies.append(
-                array([_id(pending.id), bulk(pending.consumer), integer(idle_ms), integer(pending.deliveries)])
+                array([_id(pending.id), bulk(pending.consumer), integer(waited_ms), integer(pending.deliveries)])
             )
         if not number % KEYS_PER_SLICE:
             yield None
@@ -129,8 +125,8 @@ def xinfo_consumers(client: ClientState, arguments: list[bytes]) -> bytes:
         fields = {
             "name": bulk(consumer.name),
             "pending": integer(len(ranks)),
-            "idle": integer(_idle_ms(now_ms, client.server.last_seen.seen_ms(key, consumer))),
-            "inactive": integer(UNKNOWN if consumer.active_ms == UNKNOWN else _idle_ms(now_ms, consumer.active_ms)),
+            "idle": integer(idle_ms(now_ms, client.server.last_seen.seen_ms(key, consumer))),
+            "inactive": integer(UNKNOWN if consumer.active_ms == UNKNOWN else idle_ms(now_ms, consumer.active_ms)),
         }
         replies.append(mapping(client.protocol, fields))
     return array(replies)
