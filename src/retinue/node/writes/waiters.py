@@ -38,7 +38,7 @@ class Found(NamedTuple):
     writes: Writes
     popped: Popped | None = None
     """What the command has removed from the store, and needs a pop receipt."""
-    waits_on: bool = False
+    keeps_waiting: bool = False
     """The command has only created its consumer. It runs again once that is committed."""
 
 
@@ -94,7 +94,7 @@ class Waiter:
         self.attempt = _Attempt(self)
         return self.attempt
 
-    def claim(self, attempt: _Attempt) -> bool:
+    def begin_attempt(self, attempt: _Attempt) -> bool:
         """Whether an attempt may run. One that found nothing may be repeated after a wake, or after the timeout."""
         if self.attempt is None and not self._has_ended:
             self.attempt = attempt
@@ -130,25 +130,25 @@ class _Attempt:
         self.keys = waiter.keys
         self._waiter = waiter
         self._pop_receipt = b""
-        self._waits_on = False
+        self._keeps_waiting = False
 
     @property
     def commit_reply(self) -> bytes | None:
         """What a circuit records. A pop with a pop receipt needs no record."""
-        has_reply = self._waiter.attempt is self and not (self._pop_receipt or self._waits_on)
+        has_reply = self._waiter.attempt is self and not (self._pop_receipt or self._keeps_waiting)
         return self._waiter.command.commit_reply if has_reply else None
 
     def run(self, state: State) -> Writes:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         self._pop_receipt = b""
-        if not waiter.claim(self):
+        if not waiter.begin_attempt(self):
             return ()
         found = None if waiter.command.is_abandoned else waiter.command.attempt(state)
         if found is None or (found.popped is not None and pop_receipts.is_draining):
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
-        keys, writes, self._waits_on = found.keys, found.writes, found.waits_on
+        keys, writes, self._keeps_waiting = found.keys, found.writes, found.keeps_waiting
         if found.popped is not None and pop_receipts.hold_ms:
             self._pop_receipt, write = pop_receipts.issue(state, found.popped, waiter.circuit)
             keys, writes = [*keys, write[0]], [*writes, write]
@@ -158,7 +158,7 @@ class _Attempt:
     def finish(self, result: Result) -> None:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         is_committed = result.outcome is Outcome.COMMITTED
-        if waiter.attempt is self and self._waits_on and is_committed:
+        if waiter.attempt is self and self._keeps_waiting and is_committed:
             waiter.waiters.submit(waiter)
         elif waiter.attempt is self:
             if self._pop_receipt and waiter.waiters.is_delivered(waiter, result):
@@ -320,9 +320,9 @@ class Waiters(dict[str, dict[Waiter, None]]):
                 if waiter.is_overdue:
                     self.submit(waiter)
         else:
-            self._wake_orphans()
+            self._wake_readers_without_stream()
 
-    def _wake_orphans(self) -> None:
+    def _wake_readers_without_stream(self) -> None:
         """Wake the readers of groups whose key has lost its stream. Many paths delete keys, and none is a patch."""
         for key in self._group_keys:
             row = self._queue.replica.read_committed(key)

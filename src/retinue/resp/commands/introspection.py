@@ -163,7 +163,7 @@ def _command_entry(client: ClientState, known: CommandSpec) -> bytes:
         flags, categories = ["readonly"], ["@read"]
     if known.movable_keys:
         flags.append("movablekeys")
-    elif known.in_multi and known.name not in ("keys", "scan"):
+    elif known.in_multi and known.name not in ("keys", "scan"):  # A transaction may have these, but they are slow.
         flags.append("fast")
     return array(
         [

@@ -20,7 +20,7 @@ from retinue.core.streams import (
 )
 from retinue.resp.commands.arguments import INTEGER_MAX, each_option, integer_of, printable, word_of
 from retinue.resp.commands.elements import array_head, editing, listing
-from retinue.resp.commands.streams import ReadOptions, bound_of, entry_parts, id_of, stream_head, streams_head
+from retinue.resp.commands.streams import ReadOptions, bound_of, entry_parts, id_of, key_in_read_reply, read_reply_start
 from retinue.resp.commands.table import WRITE, container
 from retinue.resp.execution.draft import finish
 from retinue.resp.execution.edits import Edits
@@ -155,7 +155,7 @@ class _Delivery:
         self.group, self.consumer, self.now_ms = group, consumer, draft.now_ms()
         self.entries: list[tuple[bytes, bytes | None]] = []
         """Their ids and stored words. An entry that was removed from the stream has none."""
-        # A read that exceeded a limit would be refused again and again. Half of it leaves room for base64.
+        # A read beyond a limit would be refused again and again. It takes half, because the log has it in base64.
         room_bytes = min(DELIVERY_BYTES, min(limits.batch_bytes, limits.entry_bytes, limits.step_bytes) / 2)
         self._room_bytes = int(room_bytes) // streams
         self._pending_bytes = _PENDING_BYTES + 2 * len(group.name) + 3 * len(consumer)
@@ -170,7 +170,8 @@ class _Delivery:
     def charge(self, words: bytes | None) -> bool:
         """Take the room for an entry; false if there is none. The first entry always fits."""
         self._room_bytes -= self._pending_bytes + len(words or b"")
-        fits, self._has_charged = self._room_bytes >= 0 or not self._has_charged, True
+        fits = self._room_bytes >= 0 or not self._has_charged
+        self._has_charged = True
         return fits
 
     def give(self, id_: bytes, words: bytes, deliveries: int, delivered_ms: int) -> None:
@@ -217,8 +218,8 @@ def read_groups(edits: Edits, wanted: ReadOptions) -> bytes:
         else:
             _read_again(delivery, after, wanted.most)
         if delivery.entries or after != MAX_ID:
-            replies.append(stream_head(edits.protocol, raw_key) + delivery.reply())
-    return streams_head(edits.protocol, len(replies)) + b"".join(replies) if replies else b""
+            replies.append(key_in_read_reply(edits.protocol, raw_key) + delivery.reply())
+    return read_reply_start(edits.protocol, len(replies)) + b"".join(replies) if replies else b""
 
 
 def _history_after(raw_id: bytes) -> int:
@@ -278,6 +279,12 @@ class _ClaimOptions:
         if not 0 <= self.delivered_ms <= now_ms:
             self.delivered_ms = now_ms
 
+    def deliveries_after(self, deliveries: int) -> int:
+        """The delivery count of an entry after its claim. With JUSTID, a claim is no delivery."""
+        if self.deliveries >= 0:
+            return self.deliveries
+        return deliveries + 1 if self.has_words else deliveries
+
     def _parse(self, words: Iterator[bytes], now_ms: int) -> None:
         for raw in words:
             word = word_of(raw)
@@ -311,9 +318,10 @@ def xclaim(edits: Edits, arguments: list[bytes]) -> bytes:
         pending = group.pending(id_)
         if (words := group.stream.get(id_)) is None:
             group.acknowledge(id_)
-        elif options.forces if pending is None else delivery.is_idle(pending, min_idle_ms):
-            counted = (1 if pending is None else pending.deliveries) + options.has_words
-            delivery.give(id_, words, counted if options.deliveries < 0 else options.deliveries, options.delivered_ms)
+        elif pending is None and options.forces:
+            delivery.give(id_, words, options.deliveries_after(1), options.delivered_ms)
+        elif pending is not None and delivery.is_idle(pending, min_idle_ms):
+            delivery.give(id_, words, options.deliveries_after(pending.deliveries), options.delivered_ms)
     delivery.note_activity()
     return delivery.reply(has_words=options.has_words)
 
@@ -350,6 +358,6 @@ def xautoclaim(edits: Edits, arguments: list[bytes]) -> bytes:
             group.acknowledge(pending.id)
             removed.append(bulk(id_text(pending.id)))
         elif is_idle:
-            delivery.give(pending.id, words, pending.deliveries + has_words, delivery.now_ms)
+            delivery.give(pending.id, words, pending.deliveries + (1 if has_words else 0), delivery.now_ms)
     delivery.note_activity()
     return array([bulk(id_text(following)), delivery.reply(has_words=has_words), array(removed)])

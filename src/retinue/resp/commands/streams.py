@@ -213,6 +213,7 @@ class ReadOptions(NamedTuple):
 
 
 _OPTION_WORDS = {"COUNT": 2, "BLOCK": 2, "GROUP": 3, "NOACK": 1}
+"""The words of each option, with its name."""
 
 
 def stream_keys(arguments: list[bytes]) -> list[bytes]:
@@ -227,8 +228,12 @@ def read_options_of(view: View, arguments: list[bytes]) -> ReadOptions:
     """Parse XREAD or XREADGROUP. Raises `CommandError`."""
     name, at, most, block_ms = arguments[0].lower().decode(), 1, 0, None
     group, consumer, needs_acks = None, b"", True
-    while (word := word_of(arguments[at]) if at < len(arguments) else "") != "STREAMS" or at + 1 == len(arguments):
-        if at + _OPTION_WORDS.get(word, len(arguments)) > len(arguments):
+    while True:
+        words_left = len(arguments) - at
+        word = word_of(arguments[at]) if words_left else ""
+        if word == "STREAMS" and words_left > 1:
+            break
+        if word not in _OPTION_WORDS or words_left < _OPTION_WORDS[word]:
             raise CommandError(SYNTAX_ERROR)
         if word == "COUNT":
             most = max(integer_of(arguments[at + 1]), 0)
@@ -290,16 +295,16 @@ def read_streams(view: View, protocol: int, wanted: StreamRead) -> ReplyTask | N
         raise CommandError(f"ERR the streams have more than {view.limits.result_elements} new entries: use COUNT")
     parts: list[Iterable[bytes]] = []
     for raw_key, stream, ranks in found:
-        head = stream_head(protocol, raw_key) + array_head(len(ranks))
+        head = key_in_read_reply(protocol, raw_key) + array_head(len(ranks))
         parts += [head], entry_parts(slice_of(view, stream, ranks))
-    return listing(view, streams_head(protocol, len(found)), chain(*parts)) if found else None
+    return listing(view, read_reply_start(protocol, len(found)), chain(*parts)) if found else None
 
 
-def streams_head(protocol: int, count: int) -> bytes:
+def read_reply_start(protocol: int, count: int) -> bytes:
     """The start of a reply with the entries of so many streams."""
     return b"%%%d\r\n" % count if protocol == 3 else array_head(count)
 
 
-def stream_head(protocol: int, raw_key: bytes) -> bytes:
+def key_in_read_reply(protocol: int, raw_key: bytes) -> bytes:
     """What precedes the array of one stream's entries in such a reply."""
     return (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key)

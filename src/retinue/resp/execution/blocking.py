@@ -92,7 +92,7 @@ class BlockedCommand(DeferredSlot):
             return None
         if draft.taken and writes:
             draft.report_taken(self.connection.lane)
-        return Found(list(draft.used), writes, self._popped if writes else None, waits_on=not self.commit_reply)
+        return Found(list(draft.used), writes, self._popped if writes else None, keeps_waiting=not self.commit_reply)
 
     def _work(self, draft: Draft) -> bytes:
         reply, self._popped = self._attempt(draft) or (b"", None)

@@ -39,7 +39,7 @@ class Workers:
         """Charge writes that the data limit has refused. False unless they are a worker's, and the reserve has room."""
         limit = self._data_limit
         if (patch := group_change(writes)) is not None:
-            priority = Priority.STATE if patch.is_fresh else Priority.MOVE
+            priority = Priority.STATE if patch.is_fresh else Priority.MOVE  # It only decides what is reported below.
             room_bytes = groups_reserve_bytes(limit.max_bytes, self._limits, is_new_stream=patch.is_fresh)
         elif claim_record(self._pop_receipts, writes, size_bytes):
             priority, room_bytes = Priority.MOVE, self._replica.log.rows.data_bytes + 2 * size_bytes
