@@ -9,7 +9,8 @@ from contextlib import closing
 import pytest
 
 from retinue.proxy.dialer import OPENING_LINKS
-from tests.proxy.serving import Proxied, ask, read, send
+from retinue.storage.formats import GROUPS_FORMAT
+from tests.proxy.serving import Proxied, ask, read, send, status_of
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 
@@ -93,6 +94,18 @@ def test_lost_replies_are_recovered_and_nothing_runs_twice():
         assert ask(publisher, f"EVALSHA {sha} 0; LLEN popped; LLEN jobs; LLEN from; LLEN empty") == ":7 :1 :1 :1 :1"
         assert ask(publisher, "MGET counter watched open scripted") == "*4 $1 1 $1 1 $1 2 $1 1"
         assert "closed the client" not in proxied.cluster.proxy_log()
+
+
+def test_a_node_that_was_down_for_the_first_group_learns_it_and_serves_its_pending_entry():
+    with Proxied(tls=True, require_token=True) as proxied:
+        conn, leader = proxied.connect(), proxied.cluster.wait_for_leader()
+        absent = next(node for node in proxied.cluster.nodes if node is not leader)
+        absent.kill()
+        assert ask(conn, grouped("s1") + "; XREADGROUP GROUP g c COUNT 1 STREAMS s1 >").endswith(delivered("s1"))
+        absent.start()
+        wait_until(lambda: status_of(absent)["store_format"] == GROUPS_FORMAT)
+        leader.kill()  # From now on, no write commits without the node that was down.
+        assert ask(conn, "XREADGROUP GROUP g c STREAMS s1 0; XACK s1 g 1") == delivered("s1") + " :1"
 
 
 def test_a_client_that_connects_during_a_failover_gets_the_messages_since_its_request():
