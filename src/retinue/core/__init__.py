@@ -67,7 +67,7 @@ Reading order
    `names`: how the keys of all databases share the table.
 4. `follower`: how a node responds to a leader. `Follower._acknowledge` is where it acknowledges writes.
    `readiness` decides when it has caught up enough to be offered for reads.
-5. `leader`: the write path. `Leadership._count` is where the write quorum is counted. `progress` is the leader's state
+5. `leader`: the write path. `Leadership.may_commit` is the commit rule. `progress` is the leader's state
    for one follower, and `replicator` decides what each follower is sent.
 6. `waits`: the requests in flight on a leader, and why a strong read needs a round.
 7. `takeover`: from the first link to leadership. `Merge` reconciles what the other nodes hold.

@@ -50,6 +50,11 @@ class CommitOrder:
         self.deferred.add(version)
         return True
 
+    def take_deferred(self) -> list[int]:
+        """Return the deferred versions in order, and forget them: `defers` adds those again that must still wait."""
+        deferred, self.deferred = sorted(self.deferred), set()
+        return deferred
+
     def follows_flush(self, version: int) -> bool:
         """Whether `version` or an untrusted one below it is a flush."""
         return any(self._log.trusted < flush <= version for flush in (*self._log.flushes, *self._deletes))

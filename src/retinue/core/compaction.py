@@ -163,6 +163,7 @@ class Compaction:
 
     def _raise_floor(self, floor: int) -> None:
         log = self._log
+        assert log.floor <= floor <= log.trusted, "compaction deletes only trusted entries"
         self._floor_bytes, log.floor = self._interpolate(_VERSION, floor), floor
         del log.marks[: bisect_right(log.marks, floor, key=itemgetter(_VERSION))]
 

@@ -194,6 +194,7 @@ class Reconfiguration:
         self._begin(Transition(configuration, call_id, deadline, cover))
 
     def _begin(self, change: Transition) -> None:
+        assert self.change is None, "one change is in flight at a time"
         self.change = change
         self._reconsider()
         self.advance()
@@ -204,12 +205,14 @@ class Reconfiguration:
         # Learners first, because the change in flight may need the acknowledgement of one.
         for progress in self.admitted():
             leadership.admit(progress)
+            leadership.commit_ready(leadership.pending.all())
         change = self.change
         if change is None:
             self._admit_first()
             if self.change is None and self.members.is_busy:
                 self.members.advance()
         elif not change.version and self._covered(change) and self.members.reaches_added(change.configuration):
+            assert self.quorum >= change.configuration.write_quorum, "a quorum is enforced before it is published"
             value = msgspec.json.encode(change.configuration)
             change.version = leadership.log.last + 1
             self.pending[change.version] = change.configuration
@@ -329,6 +332,7 @@ class Reconfiguration:
         replica, followers = self.leadership.replica, self.followers
         if self.change is not None:
             self._release_waiter(self.change, Reason.BUSY)
+            self.change = None
         latest = [self.trusted, *self.pending.values()][-1]
         connected = {progress.name: progress.node_id for progress in followers if progress.is_active}
         surviving_voters = (

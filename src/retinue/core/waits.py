@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -60,7 +61,7 @@ class Pending(msgspec.Struct):
     acked: list[tuple[str, float]]
     """The followers that have acknowledged it, each with the milliseconds since `assigned_ms`."""
     committed: bool = False
-    counts_each_ack: bool = False
+    has_own_quorum: bool = False
     """A client has requested its own number of acknowledgements, so one below the write quorum may end its wait."""
 
 
@@ -86,13 +87,23 @@ class PendingVersions:
         """How many versions are not committed yet."""
         return len(self.versions) - len(self.awaited)
 
-    def append(self, entry: Entry) -> None:
+    def all(self) -> list[Pending]:
+        """A list of them that stays as it is while they commit."""
+        return list(self.versions.values())
+
+    def among(self, versions: Iterable[int]) -> list[Pending]:
+        """Those of these versions that are in flight."""
+        return [self.versions[version] for version in versions if version in self.versions]
+
+    def append(self, entry: Entry) -> Pending:
         """Put an entry into the log; its version is pending from now on."""
+        assert entry.version not in self.versions, "a leader assigns a version once"
         self.leadership.log.accept(entry)
         self.tail_bytes += (size_bytes := len(entry.key) + len(entry.value))
         if size_bytes >= LARGE_BYTES:
             self.large_bytes += size_bytes
-        self.versions[entry.version] = Pending(entry.version, self.leadership.replica.now, [], [])
+        pending = self.versions[entry.version] = Pending(entry.version, self.leadership.replica.now, [], [])
+        return pending
 
     def join(self, version: int, write: Write, *, replayed: bool = False) -> Pending:
         """Register a write as a waiter of a version. That of a `replayed` write may be committed and gone already."""
@@ -102,7 +113,7 @@ class PendingVersions:
         pending = self.versions[version]
         pending.waiters.append(Waiter(write.call_id, write.acks, write.deadline, replayed))
         if write.acks is not None:
-            pending.counts_each_ack = True
+            pending.has_own_quorum = True
         if write.deadline < math.inf:
             heapq.heappush(self._deadlines, (write.deadline, version))
         return pending
@@ -161,7 +172,7 @@ class PendingVersions:
 
     def release_all(self, reason: Reason) -> None:
         """Reply to all waiters now. Their versions may still commit, perhaps under another leader."""
-        for pending in list(self.versions.values()):
+        for pending in self.all():
             self._reply_early(pending, math.inf, reason)
 
 
@@ -216,11 +227,11 @@ class StrongReads:
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
-        if not self.confirming or len(self.confirmed_by) < self.leadership.acks_needed:
+        if not self.confirming or len(self.confirmed_by) < self.leadership.quorum:
             return
         leadership, reconfiguration = self.leadership, self.leadership.reconfiguration
         members = [each.name for each in reconfiguration.followers if each.name in self.confirmed_by]
-        has_quorum = len(members) >= leadership.acks_needed
+        has_quorum = len(members) >= leadership.quorum
         if has_quorum and (not reconfiguration.is_joint or leadership.is_quorum(members)):
             for read, result in self.confirming:
                 self.leadership.reply(read.call_id, result)

@@ -22,16 +22,16 @@ To extend it:
 * A fault is a method of `faults.FaultInjector`, with its count in a plan.
 * A client operation is a generator in `clients.SimulatedClient`, with a weight in `Workload.mix`.
 * A new event or effect of the core goes through `SimulatedNode`, its saves through `SimulatedDisk.commit`.
-* An invariant that must hold at all times is a method of `oracle.Oracle`.
+* An invariant that must hold at all times is a method of `oracle.Oracle`. If it is about the memory of one node, it
+  belongs in `invariants`.
 * A mutant removes one rule of the protocol, to show that the checks would notice. It is a subclass of the part that
   has the rule, with that rule overridden:
 
-      @mutant("a write is committed on W nodes")
-      class _OneAcknowledgementTooFew(Leadership):
-          @property
-          def acks_needed(self) -> int:
-              return self.quorum - 1
+      @mutant("a retry gets the first result")
+      class _NoRequestIdCheck(Leadership):
+          def _replayed(self, write: Write) -> bool:
+              return False
 
-  `retinue simulate --mutant one-acknowledgement-too-few` must fail for some seed, else the rule is not tested.
+  `retinue simulate --mutant no-request-id-check` must fail for some seed, else the rule is not tested.
   `tests/simulator` runs every mutant from a seed that is known to fail.
 """

@@ -32,6 +32,7 @@ from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
+from retinue.core.waits import Pending
 from retinue.simulator import circuit_mutants, collection_mutants, executor_mutants, member_mutants
 from retinue.simulator.clients import SimulatedClient
 from retinue.simulator.disk import SimulatedDisk
@@ -64,9 +65,8 @@ class _OnePromiseTooFew(Replica):
 
 @mutant("a write is committed on W nodes")
 class _OneAcknowledgementTooFew(Leadership):
-    @property
-    def acks_needed(self) -> int:
-        return self.quorum - 1
+    def may_commit(self, pending: Pending) -> bool:
+        return super().may_commit(msgspec.structs.replace(pending, acked=[*pending.acked, ("nobody", 0.0)]))
 
 
 @mutant("acknowledgements of a node that may not vote count only where a write needs every follower", draw_replaced)
@@ -256,9 +256,7 @@ class _ReadsBeforeRecovery(Leadership):
 @mutant("nothing commits before what the take-over recovered")
 class _NoRecoveryBarrier(Leadership):
     def _pass_barrier(self) -> None:
-        if not self.recovered:
-            self.recovered = True
-            self._count_all()
+        self.recovered = True
 
 
 class _ShowsPending(Leadership):

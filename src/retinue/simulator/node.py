@@ -50,6 +50,7 @@ from retinue.node.writes.executor import Executor
 from retinue.node.writes.host import flag_request
 from retinue.settings import Settings
 from retinue.simulator.disk import SimulatedDisk
+from retinue.simulator.invariants import broken_invariants
 from retinue.simulator.network import Query
 from retinue.simulator.oracle import BrokenPromise
 
@@ -311,11 +312,18 @@ class SimulatedNode:
                     self.cluster.network.replicate(self.name, effect.to, effect.message)
                 else:
                     others.append(effect)
+        self._check_invariants()
         if saves:
             self._commit(saves, others)
         else:
             self._perform(others)
             self._wake()
+
+    def _check_invariants(self) -> None:
+        """Check the replica's memory, unless it is a mutant's: that must be caught by what clients and disks show."""
+        assert self.replica is not None
+        if type(self.replica) is Replica and (broken := next(broken_invariants(self.replica), None)):
+            raise BrokenPromise(broken, f"{self.name} at {self.time.now_ms:.1f} ms")
 
     def _events(self, others: list[Effect]) -> Iterator[Event]:
         """Requests that need no event come first, on what is durable. Then the inbox, then the executor's writes."""

@@ -7,7 +7,7 @@
 * Every conditional write that was committed met its condition.
 
 Violations are collected, not raised, so that the run continues and the history is checked too. Only a failed assertion
-in the core ends a run.
+in the core ends a run, or a broken invariant of a node's memory (`invariants`).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MOST_VIOLATIONS = 20
 
 
 class BrokenPromise(Exception):
-    """An assertion in the core failed, so the run cannot continue."""
+    """The core has broken one of its invariants, so the run cannot continue."""
 
     def __init__(self, check: str, detail: str) -> None:
         super().__init__(f"{check}: {detail}")
