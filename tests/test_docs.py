@@ -15,6 +15,7 @@ import pytest
 
 import retinue
 from docs.tools import generate
+from docs.tools.tables.excerpt import EXCERPTS
 from tests.manual import FENCE, ROOT, read_page
 from tests.releases.recorded import RELEASES
 
@@ -165,7 +166,8 @@ def test_generated_parts_are_current(page):
 
 def test_each_generated_part_stands_on_one_page():
     used = [name for page in generate.PAGES for _, name, _ in generate.PART.findall(read_page(page))]
-    assert sorted(used) == sorted(module.stem for module in ROOT.glob("docs/tools/tables/[a-z]*.py"))
+    tables = {module.stem for module in ROOT.glob("docs/tools/tables/[a-z]*.py")} - {"excerpt"}
+    assert sorted(used) == sorted([*tables, *(f"excerpt {name}" for name in EXCERPTS)])
 
 
 def test_the_changelog_has_a_section_for_each_release_and_for_the_coming_one(pages):

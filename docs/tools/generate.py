@@ -1,7 +1,8 @@
-"""Update the generated parts of the reference: `python -m docs.tools.generate [PAGE ...]`.
+"""Update the generated parts of the manual: `python -m docs.tools.generate [PAGE ...]`.
 
 A part lies between the lines `<!-- generated: NAME -->` and `<!-- end of generated -->`. The module of that name in
-`tables` renders it. The page of settings is generated as a whole, because `retinue settings --markdown` prints it too.
+`tables` renders it, and gets any further words after the name as arguments. The page of settings is generated as a
+whole, because `retinue settings --markdown` prints it too.
 """
 
 import importlib
@@ -11,8 +12,9 @@ from pathlib import Path
 
 from retinue.cli.info import settings_page
 
-PAGES = sorted((Path(__file__).resolve().parents[1] / "reference").glob("*.md"))
-PART = re.compile(r"^(<!-- generated: (\w+) -->)$.*?^(<!-- end of generated -->)$", re.DOTALL | re.MULTILINE)
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / "ARCHITECTURE.md", *sorted(ROOT.glob("docs/reference/*.md"))]
+PART = re.compile(r"^(<!-- generated: ([\w ]+) -->)$.*?^(<!-- end of generated -->)$", re.DOTALL | re.MULTILINE)
 
 
 def regenerate(page: Path) -> str:
@@ -23,9 +25,10 @@ def regenerate(page: Path) -> str:
 
 
 def _render(part: re.Match[str]) -> str:
-    start, name, end = part.groups()
+    start, words, end = part.groups()
+    name, *arguments = words.split()
     module = importlib.import_module(f"docs.tools.tables.{name}")
-    return f"{start}\n\n{module.render().strip()}\n\n{end}"
+    return f"{start}\n\n{module.render(*arguments).strip()}\n\n{end}"
 
 
 if __name__ == "__main__":
