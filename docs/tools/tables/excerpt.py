@@ -12,33 +12,24 @@ Passage = tuple[str, str, list[tuple[str, str]]]
 EXCERPTS: dict[str, list[Passage]] = {
     "route": [
         ("http/routes.py", "ROUTES", [('_write("PUT", "/kv/{key}"', "keys.put_key")]),
-        ("http/keys.py", "put_key", [("key_in_path", "key_in_path"), ("return await", "return await")]),
+        ("core/replica.py", "Replica._propose", [("if self.leadership", "return"), ("for write", "self._refuse")]),
     ],
-    "follower_refuses": [("core/replica.py", "Replica._propose", [("if self.leadership", "self._refuse")])],
-    "version": [("core/leader.py", "Leadership.propose", [("for write", "for write"), ("version =", "pending.join")])],
+    "version": [("core/leader.py", "Leadership.propose", [("version =", "entry =")])],
     "sends": [
-        ("core/leader.py", "Leadership._broadcast", [("save_entries", "Replicate(")]),
+        ("core/leader.py", "Leadership._broadcast", [("Replicate(", "Replicate(")]),
         ("links/delays.py", "DelayedEntries.replicate", [("for link in links:", "_timer.schedule")]),
     ],
     "delay": [
-        (
-            "links/network.py",
-            "Network.draw_delays_ms",
-            [("draw =", "if conditions"), ("low_ms, width_ms =", "return [low_ms")],
-        ),
-        (
-            "links/delays.py",
-            "DelayedEntries._simulate",
-            [("drawn_ms =", "arriving = list"), ("elif arriving", "held =")],
-        ),
+        ("links/network.py", "Network.draw_delays_ms", [("low_ms, width_ms =", "return [low_ms")]),
+        ("links/delays.py", "DelayedEntries._simulate", [("held =", "held =")]),
     ],
     "follower": [
         (
             "core/follower.py",
             "Follower._on_append",
             [
-                ("for entry in", "if log.trusted <"),
-                ("if log.above.get", "log.accept"),
+                ("for received", "if log.trusted <"),
+                ("if log.above.get", "fresh.append"),
                 ("save_entries", "save_entries"),
                 ("self._acknowledge", "self._acknowledge"),
             ],
@@ -48,9 +39,8 @@ EXCERPTS: dict[str, list[Passage]] = {
     "quorum": [
         ("core/leader.py", "Leadership._record", [("pending.acked.append", "pending.acked.append")]),
         ("core/leader.py", "Leadership.may_commit", [("# The write quorum", "return False")]),
-        ("core/leader.py", "Leadership.commit_ready", [("self.may_commit", "self._commit")]),
     ],
-    "response": [("node/node.py", "Node.write", [("await future", "await future"), ("if result.", "return Receipt")])],
+    "response": [("node/node.py", "Node.write", [("await future", "await future"), ("if result.", "raise")])],
 }
 
 
