@@ -30,11 +30,11 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import RetinueError
 from retinue.home import process
 from retinue.home.files import Home
-from tests.cluster.verification import POLL_S, status, wait_for_agreement
-from tests.cluster.workload import Load, NodesClient
 from tests.releases.recorded import source_of
 from tests.releases.workload import connect
 from tests.serving import Host, Nodes
+from tests.system.cluster.verification import POLL_S, status, wait_for_agreement
+from tests.system.cluster.workload import Load, NodesClient
 from tests.waiting import wait_until
 
 RESTORED_SETTINGS = ("write_quorum", "min_delay_ms", "max_delay_ms")

@@ -61,8 +61,8 @@ TESTED_ELSEWHERE = {
     "./run.sh docs": "tests/browser/test_manual_site.py",
     "docker compose logs dashboard": "tests/containers/test_compose.py",
     "pip install .": "tests/platforms/test_dependencies.py",
-    "./run.sh retinue up": "tests/cluster/test_up.py",
-    "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/test_redis.py",
+    "./run.sh retinue up": "tests/cli/test_up.py",
+    "./run.sh retinue lab advice --url redis://HOST": "tests/lab/advice/probes/test_redis.py",
     "./run.sh check ../my-solution": "tests/containers/test_check.py",
     **{command: "tests/containers/test_tools.py" for command in WITH_DOCKER if command.startswith("docker")},
 }

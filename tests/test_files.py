@@ -1,4 +1,4 @@
-"""The atomic write, and what builds on it. tests/power/ has the power cuts."""
+"""The atomic write, and what builds on it. tests/system/power/ has the power cuts."""
 
 import os
 import struct
@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from retinue.files import make_directory, replace_file, replacing, write_output
-from tests.cluster.test_disk_full import may_mount
+from tests.system.cluster.test_disk_full import may_mount
 
 mounts = pytest.mark.skipif(not may_mount(), reason="only root may mount")
 

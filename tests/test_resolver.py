@@ -1,4 +1,4 @@
-"""Host names: a slow lookup delays nothing else. `tests/liveness` tries the same with real name servers."""
+"""Host names: a slow lookup delays nothing else. `tests/system/liveness` tries the same with real name servers."""
 
 import asyncio
 import itertools

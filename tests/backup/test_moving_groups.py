@@ -16,13 +16,13 @@ from retinue.backup.importing.url import parse_url
 from retinue.cli import main
 from retinue.core.streams import Consumer, Cursor, Pending, decode_part, is_group_field
 from retinue.settings import RESP_PORT_OFFSET
+from tests.backup.importing.test_importing import fill, imported, source, url_of  # noqa: F401
 from tests.backup.test_groups import store_format
-from tests.backup.test_importing import fill, imported, source, url_of  # noqa: F401
 from tests.backup.test_interrupted import options  # noqa: F401
-from tests.cluster.verification import status
 from tests.collection_rows import id_of
 from tests.consumer_groups import add_groups, stream_state
 from tests.resp.psync import REDIS, VALKEY, external_server
+from tests.system.cluster.verification import status
 from tests.waiting import wait_until
 
 # ruff: noqa: F811

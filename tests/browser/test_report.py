@@ -4,8 +4,8 @@ from playwright.sync_api import expect
 
 from retinue.lab.experiments.quorum import AT_ONCE, SETTLED, Quorum, QuorumSettings
 from retinue.lab.reports.page import write_report
-from tests.lab.test_quorum import replica, write
-from tests.lab.test_reports import record
+from tests.lab.experiments.test_quorum import replica, write
+from tests.lab.reports.test_reports import record
 
 
 def test_a_phone_shows_the_workload_the_answers_and_a_whole_short_table(tmp_path, open_page):

@@ -1,4 +1,4 @@
-"""`Lock` and `AsyncLock` against a real node. tests/cluster/test_locks.py adds failovers and pauses."""
+"""`Lock` and `AsyncLock` against a real node. tests/system/cluster/test_locks.py adds failovers and pauses."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ import psutil
 import pytest
 
 from retinue.local_users import sockets, users
-from tests.cluster.test_disk_full import may_mount
-from tests.test_local_users import GROUP, USER, connect, directory, is_admitted  # noqa: F401
+from tests.local_users.test_local_users import GROUP, USER, connect, directory, is_admitted  # noqa: F401
+from tests.system.cluster.test_disk_full import may_mount
 
 # ruff: noqa: F811
 

@@ -21,7 +21,7 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import RetinueError
 from retinue.local_users import sockets
 from tests.embedded.programs import HOLDER, processes_of, program
-from tests.test_local_users import is_admitted
+from tests.local_users.test_local_users import is_admitted
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user of a connection")

@@ -21,7 +21,7 @@ from retinue.http.collections import READ_LIMIT_BYTES, READ_LIMIT_ELEMENTS
 from retinue.live.events import TickEvent, WriteEvent
 from retinue.node.status import previews
 from tests.http.patches import put_patch
-from tests.http.test_live import Viewer
+from tests.live.test_feed import Viewer
 from tests.resp.serving import Raw
 from tests.serving import WAIT_S, Cluster, event_stream, wait_until
 

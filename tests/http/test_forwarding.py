@@ -1,4 +1,4 @@
-"""`forward_writes`, on nodes in this process. `tests/cluster/test_forwarding.py` has the faults of real processes."""
+"""`forward_writes`, on nodes in this process. `tests/system/cluster/test_forwarding.py` has real faults."""
 
 import asyncio
 import json

@@ -1,6 +1,6 @@
 """Schemathesis against real nodes, with all its default checks: the API matches the OpenAPI document.
 
-`GET /watch` and `GET /events` are excluded, because their responses never end; test_watch.py and test_live.py check
+`GET /watch` and `GET /events` are excluded, because their responses never end; test_watch.py and tests/live check
 them against their schemas. Each of two probes is excluded where it returns 503 by design: `GET /replica` on a leader,
 `GET /leader` on a follower.
 

@@ -4,7 +4,7 @@ import signal
 import subprocess
 import sys
 
-from tests.lab.test_engines import runs
+from tests.lab.targets.engines.test_engines import runs
 from tests.waiting import wait_until
 
 KILLED = """

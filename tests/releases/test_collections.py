@@ -19,9 +19,9 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.home.files import Home
 from retinue.tokens import operator_token, read_secret
-from tests.cluster.verification import agree, follower, put, status
 from tests.clusters import RecordedCluster
 from tests.releases.recorded import source_of
+from tests.system.cluster.verification import agree, follower, put, status
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize("release", ["f916ec0", pytest.param("a018815", marks=pytest.mark.slow)])

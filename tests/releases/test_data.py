@@ -10,11 +10,11 @@ import pytest
 from retinue import cli
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from tests.cluster.verification import led, put, status, wait_for_agreement
 from tests.releases.interface import request
 from tests.releases.recorded import FORMAT_3, RELEASES, store_addresses, unpack
 from tests.releases.workload import last_writes, observe, replay
 from tests.storage.samples import tamper
+from tests.system.cluster.verification import led, put, status, wait_for_agreement
 
 
 def recorded_cluster(release: str, folder: Path) -> Cluster:

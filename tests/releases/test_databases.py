@@ -9,10 +9,10 @@ import redis
 from retinue import Client
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, NotServing
-from tests.cluster.verification import agree, led, status, verify
-from tests.cluster.workload import Load
 from tests.clusters import RecordedCluster
 from tests.releases.workload import connect
+from tests.system.cluster.verification import agree, led, status, verify
+from tests.system.cluster.workload import Load
 from tests.waiting import wait_until
 
 LOOKALIKES = [b"\x7f", b"\x7f----------1:a", b"\x7fabcdefghij0=", b"\x7fabcdefghij1:a"]

@@ -6,9 +6,9 @@ from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.links.handshake import PROTOCOLS
 from retinue.node.writes.commands import LISTED_KEYS
-from tests.cluster.verification import agree, led, status
 from tests.clusters import RecordedCluster
 from tests.proxy.process import ProxyProcess
+from tests.system.cluster.verification import agree, led, status
 from tests.waiting import wait_until
 
 

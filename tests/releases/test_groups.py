@@ -14,10 +14,10 @@ import redis
 from retinue.cli import main
 from retinue.errors import ClusterError
 from retinue.settings import RESP_PORT_OFFSET
-from tests.cluster.verification import status
 from tests.clusters import RecordedCluster
 from tests.releases.recorded import source_of
 from tests.releases.test_collections import cluster, downgrade, settle  # noqa: F401
+from tests.system.cluster.verification import status
 
 # ruff: noqa: F811
 

@@ -3,9 +3,9 @@
 import pytest
 
 from retinue.cluster.ports import free_ports
-from tests.cluster.verification import agree, led, status
 from tests.clusters import RecordedCluster
 from tests.proxy.process import ProxyProcess
+from tests.system.cluster.verification import agree, led, status
 from tests.waiting import wait_until
 
 

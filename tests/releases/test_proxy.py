@@ -5,10 +5,10 @@ import itertools
 from retinue import __version__
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from tests.cluster.verification import agree, led, status
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import ask, read, send
 from tests.releases.recorded import source_of
+from tests.system.cluster.verification import agree, led, status
 from tests.waiting import wait_until
 
 

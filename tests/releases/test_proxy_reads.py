@@ -8,10 +8,10 @@ import pytest
 
 from retinue import __version__
 from retinue.cluster.ports import free_ports
-from tests.cluster.verification import led, status
 from tests.clusters import RecordedCluster
 from tests.proxy.process import ProxyProcess
 from tests.proxy.test_reads import read_own_writes
+from tests.system.cluster.verification import led, status
 from tests.waiting import wait_until
 
 

@@ -10,10 +10,10 @@ import pytest
 from retinue import __version__
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from tests.cluster.verification import POLL_S, led, status, wait_for_agreement
 from tests.proxy.process import ProxyProcess
 from tests.releases.proxy_load import TIMEOUT_S, ProxyLoad
 from tests.releases.recorded import source_of
+from tests.system.cluster.verification import POLL_S, led, status, wait_for_agreement
 from tests.waiting import wait_until
 
 COMMIT = "83c05c4"

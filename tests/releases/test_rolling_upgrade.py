@@ -12,10 +12,10 @@ from retinue.checking.history import Operation
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, RetinueError
-from tests.cluster.verification import agree, led, put, status, verify
-from tests.cluster.workload import Load
 from tests.releases.recorded import FORMAT_3, RELEASES, source_of
 from tests.releases.workload import batch, connect, observe
+from tests.system.cluster.verification import agree, led, put, status, verify
+from tests.system.cluster.workload import Load
 from tests.waiting import wait_until
 
 OLDEST = "e345ee1"

@@ -20,9 +20,9 @@ from retinue.storage.damaged import DamagedStore
 from retinue.storage.inspecting import stored_state
 from retinue.storage.scrub import Scrub
 from retinue.storage.store import Store
-from tests.disks.damages import damage_a_file, read_files, roll_back
 from tests.selection import campaign_seeds
 from tests.storage.samples import load, put, state, tamper, write
+from tests.system.disks.damages import damage_a_file, read_files, roll_back
 
 HARD = HardState("me", name="follower1", nodes=3, cluster_id="c", promised=1, voter=True)
 NEVER_SYNCED = ("retinue.db-shm", "lock", "watermark")

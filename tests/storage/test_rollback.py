@@ -22,8 +22,8 @@ from retinue.storage.losses import has_outdated_wal
 from retinue.storage.rows import text_checksum
 from retinue.storage.store import CHECKPOINT_BYTES, Store
 from retinue.storage.watermark import read_watermark
-from tests.disks.damages import read_files, roll_back
 from tests.storage.samples import load, put, puts, tamper, write
+from tests.system.disks.damages import read_files, roll_back
 
 ALONE = HardState("me", "leader", 1, "c", promised=1, configuration=Configuration(0), voter=True)
 TWO_MEMBERS = Configuration(0, roster=dict.fromkeys(["leader", "follower1"], Location("", "")))

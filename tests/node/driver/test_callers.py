@@ -11,9 +11,9 @@ from retinue.links.handshake import Member, Offer, PeerIdentity, Refusal, Roster
 from retinue.links.inquiry import Inquiries
 from retinue.node.rescue import Rescue
 from retinue.server import NodeServer, _open_node
-from tests.disks.damages import flip_bit_in
 from tests.links.by_hand import dialing
 from tests.links.linking import LinkedNode, listening
+from tests.system.disks.damages import flip_bit_in
 from tests.waiting import until, wait_until
 
 

@@ -1,4 +1,4 @@
-"""What counts as a wait for the disk. tests/doctor/test_slow_disk.py has nodes whose syncs are slow."""
+"""What counts as a wait for the disk. tests/cli/doctor/test_slow_disk.py has nodes whose syncs are slow."""
 
 import asyncio
 import math

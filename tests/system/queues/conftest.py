@@ -1,0 +1,16 @@
+import subprocess
+import sys
+
+import pytest
+
+from tests.system.queues.versions import VERSIONS
+
+
+@pytest.fixture(scope="module")
+def packages(request, tmp_path_factory):
+    """A folder with older versions of the libraries; `None` for those that are installed."""
+    if (versions := VERSIONS.get(getattr(request, "param", None))) is None:
+        return None
+    folder = tmp_path_factory.mktemp("packages")
+    subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--target", folder, *versions.split()], check=True)
+    return folder
