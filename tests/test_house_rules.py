@@ -17,6 +17,10 @@ SOURCES = sorted((ROOT / "src").rglob("*.py"))
 MAX_FUNCTION_LINES = 50
 EMPTY_NAMES = {"utils", "util", "helpers", "helper", "common", "base", "manager", "managers", "misc"}
 
+# The folders of tests that are not about one package.
+OTHER_TEST_FOLDERS = {"system", "scenarios", "browser", "containers", "platforms", "releases", "pinned", "fuzz"}
+OTHER_TEST_FOLDERS |= {"bench", "forking"}
+
 # Files and functions that read rows, or run for each request, where a property of the view would cost a call.
 MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/replication/psync.py"}
 MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel.py:poll"}
@@ -68,6 +72,12 @@ def test_functions_are_short() -> None:
 def test_modules_are_named_by_what_they_do() -> None:
     files = [*SOURCES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")]
     assert [file for file in files if EMPTY_NAMES & set(file.relative_to(ROOT).with_suffix("").parts)] == []
+
+
+def test_folders_of_tests_mirror_the_source() -> None:
+    folders = {file.parent.relative_to(ROOT / "tests") for file in (ROOT / "tests").glob("*/**/test_*.py")}
+    others = {folder.parts[0] for folder in folders if not (ROOT / "src/retinue" / folder / "__init__.py").exists()}
+    assert others == OTHER_TEST_FOLDERS, "put the tests of src/retinue/X/Y into tests/X/Y, or else into tests/system"
 
 
 def sources_in(*packages: str) -> dict[str, ast.Module]:
