@@ -1,6 +1,6 @@
-"""No message stops a node, whatever its sender and its fields: assertions are about the node's own state.
+"""No message that a link has decoded stops a node: assertions are about the node's own state.
 
-A forged message may still cost data, because the protocol assumes that nodes do not lie.
+A forged message may still cost data, because the protocol assumes that nodes do not lie. `tests/fuzz` has the decoder.
 """
 
 import random

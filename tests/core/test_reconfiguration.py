@@ -549,6 +549,19 @@ def test_an_accepted_loss_gives_new_disks_a_vote(followers: tuple[str, ...]) -> 
     assert_works(cluster, F5, 51)
 
 
+def test_a_write_that_waited_for_a_raise_commits_when_an_accepted_loss_abandons_the_raise() -> None:
+    cluster = silent(3, 1)
+    cluster.propose(write(1))
+    cluster.configure(2, 3)
+    cluster.lose()
+    cluster.hold_appends(F2, F3)
+    cluster.send(L, F1, Append(1, 1, 0, [cluster[L].log.above[1]]))
+    cluster.replace(F2)
+    assert 1 not in cluster.replies
+    accept_loss(cluster, L)
+    cluster.assert_committed(1, 7)
+
+
 def test_the_leaders_disk_may_be_among_the_lost_ones() -> None:
     cluster = replaced(L, F3, F4, F5)
     cluster.promote(F1, 6, within=1000)

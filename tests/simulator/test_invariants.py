@@ -16,6 +16,11 @@ def acknowledge_without_counting(leadership):
         leadership.pending.versions[1].acked.append((name, 0.0))
 
 
+def commit_a_flush_early(leadership):
+    leadership.log.flushes.add(2)
+    leadership.committed.add(2)
+
+
 BREAKS = {
     "owns the epoch": lambda leadership: setattr(leadership.replica, "promised", 2),
     "at or above the floor": lambda leadership: setattr(leadership.log, "floor", 1),
@@ -27,6 +32,7 @@ BREAKS = {
     "while a client waits": lambda leadership: leadership.pending.awaited.add(1),
     "the size of": lambda leadership: setattr(leadership.pending, "tail_bytes", 0),
     "barrier passes": lambda leadership: setattr(leadership, "recovered", False),
+    "a flush or a patch": commit_a_flush_early,
     "meets the commit rule": acknowledge_without_counting,
     "largest of all": lambda leadership: leadership.log.accept(config(3, 1, 4)),
     "above its contiguous point": lambda leadership: leadership.progress[F1].acked.add(0),

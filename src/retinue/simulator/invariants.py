@@ -1,7 +1,7 @@
 """The invariants of one node's memory that cost too much for an assertion in the core.
 
-Each function yields the invariants that its part has broken. None of them changes the node: reading a lazy index, for
-example, would fill it, and hide a bug that needs the index to be incomplete.
+Each function yields the invariants that its part has broken. They read the log's lazy index of keys only while versions
+commit out of order: reading fills the index, which could hide a bug that needs it to be incomplete.
 """
 
 from __future__ import annotations
@@ -63,6 +63,8 @@ def _of_commits(leadership: Leadership) -> Iterator[str]:
         yield "the recovery barrier passes when all recovered versions are committed"
     if not leadership.recovered and any(version >= leadership.start for version in leadership.committed):
         yield "nothing new commits before the recovery barrier"
+    if any(version in log.flushes or log.has_patch(version) for version in leadership.committed):
+        yield "a flush or a patch is trusted as soon as it commits"
     deferred = order.deferred.copy()
     is_ready = any(leadership.may_commit(each) for each in leadership.pending.all() if not each.committed)
     if is_ready or order.deferred != deferred:
