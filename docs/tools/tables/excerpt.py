@@ -47,7 +47,7 @@ EXCERPTS: dict[str, list[Passage]] = {
 def render(name: str) -> str:
     """One excerpt as a block of code."""
     passages = "\n\n".join(_render_passage(*passage) for passage in EXCERPTS[name])
-    return f"```py\n{passages}\n```"
+    return f"```python\n{passages}\n```"
 
 
 def _render_passage(path: str, definition: str, ranges: list[tuple[str, str]]) -> str:
