@@ -304,9 +304,13 @@ def _links(survey: Survey) -> Iterator[Finding]:
         reasons = {probe.name: probe.problem for probe in report.probes if probe.problem}
         if report is survey.leader:
             for follower in report.status.followers:
-                if follower.state == "unreachable":
+                if follower.state != "unreachable" or follower.name in reasons:
+                    continue
+                if follower.link and follower.link.connected and follower.name in survey.nodes:
+                    yield _late_follower(survey, name, follower.name)
+                else:
                     why = follower.link and (follower.link.refused or follower.link.unreachable)
-                    reasons.setdefault(follower.name, f"{why or 'No response.'} Check its peer port and its log.")
+                    reasons[follower.name] = f"{why or 'No response.'} Check its peer port and its log."
         addresses = {probe.name: f" at {probe.peer_address}" for probe in report.probes}
         for other, reason in reasons.items():
             if other in running:
@@ -318,6 +322,19 @@ def _links(survey: Survey) -> Iterator[Finding]:
                         Cure([steps.do(other, "install the newest release"), *steps.restart(other), *steps.wait()])
                     ]
                 yield Finding("wrong", Check.LINK, name, f"{link}. {reason}", cures)
+
+
+def _late_follower(survey: Survey, leader: str, name: str) -> Finding:
+    """A follower that reports, has a link and accepts new connections is not behind a closed port."""
+    steps, status = Steps(survey), survey.nodes[name].status
+    problem = f"{survey.label(name)} does not respond to {survey.label(leader)} in time, though their link is open."
+    if status.has_slow_disk:
+        problem += f" Its disk is slow: a sync takes {status.sync_ms:.0f} ms."
+        cures = [Cure([steps.relieve_disk(name), *steps.wait()])]
+    else:  # It takes several commits to measure a disk.
+        problem += " Its disk or its machine may be overloaded, or the link may lose packets."
+        cures = [Cure(steps.wait()), Cure(steps.restart(name), "still_wrong")]
+    return Finding("wrong", Check.LINK, leader, problem, cures)
 
 
 def _is_too_old(report: Report | None, peer: Report) -> bool:

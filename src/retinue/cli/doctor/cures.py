@@ -140,6 +140,10 @@ class Steps:
             return [self.run(self._survey.label(name), "resync --yes")]
         return [self.do(name, "stop the node, move its data directory away and start it again")]
 
+    def relieve_disk(self, name: str) -> Step:
+        """Make a member's syncs fast again."""
+        return self.do(name, "stop what else loads the disk, or move the data directory to a faster one")
+
     def needed_promotion(self) -> list[Step]:
         """The promotion of a survivor, if they are too few for an election."""
         survey, voters = self._survey, survivors.voters(self._survey)
