@@ -62,7 +62,7 @@ def test_the_order_of_precedence(home, monkeypatch, words, variables, urls, toke
     ("words", "url", "token"),
     [
         ("verify", ",".join(OF_URL), "own"),
-        (f"bench --url {CLUSTER_URL}", OF_URL[0], "own"),
+        (f"bench --url retinue://own@a?ca={HASH}", OF_URL[0], "own"),
         ("bench", None, None),
         ("check solution", None, None),
     ],
@@ -73,3 +73,23 @@ def test_subcommands_that_read_variables_get_them_for_their_time(monkeypatch, wo
     with destination.resolved_cluster(parsed):
         assert (parsed.url, os.environ.get("RETINUE_TOKEN")) == (url, token)
     assert "RETINUE_TOKEN" not in os.environ
+
+
+def test_a_measurement_goes_to_the_leader_of_a_cluster_url(machines):
+    machines.create("b", "join", machines.create("a", "init").split()[-1])
+    cluster_url = machines.run("a", "token", "create", "--role", "write", "--name", "t").strip().partition("=")[2]
+    first, second = (machines.home(name).identity().url for name in "ab")
+
+    def measured():
+        words = ["bench", "--url", cluster_url]
+        parsed = build_parser(laboratory=words).parse_args(words)
+        with destination.resolved_cluster(parsed):
+            return parsed.url
+
+    assert measured() == first
+    machines.run("b", "promote")
+    assert measured() == second
+    machines.kill("a")
+    assert measured() == second
+    machines.kill("b")
+    assert measured() == first

@@ -36,7 +36,7 @@ from retinue.settings import PREFIX
 _PROBE_TIMEOUT_S = 2.0
 
 _MEASURING = ("lab", "bench", "check")
-"""Subcommands whose `--url` is one address."""
+"""Subcommands whose `--url` is the address of the leader."""
 _IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
 """Subcommands that do not read `RETINUE_URL`."""
 _FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "verify")
@@ -154,10 +154,19 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
         return {}
     text, to = _given_url(parsed), resolve(parsed)
     if is_cluster_url(text):
-        parsed.url = to.urls[0] if parsed.subcommand in _MEASURING else ",".join(to.urls)
+        parsed.url = _leader_url(to) if parsed.subcommand in _MEASURING else ",".join(to.urls)
     urls = () if text else to.urls
     variables = {"RETINUE_URL": ",".join(urls), "RETINUE_TOKEN": to.token, "RETINUE_CA": to.ca}
     return {name: value for name, value in variables.items() if value}
+
+
+def _leader_url(to: ChosenCluster) -> str:
+    """The address whose node leads. Without a leader, the first address, for which the subcommand reports the error."""
+    for url in to.urls if len(to.urls) > 1 else ():
+        with suppress(Unreachable):
+            if call(url, "GET", "/health", ca=to.ca, timeout_s=_PROBE_TIMEOUT_S).json_object.get("role") == "leader":
+                return url
+    return to.urls[0]
 
 
 def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home | None:
