@@ -96,6 +96,8 @@ def test_django_and_celery_from_the_start_to_a_failover(reader):
         reader.follow(part)
     assert f"127.0.0.1:{reader.port}" in reader.type("retinue nodes")
     assert "Traceback" not in (reader.folder / "worker.log").read_text()
+    (reader.folder / "test_alone.py").write_text("def test_that_imports_nothing_of_the_project(): ...\n")
+    reader.type("python -m pytest test_alone.py")
     session_outlasts_clear = (
         "from django.core.cache import cache; from django.test import Client; "
         "session = Client().session; cache.clear(); print(session.exists(session.session_key))"
