@@ -57,3 +57,10 @@ def test_impossible_options_are_refused(capsys, options: str, message: str) -> N
     code, problem = bench(capsys, options)
     assert code == 2
     assert message in problem["detail"]
+
+
+def test_the_address_of_a_follower_is_refused_with_advice_that_works(capsys, retinue_cluster, tmp_path: Path) -> None:
+    options = f"--clients 1 --out {tmp_path} --url"
+    assert cli.main(["bench", *options.split(), retinue_cluster.followers[0].url]) != 0
+    assert "give the leader's address" in capsys.readouterr().err
+    assert bench(capsys, f"{options} {retinue_cluster.leader.url}")[0] == 0

@@ -121,7 +121,10 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
     await _wait_for_returning_leader(pools)
     leader = await newest_leader(pools)
     if leader is None:
-        raise NoLeader(f"No node of the cluster at {first.url} leads: wait, or let one lead with `retinue promote`.")
+        raise NoLeader(
+            f"No node of the cluster at {', '.join(pool.url for pool in pools.values())} leads. If another node does, "
+            "give the leader's address. Otherwise wait, or let one lead with `retinue promote`."
+        )
     pools = {leader: pools[leader], **pools}
     config = await get_json(pools[leader], "/config")
     networks = {leader: _network_in(config)}
