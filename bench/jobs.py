@@ -7,6 +7,7 @@
 There are 100 faults of six kinds, or only those whose numbers are given; but --kills alone implies 20 partitions, and
 --partitions alone 50 kills. docs/reference/performance.md has the method. Each fault follows a job of 3 MiB. The
 systems run at the same time, on loopback, and those with the same faults get each fault together. It needs Linux.
+On the tuned Valkey, Celery has one setting that is not its default: `broker_channel_error_retry`.
 The exit code is 0 if retinue ran every acknowledged job.
 """
 

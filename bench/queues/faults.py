@@ -52,6 +52,8 @@ class Store(Protocol):
     """A running system. A fault lasts for its block and until there is a new leader; then all servers are in sync."""
 
     configuration: str
+    celery_settings: Mapping[str, object]
+    """What this configuration needs of Celery, beyond its defaults."""
 
     def url(self, database: int) -> str:
         """All that an application is told."""

@@ -6,7 +6,7 @@ import json
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -72,6 +72,7 @@ class _Retinue:
     proxy: Proxy
 
     def __init__(self, folder: Path, keeper: processes.Keeper) -> None:
+        self.celery_settings: Mapping[str, object] = {}
         self._folder, self._keeper = folder, keeper
         self._leader = first = _Machine(folder / "node1", keeper, "init")
         self._machines, self._count = [first], 1

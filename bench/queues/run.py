@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import sys
@@ -104,6 +105,13 @@ def measure_all(
     return [future.result() for future in futures]
 
 
+def new_app(library: str, store: Store, folder: Path, packages: Path | None = None) -> App:
+    """The application of a library, with default settings apart from those that the store needs."""
+    app = App(library, store.url(ALL_DATABASES[library]), folder, packages, DEFAULTS)
+    app.environment["CELERY_SETTINGS"] = json.dumps(store.celery_settings)
+    return app
+
+
 def _measure(
     system: str,
     faults: Sequence[Fault],
@@ -127,10 +135,7 @@ def _measure(
     folder.mkdir()
     with ExitStack() as stack:
         store = stack.enter_context(SYSTEMS[system](folder))
-        apps = [
-            stack.enter_context(App(library, store.url(ALL_DATABASES[library]), folder / library, packages, DEFAULTS))
-            for library in libraries
-        ]
+        apps = [stack.enter_context(new_app(library, store, folder / library, packages)) for library in libraries]
         for app in apps:
             app.start_worker()
         if not _resume(apps, START_TIMEOUT_S, sleep):

@@ -38,17 +38,23 @@ sentinel monitor mymaster {host} {primary} 2
 
 
 class Tuning(msgspec.Struct, frozen=True):
-    """The settings of the servers and of the Sentinels, other than addresses and files."""
+    """The settings of the servers, the Sentinels and Celery, other than addresses and files."""
 
     servers: Mapping[str, str]
     sentinels: Mapping[str, str]
+    celery: Mapping[str, object]
 
 
-DEFAULTS = Tuning({}, {})
+DEFAULTS = Tuning({}, {}, {})
 LIKE_RETINUE = Tuning(
     SYNCED | {"min-replicas-to-write": "1", "min-replicas-max-lag": "1", "repl-diskless-sync-delay": "0"},
     {"down-after-milliseconds": "1500", "failover-timeout": "3000"},
+    {"broker_channel_error_retry": True},
 )
+"""With `min-replicas-to-write`, a primary that is cut off replies `NOREPLICAS`. By default, Celery's worker shuts down
+at such a reply. If it has sent only a part of a large job to a child process, the child then waits for the rest, and
+the worker for the child. So the worker never exits, and is never restarted.
+"""
 
 
 def ask(port: int, *command: object) -> Any:
@@ -136,6 +142,7 @@ class _ValkeyServers(Servers):
 class _Valkey:
     def __init__(self, servers: _ValkeyServers, run: Callable[[Coroutine[Any, Any, Any]], object]) -> None:
         self.sentinels = servers.sentinels
+        self.celery_settings = servers.tuning.celery
         self._servers = servers
         self._run = run
         self._primary = 0
@@ -144,6 +151,7 @@ class _Valkey:
         require(self._is_healthy, "The start of the Sentinels")
         version = ask(servers.ports[0], "INFO")["valkey_version"]
         tuned = [" ".join(each) for each in (*servers.tuning.servers.items(), *servers.tuning.sentinels.items())]
+        tuned += [f"Celery's {name}={value}" for name, value in self.celery_settings.items()]
         self.configuration = f"Valkey {version} with three Sentinels, {', '.join(tuned) or 'default settings'}"
 
     def url(self, database: int) -> str:

@@ -14,7 +14,7 @@ from bench.queues import plot
 from bench.queues.apps import DEFAULTS, App
 from bench.queues.faults import KINDS, schedule
 from bench.queues.program import ACKNOWLEDGED, ERRORS, LARGE, LARGE_BYTES, RUNS, STOP, noted
-from bench.queues.run import DATABASES, SYSTEMS, Pace, Run
+from bench.queues.run import DATABASES, SYSTEMS, Pace, Run, new_app
 from bench.queues.tally import Tally, count, missing_jobs, stalls_s
 from bench.systems import job_load
 from bench.systems.contract import Work
@@ -137,6 +137,20 @@ def test_a_large_job_is_large_in_the_store_and_arrives_unchanged(library, retinu
         app.stop_worker()
         tally = count("retinue", app, client, [], time.time())
     assert (tally.large, tally.errors) == (1, [])
+
+
+@pytest.mark.slow
+def test_celery_goes_on_after_the_tuned_valkey_has_refused_its_writes(tmp_path):
+    with SYSTEMS["valkey"](tmp_path) as store, new_app("celery", store, tmp_path / "app") as app:
+        with store.connect(DATABASES["celery"]) as primary:
+            wait_until(lambda: primary.llen("celery"), "a job", 60)
+            primary.config_set("min-replicas-to-write", 3)
+            app.start_worker()
+            wait_until(lambda: "NOREPLICAS" in app.log("worker"), "a refusal", 60)
+            primary.config_set("min-replicas-to-write", 1)
+        wait_until(app.runs, "a job after the refusal", 60)
+        assert "Unrecoverable error" not in app.log("worker")
+        assert app.exits_s == []
 
 
 @pytest.mark.long

@@ -1,5 +1,7 @@
 """Celery with default settings, and its kinds of traffic."""
 
+import json
+import os
 from collections.abc import Iterator
 
 from celery import Celery, chord
@@ -7,6 +9,7 @@ from myapp import RESULT_TIMEOUT_S, large_text, work
 from store import SENTINELS, URL
 
 app = Celery(broker=URL, backend=URL)
+app.conf.update(json.loads(os.environ.get("CELERY_SETTINGS", "{}")))  # only the tuned Valkey has any
 if SENTINELS:
     app.conf.broker_transport_options = app.conf.result_backend_transport_options = {"master_name": "mymaster"}
 task = app.task(work, name="work")
