@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from retinue.core.events import LinkDown, LinkFull, LinkUp
+from retinue.core.events import InboundLinkDown, LinkDown, LinkFull, LinkUp
 from retinue.core.messages import Ack, Heartbeat, Rejected, Seal
 from retinue.links.handshake import Member
 from retinue.links.network import NetworkPatch
@@ -82,6 +82,16 @@ async def test_closing_links_is_quiet_and_opening_them_again_works() -> None:
         await until(lambda: len(leader.events_of(LinkUp)) == 2)
         assert leader.events_of(LinkDown) == []
         assert follower.messages == []
+
+
+@in_loop
+async def test_an_inbound_link_counts_as_lost_only_if_its_dialer_closes_it() -> None:
+    async with linked("leader", "follower1") as (leader, follower):
+        follower.peers.reset_links()
+        await until(lambda: len(leader.events_of(LinkUp)) == 2)
+        assert follower.events_of(InboundLinkDown) == []
+        leader.peers.close_links()
+        await until(lambda: follower.events_of(InboundLinkDown) == [InboundLinkDown("leader")])
 
 
 @in_loop

@@ -71,6 +71,15 @@ def test_writes_that_time_out_are_not_called_accepted(nodes, start_three):
     wait_until(lambda: summary(nodes)["takes_writes"])
 
 
+def test_a_follower_that_is_no_longer_held_back_keeps_its_leader(nodes, start_three):
+    start_three(failover_ms=30_000)
+    wait_until(lambda: summary(nodes, 1)["leader"] == "leader")
+    nodes.send("PATCH", "/config", {"held_back": True}, 1).checked()
+    nodes.send("PATCH", "/config", {"cut": ["follower1"]}).checked()  # so that no new link hides a doubt
+    nodes.send("PATCH", "/config", {"held_back": False}, 1).checked()
+    assert nodes.status(1)["leader"] == "leader"
+
+
 def test_delays_in_words(nodes, start_three):
     start_three()
     for change, words in [
