@@ -250,6 +250,16 @@ def test_a_stated_delay_of_0_is_known() -> None:
 
 
 @without_rendering()
+def test_no_seed_is_offered_for_a_server_that_draws_its_own_delays(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with serving(store_routes("POST /set", "GET /get/{key}", "GET /all")) as url, without_rendering():
+        assert cli.main(["lab", "quorum", f"--url={url}", "--dialect=set", "--quorums=1", f"--out={tmp_path}"]) == 0
+    printed = capsys.readouterr().out
+    assert "Report:" in printed
+    assert "--seed" not in printed
+
+
 def test_a_rebuilt_report_keeps_the_unknown_delay_and_the_restarts(tmp_path: Path) -> None:
     with serving(store_routes("POST /set", "GET /get/{key}", "GET /all")) as url:
         where = [f"--url={url}", "--dialect=set", "--restart=true {quorum}"]
