@@ -13,7 +13,7 @@ class Check(StrEnum):
     ADDRESS = auto()
     """A member is listed under an earlier address, or an address that you gave leads to no member."""
     LINK = auto()
-    """A member cannot reach the peer port of another member. The links between followers are tested too."""
+    """A leader or follower cannot reach another member's peer port, or a follower responds too late."""
     LEADER = auto()
     """There is no leader that can commit writes."""
     MAJORITY = auto()
