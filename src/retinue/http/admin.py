@@ -167,7 +167,7 @@ def metrics_response(collector: Collector) -> Response:
 
 
 async def description(request: NodeRequest) -> Response:
-    """Get the OpenAPI document, with the limits of this node and its cluster."""
+    """Get the OpenAPI document."""
     app, peers = request.app, None
     try:
         # The document is public, but member names need the read role.
