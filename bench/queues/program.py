@@ -84,7 +84,7 @@ def _produce(library: str) -> None:
     enqueue = importlib.import_module(f"{library}_app").enqueue
     for request in sys.stdin:
         verb, name, delay_s = request.split()
-        faulthandler.dump_traceback_later(2 * RESULT_TIMEOUT_S)  # The log then shows where a library hangs.
+        faulthandler.dump_traceback_later(RESULT_TIMEOUT_S + 10)  # The log then shows where a library hangs.
         try:
             job = enqueue(name, int(delay_s))
             print("ok", _result(library, job) if verb == "call" else "", flush=True)
