@@ -7,7 +7,7 @@ import pytest
 import redis
 
 from retinue.settings import MIB
-from tests.node.writes.jobs.test_full_store import count_accepted
+from tests.system.queues.test_full_store import count_accepted
 
 LIMIT_BYTES = MIB
 DOCUMENTED_BYTES = 2 * LIMIT_BYTES + 8.5 * MIB

@@ -19,7 +19,7 @@ from retinue import LocalCluster
 from retinue.cli import main
 from retinue.node.limits import JOB_S
 from retinue.settings import MIB
-from tests.node.writes.jobs.test_full_store import count_accepted
+from tests.system.queues.test_full_store import count_accepted
 from tests.tls.encrypted import application_url
 
 JOB_BYTES = 200_000

@@ -15,7 +15,7 @@ from huey.exceptions import RetryTask
 from bench.queues.apps import App
 from retinue import LocalCluster, database_url
 from retinue.errors import ClusterError
-from tests.node.writes.jobs.test_full_store import LIMIT_BYTES, count_accepted
+from tests.system.queues.test_full_store import LIMIT_BYTES, count_accepted
 from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
