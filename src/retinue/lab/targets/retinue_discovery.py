@@ -119,12 +119,7 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         pools[str(health.json_object.get("node", pool.url))] = pool
     await _check_names(servers, pools)
     await _wait_for_returning_leader(pools)
-    leader = await newest_leader(pools)
-    if leader is None:
-        raise NoLeader(
-            f"No node of the cluster at {', '.join(pool.url for pool in pools.values())} leads. If another node does, "
-            "give the leader's address. Otherwise wait, or let one lead with `retinue promote`."
-        )
+    leader = await _require_leader(pools)
     pools = {leader: pools[leader], **pools}
     config = await get_json(pools[leader], "/config")
     networks = {leader: _network_in(config)}
@@ -143,6 +138,16 @@ async def find_cluster(servers: Pools, url: str, followers: Sequence[str] = ()) 
         changes_quorum=may_change,
         changes_network=may_change and await _may_patch(pools[leader], {"links": {}}),
     )
+
+
+async def _require_leader(pools: Mapping[str, Pool]) -> str:
+    leader = await newest_leader(pools)
+    if leader is None:
+        raise NoLeader(
+            f"No node of the cluster at {', '.join(pool.url for pool in pools.values())} leads. If another node does, "
+            "give the leader's address. Otherwise wait, or let one lead with `retinue promote`."
+        )
+    return leader
 
 
 async def get_json(pool: Pool, path: str) -> Mapping[str, object]:
