@@ -162,7 +162,9 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
 
 def _leader_url(to: ChosenCluster) -> str:
     """The address whose node leads. Without a leader, the first address, for which the subcommand reports the error."""
-    for url in to.urls if len(to.urls) > 1 else ():
+    if len(to.urls) == 1:
+        return to.urls[0]
+    for url in to.urls:
         with suppress(Unreachable):
             if call(url, "GET", "/health", ca=to.ca, timeout_s=_PROBE_TIMEOUT_S).json_object.get("role") == "leader":
                 return url
