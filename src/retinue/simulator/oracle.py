@@ -6,8 +6,8 @@
 * A version is acknowledged only for the requests of its entry, and a request for one version only.
 * Every conditional write that was committed met its condition.
 
-Violations are collected, not raised, so that the run continues and the history is checked too. Only a failed assertion
-in the core ends a run, or a broken invariant of a node's memory (`invariants`).
+Violations are collected, not raised, so that the run continues and the history is checked too. A run ends early only
+if an assertion in the core fails, or a node's memory breaks one of the `invariants`.
 """
 
 from __future__ import annotations
