@@ -26,6 +26,7 @@ from retinue.cluster.lookup import (
     running_cluster,
 )
 from retinue.cluster.state import STATE_FILE
+from retinue.cluster.statuses import best_informed, read_statuses
 from retinue.errors import SettingsError, Unreachable
 from retinue.home import process
 from retinue.home.files import ROOT_HOME, Home, default_home, named_home
@@ -161,14 +162,12 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
 
 
 def _leader_url(to: ChosenCluster) -> str:
-    """The address whose node leads. Without a leader, the first address, for which the subcommand reports the error."""
+    """The address of the current leader. Without one, another address, for which the subcommand reports the error."""
     if len(to.urls) == 1:
         return to.urls[0]
-    for url in to.urls:
-        with suppress(Unreachable):
-            if call(url, "GET", "/health", ca=to.ca, timeout_s=_PROBE_TIMEOUT_S).json_object.get("role") == "leader":
-                return url
-    return to.urls[0]
+    statuses = read_statuses(to.urls, _PROBE_TIMEOUT_S, token=to.token, ca=to.ca)
+    best = best_informed(statuses.values())
+    return next((url for url, status in statuses.items() if status is best), to.urls[0])
 
 
 def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home | None:

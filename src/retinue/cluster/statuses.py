@@ -20,12 +20,12 @@ StatusBody = Mapping[str, Any]
 """A node's status, of any release, or the error with which the node has refused the request."""
 
 
-def read_statuses(urls: Sequence[str], **access: Any) -> dict[str, StatusBody]:
+def read_statuses(urls: Sequence[str], timeout_s: float = TIMEOUT_S, **access: Any) -> dict[str, StatusBody]:
     """The responses by URL, without the addresses at which no node responds. `access` has the token and the CA."""
 
     def read(url: str) -> StatusBody:
         try:
-            body = call(url, "GET", "/status", timeout_s=TIMEOUT_S, **access).json_object
+            body = call(url, "GET", "/status", timeout_s=timeout_s, **access).json_object
         except RetinueError:
             return {}
         is_from_node = "takeover_quorum" in body or str(body.get("type")).startswith("urn:retinue:")
