@@ -80,15 +80,16 @@ def test_a_measurement_goes_to_the_leader_of_a_cluster_url(machines):
     cluster_url = machines.run("a", "token", "create", "--role", "write", "--name", "t").strip().partition("=")[2]
     first, second = (machines.home(name).identity().url for name in "ab")
 
-    def measured():
-        words = ["bench", "--url", cluster_url]
+    def measured(command="bench"):
+        words = [*command.split(), "--url", cluster_url]
         parsed = build_parser(laboratory=words).parse_args(words)
         with destination.resolved_cluster(parsed):
             return parsed.url
 
     assert measured() == first
     machines.run("b", "promote")
-    assert measured() == second
+    assert measured() == measured("lab quorum --followers 1") == second
+    assert measured(f"lab quorum --followers {second}") == first, "otherwise the lab would leave out the first node"
     machines.kill("a")
     assert measured() == second
     machines.kill("b")

@@ -155,15 +155,19 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
         return {}
     text, to = _given_url(parsed), resolve(parsed)
     if is_cluster_url(text):
-        parsed.url = _leader_url(to) if parsed.subcommand in _MEASURING else ",".join(to.urls)
+        parsed.url = _measured_url(parsed, to) if parsed.subcommand in _MEASURING else ",".join(to.urls)
     urls = () if text else to.urls
     variables = {"RETINUE_URL": ",".join(urls), "RETINUE_TOKEN": to.token, "RETINUE_CA": to.ca}
     return {name: value for name, value in variables.items() if value}
 
 
-def _leader_url(to: ChosenCluster) -> str:
-    """The address of the current leader. Without one, another address, for which the subcommand reports the error."""
-    if len(to.urls) == 1:
+def _measured_url(parsed: argparse.Namespace, to: ChosenCluster) -> str:
+    """The address of the current leader. Without one, another address, for which the subcommand reports the error.
+
+    Addresses in `--followers` name all nodes but the first, so with them the first address stays.
+    """
+    followers = getattr(parsed, "followers", None)
+    if len(to.urls) == 1 or (followers and not followers.isdecimal()):
         return to.urls[0]
     statuses = read_statuses(to.urls, _PROBE_TIMEOUT_S, token=to.token, ca=to.ca)
     best = best_informed(statuses.values())
