@@ -109,20 +109,21 @@ def test_a_promotion_is_advised_only_if_it_makes_writes_fast(start_cluster):
 
 
 @pytest.mark.parametrize(
-    ("is_connected", "sync_ms", "probed", "blames_port", "blames_disk"),
-    [(True, 3000, "", False, True), (True, 2, "", False, False), (False, 3000, "", True, False),
-     (True, 3000, "The connection timed out.", True, False)],
-    ids=["slow disk", "disk not yet measured", "no link", "port closed since"],
+    ("link", "sync_ms", "probed", "blames_port", "blames_disk"),
+    [({}, 3000, "", False, True), ({}, 2, "", False, False), ({"connected": False}, 3000, "", True, False),
+     ({}, 3000, "The connection timed out.", True, False),
+     ({"unreachable": "The remote node closed the connection during the handshake."}, 2, "", True, False)],
+    ids=["slow disk", "disk not yet measured", "no link", "port closed since", "only the follower can dial"],
 )  # fmt: skip
 def test_a_late_follower_is_blamed_on_its_port_only_if_that_may_be_closed(
-    start_cluster, is_connected, sync_ms, probed, blames_port, blames_disk
+    start_cluster, link, sync_ms, probed, blames_port, blames_disk
 ):
     """A leader that was replaced for its slow disk becomes such a follower."""
     url, replace = start_cluster(2, write_quorum=1).url("leader"), msgspec.structs.replace
     assert main(["doctor", "--url", url, "--wait", "20"]) == 0
     survey = survey_cluster([url], "")
     leader, late = survey.leader, survey.leader.status.followers[0]
-    leader.status.followers[0] = replace(late, state="unreachable", link=replace(late.link, connected=is_connected))
+    leader.status.followers[0] = replace(late, state="unreachable", link=replace(late.link, **link))
     leader.probes[:] = [replace(each, problem=probed) if each.name == late.name else each for each in leader.probes]
     report = survey.nodes[late.name]
     survey.nodes[late.name] = replace(report, status=replace(report.status, sync_ms=sync_ms))

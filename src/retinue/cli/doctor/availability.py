@@ -306,10 +306,10 @@ def _links(survey: Survey) -> Iterator[Finding]:
             for follower in report.status.followers:
                 if follower.state != "unreachable" or follower.name in reasons:
                     continue
-                if follower.link and follower.link.connected and follower.name in survey.nodes:
+                why = follower.link and (follower.link.refused or follower.link.unreachable)
+                if follower.link and follower.link.connected and not why and follower.name in survey.nodes:
                     yield _late_follower(survey, name, follower.name)
                 else:
-                    why = follower.link and (follower.link.refused or follower.link.unreachable)
                     reasons[follower.name] = f"{why or 'No response.'} Check its peer port and its log."
         addresses = {probe.name: f" at {probe.peer_address}" for probe in report.probes}
         for other, reason in reasons.items():
