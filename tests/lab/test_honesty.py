@@ -107,6 +107,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield running
 
 
+def test_a_seed_is_offered_only_for_the_labs_own_nodes(cluster, tmp_path, capsys):
+    options = ["--quorums=1", "--writes=10"]
+    seed = saved(new_run(tmp_path, "quorum", "--simulated", *options))["seed"]
+    assert f"pass --seed {seed}" in capsys.readouterr().out
+    new_run(tmp_path, "quorum", "--url", cluster.url("leader"), *options)
+    assert "--seed" not in capsys.readouterr().out
+
+
 @pytest.mark.slow
 def test_a_cluster_that_responds_300_ms_late_is_reported(
     cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -178,7 +178,7 @@ def _experiment(arguments: argparse.Namespace) -> int:
         last += textwrap.wrap(measured.record.delay_note, WIDTH, break_on_hyphens=False)
         if measured.record.not_applied:
             last.append(f"Not applied: {', '.join(measured.record.not_applied)}. The report says why.")
-        if measured.is_seeded:
+        if arguments.url is None:  # A running server may draw its delays without this seed.
             last.append(f"To repeat this run, pass --seed {measured.record.seed}.")
         if summary.analyses:
             subjects = " and ".join(f"the {analysis.plot}" for analysis in summary.analyses)

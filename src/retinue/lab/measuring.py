@@ -54,8 +54,6 @@ class Measured(msgspec.Struct):
     record: RunRecord
     stopped_by: BaseException | None
     """The error that ended it early; raise it after showing the results."""
-    is_seeded: bool
-    """Whether the seed decides the delays. A server whose network the lab cannot set draws its own."""
 
 
 class _RunState(msgspec.Struct):
@@ -67,7 +65,6 @@ class _RunState(msgspec.Struct):
     target: str = ""
     not_applied: dict[str, str] = {}
     delay_source: str = ""
-    is_seeded: bool = False
 
 
 def measure(plan: Plan) -> Measured:
@@ -104,7 +101,7 @@ def measure(plan: Plan) -> Measured:
                 file=sys.stderr,
             )
             raise
-    return Measured(folder, record, stopped_by, progress.is_seeded)
+    return Measured(folder, record, stopped_by)
 
 
 def report(
@@ -136,7 +133,6 @@ async def _measure(plan: Plan, progress: _RunState) -> None:
         progress.settings = effective_settings(plan, target)
         progress.not_applied = _not_applied(plan, progress.settings, target)
         progress.delay_source = _delay_source(plan, target)
-        progress.is_seeded = plan.where.url is None or target.network is not None
         for option, why in progress.not_applied.items():
             print(f"Not applied: {option}, because {why}.", file=sys.stderr, flush=True)
         await plan.experiment.measure(target, progress.settings, progress.run)
