@@ -19,10 +19,7 @@ EXCERPTS: dict[str, list[Passage]] = {
         ("core/leader.py", "Leadership._broadcast", [("Replicate(", "Replicate(")]),
         ("links/delays.py", "DelayedEntries.replicate", [("for link in links:", "_timer.schedule")]),
     ],
-    "delay": [
-        ("links/network.py", "Network.draw_delays_ms", [("low_ms, width_ms =", "return [low_ms")]),
-        ("links/delays.py", "DelayedEntries._simulate", [("held =", "held =")]),
-    ],
+    "delay": [("links/network.py", "Network.draw_delays_ms", [("low_ms, width_ms =", "return [low_ms")])],
     "follower": [
         (
             "core/follower.py",
