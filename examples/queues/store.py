@@ -1,6 +1,7 @@
 """The connection of the three recipes: redis-py 5 to 8, through Sentinel, to the cluster in RETINUE_URL."""
 
 import os
+import threading
 from copy import copy
 from typing import Any
 
@@ -44,7 +45,15 @@ def discover_master(self: Sentinel, service_name: str, unpatched: Any = Sentinel
     return address
 
 
+def reset_pool(self: Any, unpatched: Any = redis.ConnectionPool.reset) -> None:
+    """Make the pool's lock reentrant: while it is held, the garbage collector may release a dropped subscription."""
+    unpatched(self)
+    if isinstance(self._lock, type(threading.Lock())):  # Later releases of redis-py have such a lock already.
+        self._lock = threading.RLock()
+
+
 Sentinel.discover_master = discover_master  # also for the clients that Celery and RQ make
+redis.ConnectionPool.reset = reset_pool
 LOOKUP = {**ACCESS, "socket_timeout": 1, "retry": Retry(NoBackoff(), 0)}  # if a node is down, ask the next one at once
 COMMANDS = {
     **ACCESS,

@@ -162,6 +162,35 @@ def test_leader_kills_and_a_silent_leader_under_load_lose_nothing(app, retinue_c
     wait_for_runs(app, acknowledged, RECOVERY_TIMEOUT_S)
 
 
+COLLECT_WHILE_CONNECTING = """
+import gc
+from store import leader
+
+pool = leader.connection_pool
+make_connection = pool.make_connection
+gc.disable()
+subscription = leader.pubsub()
+subscription.subscribe("results")
+subscription.cycle = subscription
+del subscription
+
+def collect_and_make_connection():
+    print("collected" if gc.collect() else "nothing")
+    return make_connection()
+
+pool.make_connection = collect_and_make_connection
+print(leader.ping())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("app", ["celery"], indirect=True)
+@each_redis_py
+def test_the_garbage_collector_may_release_a_subscription_while_the_pool_connects(app):
+    command = [sys.executable, "-c", COLLECT_WHILE_CONNECTING]
+    assert subprocess.check_output(command, env=app.environment, timeout=20).split() == [b"collected", b"True"]
+
+
 ASK_AGAIN = """
 from celery.exceptions import TimeoutError
 from celery_app import enqueue
