@@ -48,7 +48,7 @@ def discover_master(self: Sentinel, service_name: str, unpatched: Any = Sentinel
 def reset_pool(self: Any, unpatched: Any = redis.ConnectionPool.reset) -> None:
     """Make the pool's lock reentrant: while it is held, the garbage collector may release a dropped subscription."""
     unpatched(self)
-    if isinstance(self._lock, type(threading.Lock())):  # Later releases of redis-py have such a lock already.
+    if isinstance(self._lock, type(threading.Lock())):  # Later releases of redis-py have a reentrant lock already.
         self._lock = threading.RLock()
 
 
