@@ -2,9 +2,8 @@
 groups:
   - name: retinue
     rules:
-      # A node of an earlier release has only retinue_serving.
       - alert: RetinueNoWrites
-        expr: count by (job) (up{job=~"retinue.*"}) unless max by (job) (retinue_writable or retinue_serving) == 1
+        expr: count by (job) (up{job=~"retinue.*"}) unless max by (job) (retinue_writable) == 1
         for: 30s
         labels: {severity: critical}
         annotations:

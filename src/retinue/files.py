@@ -1,4 +1,4 @@
-"""Changes to files and directories that survive a power cut once the call has returned. All raise `OSError`.
+"""Reading and changing files. A change survives a power cut once its call has returned. All calls raise `OSError`.
 
 `replacing` is the atomic write: a file has its old content or all of its new one, also after a kill or a power cut.
 """
@@ -18,7 +18,20 @@ from retinue.platforms import IS_MACOS, IS_WINDOWS, sync_descriptor, sync_path
 
 PRIVATE = 0o600
 PRIVATE_DIRECTORY = 0o700
+SMALL_BYTES = 16 << 20
+"""More than any file of settings, tokens or certificates has."""
 _DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
+
+
+def read_at_most(file: BinaryIO, limit_bytes: int = SMALL_BYTES) -> bytes:
+    """The rest of an open file. Raises `OSError`, with `EFBIG` if there is more than this."""
+    chunks, size_bytes = [], 0
+    while chunk := file.read(1 << 16):
+        chunks.append(chunk)
+        size_bytes += len(chunk)
+        if size_bytes > limit_bytes:
+            raise OSError(errno.EFBIG, f"it is larger than the limit of {limit_bytes >> 20} MiB")
+    return b"".join(chunks)
 
 
 @contextmanager

@@ -13,6 +13,7 @@ from __future__ import annotations
 import dataclasses
 import difflib
 import ipaddress
+import json
 import os
 import re
 import socket
@@ -26,6 +27,7 @@ from urllib.parse import urlsplit
 
 from retinue.core.names import TEXT_KEY_BYTES
 from retinue.errors import SettingsError
+from retinue.files import read_at_most
 from retinue.parsing import (
     PERCENT,
     Parse,
@@ -35,6 +37,8 @@ from retinue.parsing import (
     host_name,
     host_names,
     integer,
+    is_ip_address,
+    join_address,
     key_patterns,
     member_name,
     milliseconds,
@@ -49,10 +53,7 @@ from retinue.parsing import (
     size,
     switch,
 )
-from retinue.parsing import is_ip_address as is_ip_address
-from retinue.parsing import join_address as join_address
 from retinue.redaction import redact_url
-from retinue.text_files import encoding_of, read_at_most
 
 PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
@@ -754,7 +755,7 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
     try:
         with file.open("rb") as opened:
             content = read_at_most(opened)
-        text = content.decode(encoding_of(content))
+        text = content.decode(json.detect_encoding(content))
     except OSError as error:
         raise SettingsError(f"The settings file {file} cannot be read: {error.strerror}.") from None
     except UnicodeDecodeError as error:

@@ -10,6 +10,7 @@ import enum
 import errno
 import hashlib
 import hmac
+import json
 import logging
 import os
 import re
@@ -24,11 +25,10 @@ from pathlib import Path
 
 from retinue import clock
 from retinue.errors import SettingsError
-from retinue.files import replace_file, sync_directory, sync_stream
+from retinue.files import read_at_most, replace_file, sync_directory, sync_stream
 from retinue.parsing import unquoted
 from retinue.platforms import IS_WINDOWS, file_system_type
 from retinue.redaction import tokens_from_files
-from retinue.text_files import encoding_of, read_at_most
 
 log = logging.getLogger("retinue.tokens")
 
@@ -91,7 +91,7 @@ def read_token(file: Path, source: str) -> str:
         raise SettingsError(f"{source} names no file: give the path of a file that holds a token.") from None
     except OSError as error:
         raise SettingsError(f"{source}={file} cannot be read: {_why_unreadable(error)}.") from None
-    token = content.decode(encoding_of(content), "replace").strip()
+    token = content.decode(json.detect_encoding(content), "replace").strip()
     if not re.fullmatch(r"[!-~]+", token):
         raise SettingsError(f"{source}={file} does not hold one token: give a file with only that, and no hashes.")
     tokens_from_files.add(token)
@@ -137,9 +137,9 @@ def create(file: Path, role: str, name: str = "") -> str:
             content = read_at_most(lines)
             if problem := _parsed(file, lines.fileno(), content)[1]:
                 raise SettingsError(problem)
-            if name:
-                _revoke(file, content, comment)
-            added = _continuation(content, line)
+            edited = _edited(content, line, comment)
+            _overwrite(file, content, edited)
+            added = edited[len(content) :]
             if (written := lines.write(added)) < len(added):  # Half a line would make the whole file unusable.
                 lines.truncate(lines.tell() - written)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -148,6 +148,8 @@ def create(file: Path, role: str, name: str = "") -> str:
             sync_directory(file.resolve().parent)
     except OSError as error:
         raise SettingsError(f"The token file {file} cannot be written: {error.strerror}.") from None
+    except UnicodeError as error:
+        raise SettingsError(f"The token file {file} is not valid text: {error}. Save it as UTF-8.") from None
     finally:
         with suppress(OSError):
             if is_new and not file.stat().st_size:
@@ -155,26 +157,28 @@ def create(file: Path, role: str, name: str = "") -> str:
     return token
 
 
-def _revoke(file: Path, content: bytes, comment: str) -> None:
-    """Turn the lines with this comment into comments. They keep their size, so no other line is ever at risk."""
-    encoding = _codec(content)
+def _edited(content: bytes, line: str, comment: str) -> bytes:
+    """A token file with one more line, in its own encoding. Earlier tokens with that line's comment are revoked.
+
+    A revoked token becomes a comment of the same size, so that no other line moves.
+    """
+    encoding = json.detect_encoding(content)
     text = content.decode(encoding, "surrogateescape")
-    with file.open("r+b", buffering=0) as lines:
-        for match in re.finditer(rf"{_LINE.pattern}{re.escape(comment)}(?![^\r\n])", text):
-            lines.seek(len(text[: match.start()].encode(encoding, "surrogateescape")))
-            lines.write("# revoked".ljust(match.end(2) - match.start()).encode(encoding))
+    if comment:
+        named = rf"{_LINE.pattern}(?={re.escape(comment)}(?![^\r\n]))"
+        text = re.sub(named, lambda match: "# revoked".ljust(len(match[0])), text)
+    if text and not text.endswith("\n"):
+        text += "\n"
+    return (text + line).encode(encoding, "surrogateescape")
 
 
-def _codec(content: bytes) -> str:
-    """The codec of a text that neither adds nor drops a byte order mark."""
-    return {BOM_UTF16_LE: "utf-16-le", BOM_UTF16_BE: "utf-16-be"}.get(content[:2], "utf-8")
-
-
-def _continuation(content: bytes, line: str) -> bytes:
-    """The bytes that add a line to a text, in its encoding and on a line of their own."""
-    encoding = _codec(content)
-    newline = "\n".encode(encoding)
-    return (newline if content and not content.endswith(newline) else b"") + line.encode(encoding)
+def _overwrite(file: Path, content: bytes, edited: bytes) -> None:
+    """Write the part of a file's `content` that differs in `edited`, and leave the rest untouched."""
+    changed = [offset for offset, byte in enumerate(content) if byte != edited[offset]]
+    if changed:
+        with file.open("r+b", buffering=0) as opened:
+            opened.seek(changed[0])
+            opened.write(edited[changed[0] : changed[-1] + 1])
 
 
 def new_secret() -> bytes:
@@ -253,7 +257,8 @@ def role_of(tokens: tuple[TokenHash, ...], token: str) -> Role | None:
 def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHash, ...], str]:
     """The tokens on the valid lines of an open file, and its first problem, if it has one."""
     tokens, problem = [], _writable_by_others(file, descriptor)
-    for number, line in enumerate(re.split(r"\r\n?|\n", content.decode(encoding_of(content), "replace")), 1):
+    lines = re.split(r"\r\n?|\n", content.decode(json.detect_encoding(content), "replace"))
+    for number, line in enumerate(lines, 1):
         if match := _LINE.fullmatch(text := line.partition("#")[0].strip()):
             tokens.append(TokenHash(Role[match[1].upper()], bytes.fromhex(match[2]), number))
         elif text and not problem:

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from retinue.client.blocking import Connections
+from retinue.client.blocking_pool import Connections
 from retinue.client.exchange import Request, ResponseLost
 from retinue.client.lease import Lease, Pause
 from retinue.client.router import Router

@@ -613,14 +613,13 @@ def test_a_follower_gets_no_probe_while_its_snapshot_is_streaming() -> None:
     assert [to for to, _ in sent(cluster.step(L, Tick()), Confirm)] == [F5]
 
 
-@pytest.mark.parametrize("is_in_snapshot", [False, True])
-def test_a_follower_that_knows_no_leader_yet_responds_while_a_message_arrives(is_in_snapshot: bool) -> None:
-    """The leader would close a silent link. Within a snapshot, an earlier release must get no acknowledgement."""
+def test_a_follower_that_knows_no_leader_yet_responds_while_a_message_arrives() -> None:
+    """The leader would close a silent link."""
     cluster = needing_a_snapshot(links_are_fast=True)
     assert cluster[F5].leader is None
     progress_of(cluster, F5).silent = True
-    effects = cluster.step(F5, FrameArriving(L, is_in_snapshot))
-    assert [type(effect.message) for effect in effects] == [Confirmed if is_in_snapshot else Ack]
+    effects = cluster.step(F5, FrameArriving(L))
+    assert [type(effect.message) for effect in effects] == [Ack]
     cluster.run()
     assert not progress_of(cluster, F5).silent
     assert snapshots(cluster) == 1

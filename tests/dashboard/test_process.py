@@ -19,9 +19,9 @@ import pytest
 from retinue import cli, tokens
 from retinue.client.blocking import call
 from retinue.cluster import processes
+from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
-from retinue.cluster.state import STATE_FILE
 from retinue.dashboard import process
 from retinue.dashboard.load import MAX_IN_FLIGHT
 from retinue.errors import ClusterError

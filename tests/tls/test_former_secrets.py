@@ -11,7 +11,8 @@ from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.core.entries import Configuration
 from retinue.core.origin import successor_id
-from retinue.settings import join_address, peer_address
+from retinue.parsing import join_address
+from retinue.settings import peer_address
 from retinue.storage.store import Store
 from tests.serving import wait_until
 from tests.tls.encrypted import OTHER_SECRET, SECRET

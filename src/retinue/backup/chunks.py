@@ -11,7 +11,6 @@ import msgspec
 from retinue.backup import streams
 from retinue.backup.words import Word, raw_of, word_of
 from retinue.core.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes, pages_of
-from retinue.decoding import decodable
 
 CHUNK_BYTES = 128 << 10
 """The memory that the elements of one record take, about."""
@@ -44,7 +43,7 @@ def decode_chunk(type_: int, elements: list[Any], offset: int) -> Changes:
 
     Raises `ValueError` and `MsgspecError`.
     """
-    checked = msgspec.convert(elements, decodable(_SCHEMAS[type_]))
+    checked = msgspec.convert(elements, _SCHEMAS[type_])
     if type_ == HASH:
         return {raw_of(field): raw_of(value) for field, value in checked}
     if type_ == SET:

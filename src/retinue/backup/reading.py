@@ -9,6 +9,7 @@ from __future__ import annotations
 import gzip
 import hashlib
 import io
+import json
 import os
 import re
 import sys
@@ -35,9 +36,7 @@ from retinue.backup.format import (
 )
 from retinue.core.entries import Row
 from retinue.core.names import Names, new_mark
-from retinue.decoding import decodable
 from retinue.settings import MIB, VALUE_BYTES_MAX
-from retinue.text_files import encoding_of
 
 STDIN = Path("-")
 
@@ -189,12 +188,12 @@ class Reader:
                 f"{NEWEST_VERSION}: use the release that wrote it, or a later one."
             )
         self._digest.update(line + b"\n")
-        return msgspec.convert(fields, decodable(Header))
+        return msgspec.convert(fields, Header)
 
     def _is_trailer(self, line: bytes) -> bool:
         """Whether this line is a trailer. Raises `BackupError` unless it matches, and ends the file."""
         try:
-            trailer = msgspec.json.decode(line, type=decodable(Trailer))
+            trailer = msgspec.json.decode(line, type=Trailer)
         except msgspec.MsgspecError:
             return False
         self._check_finished()
@@ -271,9 +270,10 @@ def _as_text(raw: io.BufferedReader, name: str) -> TextIO:
     for magic, what in _OTHER_FORMATS.items():
         if start.startswith(magic):
             raise BackupError(f"{name} is {what}.")
-    if not _BEGINNING.match(start.decode(encoding_of(start), "ignore" if len(start) < 4 else "replace")):
+    encoding = json.detect_encoding(start)
+    if not _BEGINNING.match(start.decode(encoding, "ignore" if len(start) < 4 else "replace")):
         raise _no_header(name)
-    return io.TextIOWrapper(content, encoding=encoding_of(start))
+    return io.TextIOWrapper(content, encoding=encoding)
 
 
 def _no_header(name: str) -> BackupError:

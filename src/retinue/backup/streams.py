@@ -28,7 +28,6 @@ from retinue.core.streams import (
     is_group_field,
     prefix_of,
 )
-from retinue.decoding import decodable
 
 _Time = Annotated[int, msgspec.Meta(ge=UNKNOWN, le=(1 << 63) - 1)]
 
@@ -89,7 +88,7 @@ def decode_elements(head: Head, elements: list[Any], known: set[bytes]) -> Chang
     `known` has a field for each part in the stream's earlier records, and gets those of this one.
     """
     changes = {LAST_ID: head.encode()}
-    for element in msgspec.convert(elements, decodable(_ELEMENTS)):
+    for element in msgspec.convert(elements, _ELEMENTS):
         if isinstance(element, tuple):
             id_, words = element
             if not (words and len(words) % 2 == 0 and id_field(0) < (field := _id(id_)) <= head.last_id):

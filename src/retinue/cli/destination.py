@@ -17,6 +17,7 @@ from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
 from retinue.client.dialing import CONNECT_TO
 from retinue.client.exchange import parse_address
 from retinue.client.trust import PROCESS_DIRECTORIES
+from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.lookup import (
     DEFAULT_DATA_DIR,
     DEFAULT_URL,
@@ -25,7 +26,6 @@ from retinue.cluster.lookup import (
     other_default_members,
     running_cluster,
 )
-from retinue.cluster.state import STATE_FILE
 from retinue.cluster.statuses import best_informed, read_statuses
 from retinue.errors import SettingsError, Unreachable
 from retinue.home import process

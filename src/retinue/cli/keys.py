@@ -17,12 +17,12 @@ from retinue.cli.changes import waiting_for
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
 from retinue.cli.status import member_labels, show_status
 from retinue.client.blocking import Client, call
-from retinue.client.router import KeyValue, WriteReceipt
+from retinue.client.results import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
+from retinue.files import read_at_most
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import VALUE_BYTES_MAX, named
-from retinue.text_files import read_at_most
 
 PROMOTE_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5

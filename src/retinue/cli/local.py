@@ -36,11 +36,11 @@ from retinue.client.databases import database_number
 from retinue.cluster import holders
 from retinue.cluster import state as cluster_state
 from retinue.cluster.health import START_TIMEOUT_S
+from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS, data_dir_from
 from retinue.cluster.proxy import PROXY, start_proxy
-from retinue.cluster.state import STATE_FILE
 from retinue.cluster.supervisor import PER_NODE
 from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard

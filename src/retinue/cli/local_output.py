@@ -12,10 +12,10 @@ from retinue.cli import output
 from retinue.cli.destination import chosen_home
 from retinue.cli.status import show_status, summary_lines
 from retinue.cluster.health import NodeStatus
+from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import cluster_at
 from retinue.cluster.proxy import PROXY, ProxyRecord
-from retinue.cluster.state import STATE_FILE
 from retinue.cluster.statuses import StatusBody, best_informed, status_after_start
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError

@@ -14,8 +14,8 @@ from retinue import tokens
 from retinue.client.blocking import call
 from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.client.exchange import parse_address
+from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
-from retinue.cluster.state import STATE_FILE
 from retinue.cluster.statuses import StatusBody, best_informed, read_statuses
 from retinue.errors import RetinueError, SettingsError, Unreachable
 from retinue.parsing import cleaned, join_address, path, unquoted

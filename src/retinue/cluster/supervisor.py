@@ -24,8 +24,8 @@ from retinue.cluster.state import Application, ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, SettingsError
 from retinue.files import directory_id, make_directory, replace_file
-from retinue.parsing import switch
-from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, join_address, names_of
+from retinue.parsing import join_address, switch
+from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, names_of
 from retinue.tls.credentials import Credentials
 from retinue.tls.secret_files import CA_FILE, read_rotation, trusted_secrets
 

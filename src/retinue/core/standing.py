@@ -62,8 +62,7 @@ class Standing(msgspec.Struct, frozen=True):
     """Random, and new at each start."""
     original: str = ""
     """In a response: the caller's address, if that has just led this node to another process with the caller's id."""
-    is_voter: bool | None = None
-    """`None` in releases up to 0.8.0, which also send no snapshot."""
+    is_voter: bool = False
     leads: bool = False
     """It leads, or an operator has accepted a loss so that it can."""
     wants_snapshot: bool = False

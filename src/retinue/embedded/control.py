@@ -14,7 +14,6 @@ from retinue.cluster import processes
 from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S, poll
 from retinue.cluster.held import HeldCluster
-from retinue.decoding import decodable
 from retinue.embedded import network
 from retinue.embedded.access import EmbeddedCluster
 from retinue.embedded.network import SimulatedNetwork
@@ -284,7 +283,7 @@ class ControlledCluster(EmbeddedCluster):
         for name in self._awake():
             with suppress(RetinueError):
                 fields = self.nodes.request(name, "GET", "/status").checked().json_object
-                found[name] = msgspec.convert(fields, decodable(Status))
+                found[name] = msgspec.convert(fields, Status)
         return found
 
     def _linked_with(self, name: str) -> list[str]:

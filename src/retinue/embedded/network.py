@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 from retinue.cluster.owner import write_record
-from retinue.decoding import decodable
 from retinue.errors import ClusterError
 
 _FILE = "simulated-network.json"
@@ -37,7 +36,7 @@ class SimulatedNetwork(msgspec.Struct, frozen=True):
 def read(data_dir: Path) -> SimulatedNetwork:
     """The network that the directory records."""
     try:
-        return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=decodable(SimulatedNetwork))
+        return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=SimulatedNetwork)
     except (OSError, msgspec.MsgspecError):
         return SimulatedNetwork()
 

@@ -8,7 +8,7 @@ from urllib.parse import urlencode, urlsplit
 
 from retinue.client.blocking import Client
 from retinue.errors import ClusterError
-from retinue.settings import join_address
+from retinue.parsing import join_address
 
 if TYPE_CHECKING:
     from retinue.embedded.control import ControlledCluster

@@ -21,7 +21,6 @@ import psutil
 
 from retinue.cluster import holders, lifetime, owner
 from retinue.cluster import state as cluster_state
-from retinue.decoding import decodable
 from retinue.embedded import network
 from retinue.errors import EXIT_DONE, RetinueError
 from retinue.settings import load
@@ -68,7 +67,7 @@ def _apply_network(node: Node, data_dir: Path) -> None:
     state = cluster_state.read(data_dir)
     names = [each.name for each in state.nodes] if state else []
     if patch := network.read(data_dir).patch(node.settings.data_dir.name, names):
-        node.driver.network.configure(msgspec.convert(patch, decodable(NetworkPatch)), names)
+        node.driver.network.configure(msgspec.convert(patch, NetworkPatch), names)
 
 
 def _is_recorded(data_dir: Path) -> bool:

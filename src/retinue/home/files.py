@@ -16,7 +16,6 @@ import msgspec
 
 from retinue import tokens
 from retinue.cluster.processes import interruptible
-from retinue.decoding import decodable
 from retinue.errors import DataDirError, SettingsError
 from retinue.files import delete_file, make_directory, remove_leftover, replace_file, sync_directory
 from retinue.home import aside
@@ -123,7 +122,7 @@ class Home:
     def identity(self) -> Identity:
         """Read the node's identity. Raises `SettingsError`."""
         try:
-            return msgspec.json.decode(self.identity_file.read_bytes(), type=decodable(Identity))
+            return msgspec.json.decode(self.identity_file.read_bytes(), type=Identity)
         except (FileNotFoundError, NotADirectoryError):
             if self.is_unfinished():
                 raise SettingsError(

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from retinue.errors import BadRequest, Forbidden, Misdirected, OtherDirectory, Unauthorized
 from retinue.files import directory_id
-from retinue.settings import is_ip_address
+from retinue.parsing import is_ip_address
 from retinue.tls.credentials import Credentials
 from retinue.tokens import Authenticator, Role, read_secret
 

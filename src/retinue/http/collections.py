@@ -7,8 +7,7 @@
 | zset | pairs of member and score, in order; an infinite score is `"inf"` or `"-inf"` |
 | stream | pairs of id and words, in order, without the consumer groups |
 
-A string that is not UTF-8 is `{"base64": ...}`. The field `encoding` would not do: earlier clients ignore it beside
-anything but a string, and would take the base64 for the text.
+A string that is not UTF-8 is `{"base64": ...}`.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from retinue.http.responses import last_response
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.http.tls import plain_text_refusal
 from retinue.local_users.gate import REFUSAL, guarded, keep_users_of_closed_clients
-from retinue.settings import join_address
+from retinue.parsing import join_address
 from retinue.tls.layer import TlsPort
 
 if TYPE_CHECKING:

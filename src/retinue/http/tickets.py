@@ -28,8 +28,6 @@ _OF_ONE_MACHINE = frozenset(
     {"role", "host", "port", "peer_port", "resp_port", "followers", "follower_id", "advertise_url", "peer_host"}
     | {"memory", "distances_ms", "insecure"}
 )
-_OPTIONAL = frozenset({"forward_writes"})
-"""Settings that a node can do without. They are sent apart, because an older release refuses one that it lacks."""
 
 
 class NewTicket(msgspec.Struct, forbid_unknown_fields=True):
@@ -69,7 +67,6 @@ class JoinResponse(msgspec.Struct):
     name: str
     ca: str
     settings: dict[str, Annotated[Any, _SETTING]]
-    optional_settings: dict[str, Annotated[Any, _SETTING]]
     members: list[str]
     replaces: str
 
@@ -95,15 +92,13 @@ async def join(request: NodeRequest) -> Response:
         raise Conflict("The machine has data of another cluster than the ticket's.", other_cluster=True)
     invitation = await node.redeem_ticket(body.ticket, url, label, body.nonce)
     secret, rotation = await node.rotator.secrets_for(url, label)
-    shared = _shared(node.settings)
     return JsonResponse(
         JoinResponse(
             secret=secret,
             rotation=rotation,
             name=node.member_requests.name_for(url, invitation.replaces),
             ca=node.credentials.ca_pem,
-            settings={name: value for name, value in shared.items() if name not in _OPTIONAL},
-            optional_settings={name: value for name, value in shared.items() if name in _OPTIONAL},
+            settings=_shared(node.settings),
             members=[member.http_url for member in node.members],
             replaces=invitation.replaces,
         )

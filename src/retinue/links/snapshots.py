@@ -66,11 +66,6 @@ class SnapshotAssembly:
         self._slices: list[Slice] | SpooledSlices = []
         self._crc = 0
 
-    @property
-    def has_begun(self) -> bool:
-        """Whether a stream has a head, and no end yet."""
-        return self._head is not None
-
     def feed(self, frame: SnapshotFrame) -> Snapshot | None:
         """Return the snapshot once its stream is complete. Raises `FrameError` if a chunk is malformed or not kept."""
         if isinstance(frame, SnapshotHead):

@@ -13,7 +13,8 @@ import socket
 from contextlib import suppress
 
 from retinue import resolver
-from retinue.settings import Settings, is_loopback, join_address, peer_address
+from retinue.parsing import join_address
+from retinue.settings import Settings, is_loopback, peer_address
 
 log = logging.getLogger("retinue.node.advertising")
 

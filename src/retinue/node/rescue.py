@@ -182,7 +182,7 @@ class Rescue:
     def _have_everything(self, members: list[Standing]) -> bool:
         """Whether these members have every committed write that this node had."""
         last = self._store.last_ever
-        voters = [each for each in members if each.is_voter is not False and each.trusted]
+        voters = [each for each in members if each.is_voter and each.trusted]
         if any(each.leads or (last is not None and each.trusted >= last) for each in members):
             return True
         needed = [promises_needed(len(each.addresses), each.configuration.write_quorum) for each in voters]

@@ -17,12 +17,13 @@ from retinue.errors import SettingsError
 from retinue.local_users.gate import guarded, keep_users_of_closed_clients
 from retinue.node.memory import usable_bytes
 from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
+from retinue.parsing import join_address
 from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
 from retinue.proxy.relay import OUTAGE_S, Relay
 from retinue.resp.connections.lingering import LingeringSockets
 from retinue.resp.server import BACKLOG, NOT_ADMITTED, detect_dead_clients
-from retinue.settings import is_loopback, join_address
+from retinue.settings import is_loopback
 
 log = logging.getLogger("retinue.proxy")
 

@@ -239,7 +239,7 @@ class SimulatedLink:
         if self.slots and not isinstance(self.slots[-1], _Write):
             return True
         if name == b"GET":
-            return bool(self.slots) and not (self.end.round.may_mix and self._node.time.chance(0.5))
+            return bool(self.slots) and not self._node.time.chance(0.5)
         return bool(self.slots) if name == b"SUBSCRIBE" else self.end.pauses_write()
 
     def _start(self, words: list[bytes]) -> None:

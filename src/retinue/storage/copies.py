@@ -11,7 +11,6 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.decoding import decodable
 from retinue.files import make_directory, replace_file, replacing
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, STORE_FILES, DataDirectory
 from retinue.storage.wal import HEADER_BYTES, is_empty, size_of, wal_of
@@ -31,7 +30,7 @@ class _Record(msgspec.Struct):
 
 def _read_record(data_dir: Path) -> _Record:
     with suppress(OSError, ValueError, msgspec.MsgspecError):
-        return msgspec.json.decode((data_dir / COPY_NAME / _RECORD_NAME).read_bytes(), type=decodable(_Record))
+        return msgspec.json.decode((data_dir / COPY_NAME / _RECORD_NAME).read_bytes(), type=_Record)
     return _Record("", [])
 
 

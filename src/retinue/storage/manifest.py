@@ -19,7 +19,6 @@ from dataclasses import dataclass
 import msgspec
 
 from retinue.core.entries import Entry, HardState
-from retinue.decoding import decodable
 from retinue.storage.directory import Database, query_value
 from retinue.storage.rows import ANY_VERSION
 
@@ -54,8 +53,8 @@ def encode_state_row(hard: HardState, manifest: Manifest) -> str:
 
 def decode_state_row(text: str) -> tuple[HardState, Manifest | None]:
     """The reverse of `encode_state_row`. Raises `msgspec.MsgspecError`."""
-    state = msgspec.json.decode(text, type=decodable(HardState))
-    return state, msgspec.json.decode(text, type=decodable(_StateRow)).manifest
+    state = msgspec.json.decode(text, type=HardState)
+    return state, msgspec.json.decode(text, type=_StateRow).manifest
 
 
 def weigh(db: Database, first: int = LOWEST, last: int = HIGHEST) -> int:

@@ -20,7 +20,6 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import HardState
-from retinue.decoding import decodable
 from retinue.files import replace_file, sync_directory
 from retinue.platforms import boot_id, sync_descriptor, sync_path
 
@@ -65,7 +64,7 @@ def read_watermark(data_dir: Path) -> Watermark | None:
         text, checksum = file.read(_FIRST_LINE_BYTES).rsplit(maxsplit=1)
         weight, last, check = map(int, file.readline(100).split())
         if crc32(text) == int(checksum) and check == (int(checksum) + weight + last) % _PRIME:
-            watermark = msgspec.json.decode(text, type=decodable(Watermark))
+            watermark = msgspec.json.decode(text, type=Watermark)
             return msgspec.structs.replace(watermark, weight=weight, last=last)
     return None
 

@@ -18,7 +18,8 @@ import psutil
 
 from retinue import resolver
 from retinue.errors import SettingsError
-from retinue.settings import Settings, is_ip_address
+from retinue.parsing import is_ip_address
+from retinue.settings import Settings
 from retinue.tls.certificates import Authority, expiry_s
 from retinue.tls.identity import NODE_NAME, ca_hash, split_certificates
 from retinue.tls.pem import read_pem

@@ -96,7 +96,7 @@ class Credentials:
         """The server name for a link that this node dials. It identifies the CA of this node."""
         return self._current().link_name
 
-    def for_any_dialer(self) -> dict[str, ssl.SSLContext]:
+    def _for_any_dialer(self) -> dict[str, ssl.SSLContext]:
         """The accepting contexts by `link_name`: those of the former secrets, and last that of the signing one."""
         from retinue.tls.contexts import NodeContexts
 
@@ -112,7 +112,7 @@ class Credentials:
     def _choose_authority(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _: object) -> None:
         """A dialer that names the CA of a former secret gets a certificate that it can verify."""
         if name != NODE_NAME:
-            connection.context = self.for_any_dialer().get(name or "", self.for_accepting())
+            connection.context = self._for_any_dialer().get(name or "", self.for_accepting())
 
     def _current(self) -> NodeContexts:
         assert self._own is not None, "TLS is on"

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.decoding import decodable
 from retinue.errors import SettingsError
 from retinue.files import PRIVATE, delete_file, replace_file
 from retinue.tls.identity import CA_ORGANIZATION, split_certificates
@@ -36,7 +35,7 @@ def read_rotation(secret_file: Path, secret: bytes) -> Rotation | None:
     """The unfinished rotation from or to `secret`, if there is one. Raises `SettingsError`."""
     file = rotation_file(secret_file)
     try:
-        rotation = msgspec.json.decode(file.read_bytes(), type=decodable(Rotation))
+        rotation = msgspec.json.decode(file.read_bytes(), type=Rotation)
     except FileNotFoundError:
         return None
     except OSError as error:

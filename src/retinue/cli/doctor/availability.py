@@ -317,10 +317,6 @@ def _links(survey: Survey) -> Iterator[Finding]:
                 link = f"{survey.label(name)} does not reach {survey.label(other)}{addresses.get(other, '')}"
                 port = Cure([steps.do(other, f"open its peer port to {survey.label(name)}")], "network_blocked")
                 cures = [port, Cure(steps.wait()), Cure(steps.restart(other), "still_wrong")]
-                if _is_too_old(survey.nodes.get(other), report):
-                    cures = [
-                        Cure([steps.do(other, "install the newest release"), *steps.restart(other), *steps.wait()])
-                    ]
                 yield Finding("wrong", Check.LINK, name, f"{link}. {reason}", cures)
 
 
@@ -335,12 +331,6 @@ def _late_follower(survey: Survey, leader: str, name: str) -> Finding:
         problem += " Its disk or its machine may be overloaded, or the link may lose packets."
         cures = [Cure(steps.wait()), Cure(steps.restart(name), "still_wrong")]
     return Finding("wrong", Check.LINK, leader, problem, cures)
-
-
-def _is_too_old(report: Report | None, peer: Report) -> bool:
-    """Whether `peer` refuses a node for its release."""
-    newest = None if report is None else report.status.peer_protocol
-    return newest is not None and newest < (peer.status.oldest_peer_protocol or 0)
 
 
 def _replicas(survey: Survey) -> Iterator[Finding]:

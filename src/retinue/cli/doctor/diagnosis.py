@@ -3,23 +3,38 @@
 from __future__ import annotations
 
 from retinue.cli.doctor.availability import check_availability
-from retinue.cli.doctor.cures import Finding
+from retinue.cli.doctor.checks import Check
+from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.risks import check_risks
 from retinue.cli.doctor.survivors import voters_needed
+from retinue.links.handshake import UPGRADE_STEP
 
 
 def diagnose(survey: Survey) -> list[Finding]:
     """All problems in the order in which to cure them, those that are wrong first."""
+    if refusal := _incompatible_releases(survey):
+        return [refusal]  # It causes missing links and leaders, whose usual cures would not help.
     findings = [*check_availability(survey), *(check_risks(survey) if survey.nodes else ())]
     return sorted(findings, key=lambda finding: (finding.level != "wrong", finding.needs_only_time))
+
+
+def _incompatible_releases(survey: Survey) -> Finding | None:
+    """The finding if some nodes are too old for a link to others."""
+    statuses = [report.status for report in survey.reports.values()]
+    needed = max((status.oldest_peer_protocol for status in statuses), default=0)
+    too_old = [f"{each.own_label} ({each.release})" for each in statuses if each.peer_protocol < needed]
+    if not too_old:
+        return None
+    problem = f"The release is too old for a link to the other nodes on {', '.join(too_old)}."
+    return Finding("wrong", Check.RELEASE, None, problem, [Cure([Step(HERE, action=UPGRADE_STEP.removesuffix("."))])])
 
 
 def summary(survey: Survey) -> str:
     """The cluster in one line."""
     if not survey.nodes:
         return "no member serves" if survey.waiting else "no member responds"
-    releases = sorted({report.status.release_name for report in survey.nodes.values()})
+    releases = sorted({f"release {report.status.release}" for report in survey.nodes.values()})
     is_encrypted = all(report.settings.get("tls") for report in survey.nodes.values())
     spare = max(len(survey.nodes) - voters_needed(survey), 0)
     return (

@@ -20,7 +20,6 @@ from retinue.client.dialing import wait_for_names
 from retinue.client.exchange import NotSent, Response, parse_address
 from retinue.client.trust import Ca
 from retinue.core.origin import supersedes
-from retinue.decoding import decodable
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home
@@ -238,9 +237,7 @@ def _get(url: str, path: str, token: str, ca: Ca) -> _Timed:
 
 def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Future[_Timed]) -> Report:
     response, asked_ms, responded_ms = status.result(0)
-    own = msgspec.convert(response.checked().json(), decodable(Status))
-    settings = msgspec.convert(config.result(0)[0].checked().json(), decodable(dict[str, Any]))
-    response = links.result(0)[0]
-    is_earlier_release = response.status == 404
-    found = Links([]) if is_earlier_release else msgspec.convert(response.checked().json(), decodable(Links))
+    own = msgspec.convert(response.checked().json(), Status)
+    settings = msgspec.convert(config.result(0)[0].checked().json(), dict[str, Any])
+    found = msgspec.convert(links.result(0)[0].checked().json(), Links)
     return Report(url, own, settings, found.links, asked_ms, responded_ms, found.refused)

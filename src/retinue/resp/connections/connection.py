@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, cast
 
 from retinue import clock
 from retinue.node.writes.commands import Lane
+from retinue.parsing import join_address
 from retinue.resp.client_state import ClientState
 from retinue.resp.connections import fast_path
 from retinue.resp.connections.reply_budget import ReplyBudget
@@ -29,7 +30,6 @@ from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.replies import ERROR_BYTE, error
 from retinue.resp.replication.psync import PsyncReplica
 from retinue.resp.replication.waits import FollowerWait
-from retinue.settings import join_address
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

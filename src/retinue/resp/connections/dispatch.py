@@ -149,8 +149,6 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
     if not (command.reads_keyspace and connection.lane.commands) or scheduler.allowance <= 0:
         return False
-    if (proxied := connection.proxied) is not None and not proxied.round.may_mix:
-        return False
     # A lane that begins with `PUBLISH` may need no entry, but a read of the open batch would tie it to one.
     if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
         return False
@@ -165,7 +163,7 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     budget.reserve(0, reply_bytes)
     budget.can_rewind = True
     scheduler.allowance -= len(read.keys) + reply_bytes // BYTES_PER_ITEM
-    if proxied is not None:
+    if (proxied := connection.proxied) is not None:
         proxied.circuit.positions[read] = proxied.position
     connection.add_slot(read, is_barrier=False)
     connection.node.submit(connection.lane, read, is_limited=False)

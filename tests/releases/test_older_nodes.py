@@ -1,0 +1,68 @@
+"""A rolling upgrade from a release before the previous one is refused, and both steps of the refusal lose nothing."""
+
+import pytest
+
+from retinue import Client, __version__, cli
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.links.handshake import UPGRADE_STEP
+from tests.releases.recorded import PREVIOUS, running
+from tests.system.cluster.verification import led, put, status, wait_for_agreement
+from tests.waiting import wait_until
+
+LAST_REFUSED = "5cddc29"
+
+
+@pytest.fixture
+def release():
+    return LAST_REFUSED
+
+
+@pytest.fixture
+def refused(release, tmp_path):
+    """A cluster of that release, in which follower1 runs today's code and has missed a write."""
+    cluster = Cluster(tmp_path / "cluster", free_ports(3), {"write_quorum": "1"})
+    try:
+        with running(release):
+            cluster.start()
+        put(cluster, "before", "v", "leader")
+        cluster.stop(["follower1"])
+        cluster.launch(["follower1"])
+        wait_until(lambda: UPGRADE_STEP in cluster.log_file("follower1").read_text())
+        put(cluster, "meanwhile", "v", "leader")
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+def check_upgraded(cluster):
+    wait_for_agreement(cluster)
+    assert {status(cluster, name)["release"] for name in cluster.names} == {__version__}
+    with Client(cluster.url(led(cluster))) as client:
+        assert [each.key for each in client.scan()] == ["before", "meanwhile"]
+
+
+def test_the_doctor_names_the_old_nodes_and_the_step(refused, capsys):
+    assert cli.main(["doctor", "--url", refused.url("leader")]) == 7
+    text = " ".join(capsys.readouterr().out.split())
+    assert "leader (0.20.0), follower2 (0.20.0)" in text
+    assert UPGRADE_STEP.removesuffix(".") in text
+    assert "peer port" not in text
+
+
+@pytest.mark.slow(unless=[LAST_REFUSED])
+@pytest.mark.parametrize("release", ["e345ee1", "a018815", "323a153", "83c05c4", LAST_REFUSED])
+def test_all_nodes_are_stopped_and_started(refused):
+    refused.stop()
+    refused.start()
+    check_upgraded(refused)
+
+
+def test_the_nodes_go_through_the_previous_release(refused):
+    for name in "follower1", "follower2", "leader":
+        with running(PREVIOUS):
+            refused.restart(name)
+        wait_for_agreement(refused)
+    for name in "follower1", "follower2", "leader":
+        refused.restart(name)
+    check_upgraded(refused)
