@@ -78,6 +78,7 @@ nav:
       - docs/reference/backup.md
       - docs/reference/repair.md
       - docs/reference/upgrading.md
+      - docs/reference/valkey.md
       - docs/reference/check.md
       - docs/reference/dashboard.md
       - docs/reference/lab.md

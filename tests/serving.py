@@ -18,7 +18,8 @@ import uvloop
 from msgspec import structs
 
 from retinue import tokens
-from retinue.client.blocking import Connections, call
+from retinue.client.blocking import call
+from retinue.client.blocking_pool import Connections
 from retinue.client.exchange import Request, Response, encoded, parse_address
 from retinue.cluster.ports import free_ports, release_ports, reserve_ports
 from retinue.core.entries import Change, Kind

@@ -44,7 +44,7 @@ def test_an_application_uses_every_command_that_is_not_for_tools(start_leader: S
     assert drive_redis_py(served.resp.port) == redis.__version__
     unused = {command.name for command in COMMANDS.values() if not served.resp.calls[command.name]}
     for_tools = {"sentinel", "cluster", "readonly", "readwrite", "replconf", "psync", "sync", "proxy"}
-    # docs/reference/upgrading.md runs the application on real data, and on a cluster that has one database.
+    # docs/reference/valkey.md runs the application on real data, and on a cluster that has one database.
     assert unused == for_tools | {"flushall", "flushdb", "move"}
 
 

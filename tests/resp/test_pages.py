@@ -122,7 +122,7 @@ def everything_of(served: Served) -> dict[bytes, tuple[bytes, int]]:
 @pytest.mark.timeout(180)
 @pytest.mark.slow
 def test_an_application_moves_with_its_data(new_cluster: Cluster, connect: Connect, open_page: OpenPage) -> None:
-    page = open_page("reference/upgrading.md", ["replicated", "cluster", "application"], new_cluster.leader)
+    page = open_page("reference/valkey.md", ["replicated", "cluster", "application"], new_cluster.leader)
     conn = connect(new_cluster.leader)
     fill(conn)
     page.run_next()

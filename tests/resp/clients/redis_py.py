@@ -2,7 +2,7 @@
 
 It passes on a retinue leader and on Valkey 9 or newer alike. `cluster` after the port means that the server is a node
 of a sharded cluster. Hash tags keep the keys of one command or transaction in one slot. It changes only keys of its
-own, and never flushes: docs/reference/upgrading.md runs it on servers that hold real data.
+own, and never flushes: docs/reference/valkey.md runs it on servers that hold real data.
 
 A standalone program, so that any interpreter with any redis-py can run it: it imports nothing but redis-py.
 

@@ -49,7 +49,7 @@ class Check(StrEnum):
     REFUSED_PEER = auto()
     """A member keeps refusing connections to its peer port, for example from a former member that still runs."""
     RELEASE = auto()
-    """The nodes run different releases."""
+    """The nodes run different releases, or some are too old for a link to the others."""
     SETTINGS = auto()
     """The nodes differ in a setting that would change the cluster's behaviour after a failover."""
     ENCRYPTION = auto()
