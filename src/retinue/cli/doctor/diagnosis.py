@@ -26,7 +26,7 @@ def _incompatible_releases(survey: Survey) -> Finding | None:
     too_old = [f"{each.own_label} ({each.release})" for each in statuses if each.peer_protocol < needed]
     if not too_old:
         return None
-    problem = f"The release is too old for a link to the other nodes on {', '.join(too_old)}."
+    problem = f"These nodes run a release that is too old for a link to the others: {', '.join(too_old)}."
     return Finding("wrong", Check.RELEASE, None, problem, [Cure([Step(HERE, action=UPGRADE_STEP.removesuffix("."))])])
 
 
