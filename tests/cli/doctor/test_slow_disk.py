@@ -105,7 +105,7 @@ def test_a_promotion_is_advised_only_if_it_makes_writes_fast(start_cluster):
     assert successor(700, 9, 2) == "follower2"
     assert successor(700, 9, None) == "follower1"
     assert successor(700, 700, 2) is None, "the new leader would wait for a slow follower"
-    assert successor(700, None, None) is None, "followers of an earlier release may be slower still"
+    assert successor(700, None, None) is None, "followers that have no figure may be slower still"
 
 
 @pytest.mark.parametrize(
