@@ -19,7 +19,7 @@ EMPTY_NAMES = {"utils", "util", "helpers", "helper", "common", "base", "manager"
 
 # The folders of tests that are not about one package.
 OTHER_TEST_FOLDERS = {"system", "scenarios", "browser", "containers", "platforms", "releases", "pinned", "fuzz"}
-OTHER_TEST_FOLDERS |= {"bench", "forking"}
+OTHER_TEST_FOLDERS |= {"bench", "forking", "promises"}
 
 # Files and functions that read rows, or run for each request, where a property of the view would cost a call.
 MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/replication/psync.py"}
@@ -30,7 +30,8 @@ MAY_WRITE_PLAINLY = {
     "the file is empty, and a start does not need it": {"storage/wal.py:visible_close"},
     "it syncs by itself": {
         *("files.py", "platforms.py", "backup/seeding.py:_move_database", "home/files.py:_claim", "tokens.py:create"),
-        *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "storage/watermark.py", "tokens.py:_revoke"),
+        *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "storage/watermark.py"),
+        "tokens.py:_overwrite",
     },
     "a lock, a log or the null device": {
         *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/temporary.py"),
