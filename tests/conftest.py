@@ -52,6 +52,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tiers", type=parse_tiers, metavar="TIER,...", help="run only these of quick, main and full")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.import_plugin("tests.node_logs")  # Unlike a hook of this file, it also covers `examples/`.
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     gc.freeze()
     mark_folders(items)

@@ -15,7 +15,7 @@ from http.client import HTTPConnection
 import pytest
 import yaml
 
-from retinue import LocalCluster, errors
+from retinue import errors
 from retinue.cli import LABORATORY, build_parser
 from retinue.dashboard import process
 from retinue.lab.command import EXPERIMENTS
@@ -81,6 +81,10 @@ def test_errors():
         return name.word in vars(errors) and issubclass(classes[name.word], classes.get(name.owner, ()))
 
     fail_for(missing_names("errors", is_caught))
+
+
+def test_the_errors_need_no_import_of_their_own():
+    subprocess.run([sys.executable, "-c", "import retinue; retinue.errors.ClusterError"], check=True)
 
 
 def test_fixtures(tmp_path):

@@ -1,0 +1,79 @@
+"""A plugin that fails a test if a node's log says that an invariant is broken.
+
+Such a node stops, and its cluster goes on without it, so the test's own assertions may all hold.
+"""
+
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from retinue.cluster import processes
+
+BROKEN_INVARIANT = re.compile(r"an invariant (of the replication protocol )?is broken")
+EXCERPT_CHARACTERS = 4000
+
+_spawned_logs = {}
+"""The log of each spawned process. It stays open, because a temporary cluster deletes it before the test ends."""
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _watch_spawned_logs():
+    """Open the log of each process that the tests' own process spawns."""
+    real_spawn = processes.spawn
+
+    def spawn(arguments, environment, log_file, **options):
+        process = real_spawn(arguments, environment, log_file, **options)
+        with suppress(OSError):
+            _spawned_logs[process] = log_file.open(errors="replace")
+        return process
+
+    with mock.patch.object(processes, "spawn", spawn):
+        yield
+    for log in _spawned_logs.values():
+        log.close()
+    _spawned_logs.clear()
+
+
+def _news_of_spawned_logs():
+    """A log is closed when all processes of its folder have ended, because a supervisor starts a node again."""
+    logs = _spawned_logs.copy()
+    folders_in_use = {Path(log.name).parent for process, log in logs.items() if process.is_running()}
+    for process, log in logs.items():
+        yield log.name, log.read()
+        if Path(log.name).parent not in folders_in_use:
+            _spawned_logs.pop(process).close()
+
+
+def _logs_below(top):
+    for folder, _, names in os.walk(top):
+        for file in [Path(folder, name) for name in names if name.endswith("log")]:
+            with suppress(OSError):
+                yield str(file), file.read_text(errors="replace")
+
+
+def _logs_of(item, report):
+    """Each log that a test may have written to, as its name and its text."""
+    yield "the test's process", report.caplog + report.capstderr
+    yield from _news_of_spawned_logs()
+    if "tmp_path" in item.funcargs:  # A subprocess may have started nodes there.
+        yield from _logs_below(item.funcargs["tmp_path"])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """The logs are read after the teardown, because an invariant may also break while a node stops."""
+    report = yield
+    if report.when != "teardown":
+        return report
+    excerpts = {}
+    for name, text in _logs_of(item, report):
+        if found := BROKEN_INVARIANT.search(text):
+            excerpts[name] = text[found.start() :][:EXCERPT_CHARACTERS]
+    if excerpts:
+        report.outcome = "failed"
+        report.longrepr = "\n".join(f"The log of {name} says: {excerpt}" for name, excerpt in excerpts.items())
+    return report
