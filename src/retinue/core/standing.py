@@ -62,7 +62,8 @@ class Standing(msgspec.Struct, frozen=True):
     """Random, and new at each start."""
     original: str = ""
     """In a response: the caller's address, if that has just led this node to another process with the caller's id."""
-    is_voter: bool = False
+    is_voter: bool | None = False
+    """Release 0.26 sends `None` for false."""
     leads: bool = False
     """It leads, or an operator has accepted a loss so that it can."""
     wants_snapshot: bool = False
