@@ -10,7 +10,8 @@ from tests.releases.recorded import PREVIOUS, running
 from tests.system.cluster.verification import led, put, status, wait_for_agreement
 from tests.waiting import wait_until
 
-LAST_REFUSED = "5cddc29"
+REFUSED = ["e345ee1", "a018815", "323a153", "83c05c4", "5cddc29"]
+FIRST_REFUSED, LAST_REFUSED = REFUSED[0], REFUSED[-1]
 
 
 @pytest.fixture
@@ -42,16 +43,20 @@ def check_upgraded(cluster):
         assert [each.key for each in client.scan()] == ["before", "meanwhile"]
 
 
+@pytest.mark.slow(unless=[FIRST_REFUSED, LAST_REFUSED])
+@pytest.mark.parametrize("release", REFUSED)
 def test_the_doctor_names_the_old_nodes_and_the_step(refused, capsys):
-    assert cli.main(["doctor", "--url", refused.url("leader")]) == 7
-    text = " ".join(capsys.readouterr().out.split())
-    assert "leader (0.20.0), follower2 (0.20.0)" in text
-    assert UPGRADE_STEP.removesuffix(".") in text
-    assert "peer port" not in text
+    for asked, old_nodes in ("leader", ["leader"]), ("follower1", ["leader", "follower2"]):
+        assert cli.main(["doctor", "--url", refused.url(asked)]) == 7
+        text = " ".join(capsys.readouterr().out.split())
+        assert [name for name in refused.names if refused.url(name) in text] == old_nodes
+        assert UPGRADE_STEP.removesuffix(".") in text
+        assert "peer port" not in text
+        assert "--accept-loss" not in text
 
 
 @pytest.mark.slow(unless=[LAST_REFUSED])
-@pytest.mark.parametrize("release", ["e345ee1", "a018815", "323a153", "83c05c4", LAST_REFUSED])
+@pytest.mark.parametrize("release", REFUSED)
 def test_all_nodes_are_stopped_and_started(refused):
     refused.stop()
     refused.start()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from retinue import __version__
 from retinue.cli.doctor.availability import check_availability
 from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
 from retinue.cli.doctor.gathering import Survey
+from retinue.cli.doctor.reports import Failure
 from retinue.cli.doctor.risks import check_risks
 from retinue.cli.doctor.survivors import voters_needed
 from retinue.links.handshake import UPGRADE_STEP
@@ -20,13 +22,11 @@ def diagnose(survey: Survey) -> list[Finding]:
 
 
 def _incompatible_releases(survey: Survey) -> Finding | None:
-    """The finding if some nodes are too old for a link to others."""
-    statuses = [report.status for report in survey.reports.values()]
-    needed = max((status.oldest_peer_protocol for status in statuses), default=0)
-    too_old = [f"{each.own_label} ({each.release})" for each in statuses if each.peer_protocol < needed]
+    """The finding if some nodes are too old for a link to those of this release."""
+    too_old = [url for url, each in survey.others.items() if isinstance(each, Failure) and each.is_too_old]
     if not too_old:
         return None
-    problem = f"These nodes run a release that is too old for a link to the others: {', '.join(too_old)}."
+    problem = f"These nodes run a release that is too old for a link to those of {__version__}: {', '.join(too_old)}."
     return Finding("wrong", Check.RELEASE, None, problem, [Cure([Step(HERE, action=UPGRADE_STEP.removesuffix("."))])])
 
 

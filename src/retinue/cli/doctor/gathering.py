@@ -23,6 +23,7 @@ from retinue.core.origin import supersedes
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home
+from retinue.links.handshake import PROTOCOLS
 from retinue.status import Links, MemberStatus, Status
 
 TIMEOUT_S = 2.0
@@ -235,9 +236,13 @@ def _get(url: str, path: str, token: str, ca: Ca) -> _Timed:
     return response, asked_ms, time.time() * 1000
 
 
-def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Future[_Timed]) -> Report:
+def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Future[_Timed]) -> Report | Failure:
     response, asked_ms, responded_ms = status.result(0)
-    own = msgspec.convert(response.checked().json(), Status)
+    fields = msgspec.convert(response.checked().json(), dict[str, Any])
+    # Every release reports `takeover_quorum`, but the other fields of an old one may not suit `Status`.
+    if "takeover_quorum" in fields and (fields.get("peer_protocol") or 0) < PROTOCOLS.oldest:
+        return Failure(url, "Its release is too old.", is_too_old=True)
+    own = msgspec.convert(fields, Status)
     settings = msgspec.convert(config.result(0)[0].checked().json(), dict[str, Any])
     found = msgspec.convert(links.result(0)[0].checked().json(), Links)
     return Report(url, own, settings, found.links, asked_ms, responded_ms, found.refused)

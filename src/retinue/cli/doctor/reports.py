@@ -38,6 +38,8 @@ class Failure(Struct, frozen=True):
     is_silent: bool = False
     is_damaged: bool = False
     """Whether it cannot check the token because its store is damaged."""
+    is_too_old: bool = False
+    """Whether the nodes of this release refuse its links."""
 
 
 class Machine(Struct, frozen=True):
