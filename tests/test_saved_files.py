@@ -50,6 +50,7 @@ def test_an_edit_revokes_a_token_and_another_can_be_added(file, way):
     file.write_bytes(SAVED[way])
     assert (known.role_of(b"kept"), known.role_of(b"revoked")) == (Role.WRITE, None)
     new = tokens.create(file, "read").encode()
+    assert file.read_bytes().startswith(SAVED[way]), "a crash could damage lines that are written again"
     restarted = tokens.TokenFile(file)
     assert (restarted.role_of(b"kept"), restarted.role_of(new)) == (Role.WRITE, Role.READ)
 

@@ -162,7 +162,8 @@ def _edited(content: bytes, line: str, comment: str) -> bytes:
 
     A revoked token becomes a comment of the same size, so that no other line moves.
     """
-    encoding = json.detect_encoding(content)
+    # The codec "utf-16" would change the order of all bytes in such a file.
+    encoding = "utf-16-be" if content.startswith(BOM_UTF16_BE) else json.detect_encoding(content)
     text = content.decode(encoding, "surrogateescape")
     if comment:
         named = rf"{_LINE.pattern}(?={re.escape(comment)}(?![^\r\n]))"
