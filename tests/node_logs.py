@@ -13,11 +13,14 @@ import pytest
 
 from retinue.cluster import processes
 
-BROKEN_INVARIANT = re.compile(r"an invariant (of the replication protocol )?is broken")
+BROKEN_INVARIANT = re.compile(r"(?m)^.*an invariant (of the replication protocol )?is broken")
 EXCERPT_CHARACTERS = 4000
 
 _spawned_logs = {}
 """The log of each spawned process. It stays open, because a temporary cluster deletes it before the test ends."""
+
+_reported = set()
+"""The log and the line of each finding, so that a shared cluster fails only one test with it."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -38,17 +41,19 @@ def _watch_spawned_logs():
     _spawned_logs.clear()
 
 
-def _news_of_spawned_logs():
+def _read_spawned_logs():
     """A log is closed when all processes of its folder have ended, because a supervisor starts a node again."""
     logs = _spawned_logs.copy()
     folders_in_use = {Path(log.name).parent for process, log in logs.items() if process.is_running()}
     for process, log in logs.items():
+        log.seek(0)  # The reset of a cluster empties its logs.
         yield log.name, log.read()
         if Path(log.name).parent not in folders_in_use:
             _spawned_logs.pop(process).close()
 
 
-def _logs_below(top):
+def logs_below(top):
+    """The name and the text of each log in a folder and its subfolders."""
     for folder, _, names in os.walk(top):
         for file in [Path(folder, name) for name in names if name.endswith("log")]:
             with suppress(OSError):
@@ -57,10 +62,19 @@ def _logs_below(top):
 
 def _logs_of(item, report):
     """Each log that a test may have written to, as its name and its text."""
-    yield "the test's process", report.caplog + report.capstderr
-    yield from _news_of_spawned_logs()
+    yield item.nodeid, report.caplog + report.capstderr
+    yield from _read_spawned_logs()
     if "tmp_path" in item.funcargs:  # A subprocess may have started nodes there.
-        yield from _logs_below(item.funcargs["tmp_path"])
+        yield from logs_below(item.funcargs["tmp_path"])
+
+
+def broken_invariants(logs):
+    """An excerpt for each broken invariant in these logs that has not been reported yet."""
+    for name, text in logs:
+        for found in BROKEN_INVARIANT.finditer(text):
+            if (name, found[0]) not in _reported:
+                _reported.add((name, found[0]))
+                yield f"The log of {name} says: {text[found.start() :][:EXCERPT_CHARACTERS]}"
 
 
 @pytest.hookimpl(wrapper=True)
@@ -69,11 +83,7 @@ def pytest_runtest_makereport(item):
     report = yield
     if report.when != "teardown":
         return report
-    excerpts = {}
-    for name, text in _logs_of(item, report):
-        if found := BROKEN_INVARIANT.search(text):
-            excerpts[name] = text[found.start() :][:EXCERPT_CHARACTERS]
-    if excerpts:
+    if findings := list(broken_invariants(_logs_of(item, report))):
         report.outcome = "failed"
-        report.longrepr = "\n".join(f"The log of {name} says: {excerpt}" for name, excerpt in excerpts.items())
+        report.longrepr = "\n".join(findings)
     return report

@@ -50,6 +50,12 @@ def test_with_the_standard_error_of_the_test():
         finally:
             node.kill()
 
+def test_before_a_reset(retinue_node):
+    pass
+
+def test_after_a_reset(retinue_node):
+    write(retinue_node.url)
+
 def test_without_a_write():
     with LocalCluster(1):
         pass
@@ -59,7 +65,9 @@ def test_without_a_write():
 def test_each_test_whose_node_has_stopped_fails_and_no_other(tmp_path_factory):
     folder = tmp_path_factory.mktemp("defect")  # The logs in `tmp_path` would fail this test too.
     (folder / "sitecustomize.py").write_text(DEFECT)
-    done = run_pytest(folder, TESTS, f"--basetemp={folder / 'inner'}", PYTHONPATH=f"{ROOT}:{folder}")
-    assert "5 passed, 4 errors" in done.stdout
+    options = ["-p", "retinue.pytest_plugin", f"--basetemp={folder / 'inner'}"]
+    done = run_pytest(folder, TESTS, *options, PYTHONPATH=f"{ROOT}:{folder}")
+    assert "7 passed, 5 errors" in done.stdout
+    assert "ERROR test_some.py::test_before_a_reset" not in done.stdout
     assert "ERROR test_some.py::test_without_a_write" not in done.stdout
-    assert done.stdout.count("in _step_through") >= 4, "each error quotes the node's traceback"
+    assert done.stdout.count("in _step_through") >= 5, "each error quotes the node's traceback"

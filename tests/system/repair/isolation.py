@@ -11,6 +11,8 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.node_logs import broken_invariants, logs_below
+
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc")
 _INIT = 'mount -t tmpfs tmpfs /run && "$@"; exit $?'  # The shell reaps the nodes. Without /run there is no systemd.
 
@@ -30,7 +32,7 @@ def run_isolated(
 ) -> subprocess.CompletedProcess[str]:
     """Run a schedule of tests/system/`campaign`/. The last line of its output is the summary, or the failure."""
     command = [sys.executable, "-m", f"tests.system.{campaign}.campaign", str(seed), "--inside", str(folder), *options]
-    return subprocess.run(
+    done = subprocess.run(
         [*ISOLATED, "sh", "-c", _INIT, "sh", *command],
         cwd=Path(__file__).parents[3],
         env={name: value for name, value in os.environ.items() if not name.startswith("RETINUE_")},
@@ -40,6 +42,10 @@ def run_isolated(
         text=True,
         check=False,
     )
+    if findings := list(broken_invariants(logs_below(folder))):
+        done.returncode = 1
+        done.stdout = "\n".join([done.stdout or "", *findings, "A node has stopped with a broken invariant."])
+    return done
 
 
 def campaign_parser(description: str) -> argparse.ArgumentParser:
