@@ -59,7 +59,7 @@ def missing_steps(old_list, new_list, changelog):
 
 
 def commits_of_the_list(*selection):
-    command = ["git", "log", "--format=%H", "--full-history", "--diff-filter=d", *selection, "--", PATH]
+    command = ["git", "log", "--format=%H", "--full-history", "--diff-filter=AM", *selection, "--", PATH]
     return subprocess.check_output(command, cwd=ROOT, text=True).split()
 
 
@@ -72,8 +72,9 @@ def committed_lists(folder):
 
 
 def test_each_name_that_has_left_the_list_has_an_upgrade_step(tmp_path):
-    missing = set()
-    for old_list in committed_lists(tmp_path):
+    missing, old_lists = set(), list(committed_lists(tmp_path))
+    assert old_lists, f"git has found no commit with {PATH}."
+    for old_list in old_lists:
         missing |= missing_steps(old_list, read_page(PATH), read_page("CHANGELOG.md"))
     if missing:
         lines = [" ".join(f"`{word}`" for word in words) for words in sorted(missing)]

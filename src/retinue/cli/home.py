@@ -112,13 +112,11 @@ def _join(parsed: argparse.Namespace) -> int:
 
 def _joined(home: Home) -> Report:
     """As `started`, but the home of a former member is an error: it never joins again."""
-    if not home.identity().is_joining:
-        status = process.own_status(home)
-        if status.get("removed") or status.get("shut_out"):
-            raise ClusterError(
-                f"The node in {home.path} is no member any more, and has not joined: run "
-                f"`{process.command_for(home, 'leave')}`, then this command again."
-            )
+    if not home.identity().is_joining and process.own_status(home).get("shut_out"):
+        raise ClusterError(
+            f"The node in {home.path} is no member any more, and has not joined: run "
+            f"`{process.command_for(home, 'leave')}`, then this command again."
+        )
     return started(home)
 
 

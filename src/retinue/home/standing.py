@@ -65,7 +65,7 @@ class MemberSurvey:
         is_another = self.own and self.advertised and self.own["storage"] != self.advertised["storage"]
         if is_another or (self.advertised and not self.is_running):
             return _SHUT_OUT["clone"]
-        reason = self.own.get("shut_out") or ("removed" if self.own.get("removed") else "")
+        reason = self.own.get("shut_out") or ""
         return reason and _SHUT_OUT.get(reason, "is shut out of the cluster")
 
     @property

@@ -20,7 +20,7 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'up{job="retinue",instance="a"}', values: "1 1 0x7"}
-      - {series: 'retinue_serving{job="retinue",instance="a"}', values: "1 1 stale"}
+      - {series: 'retinue_writable{job="retinue",instance="a"}', values: "1 1 stale"}
     alert_rule_test:
       - {alertname: RetinueNoWrites, eval_time: 1m}
       - alertname: RetinueNoWrites

@@ -78,7 +78,7 @@ def run_schedule(seed: int, folder: Path, rounds: list[list[str]], source: str, 
             "a recovery was not needed"
         )
         application.wait_for_writes()
-        if operator.was_told_to_rotate and not source:  # With a rotation, an earlier release lets old members serve.
+        if operator.was_told_to_rotate:
             for command in ("retinue rotate", "retinue rotate --finish"):
                 site.leader().must(command)
         if faults.returning:
