@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-import re
 import socket
 import struct
 import threading
@@ -221,27 +221,23 @@ def test_what_waits_behind_a_command_is_bounded_in_bytes(start_leader: StartLead
     assert refused.wait(20)
 
 
-def test_a_pipeline_of_reads_does_not_starve_other_clients(start_leader: StartLeader, connect: Connect) -> None:
+def test_a_pipeline_of_reads_does_not_starve_other_clients(host: Host, start_leader: StartLeader, connect: Connect):
     served = start_leader()
-    busy, other = connect(served), connect(served)
-    count = 500
+    busy, count = connect(served), 2500
 
-    def processed() -> int:
-        [number] = re.findall(rb"processed:(\d+)", other("INFO", "stats"))
-        return int(number)
-
-    def is_served_meanwhile() -> bool:
-        before = processed()
+    async def processed_during_three_pings() -> int:
+        """This client runs in the node's event loop, because a thread may have to wait until the pipeline has ended."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", served.resp.port)
+        before = served.resp.commands_processed
         busy.send(b"INFO\r\n" * count)
-        replies = [busy.reply()]
-        assert [other("PING") for _ in range(3)] == [b"+PONG"] * 3
-        done = processed() - before
-        replies += [busy.reply() for _ in range(count - 1)]
-        assert all(reply[:1] == b"$" for reply in replies)
-        return done < count
+        with contextlib.closing(writer):
+            for _ in range(3):
+                writer.write(b"PING\r\n")
+                assert await reader.readline() == b"+PONG\r\n"
+        return served.resp.commands_processed - before
 
-    # A busy machine may let this test wait until all is done, but not every time.
-    assert any(is_served_meanwhile() for _ in range(20))
+    assert 3 < host.run(processed_during_three_pings()) < count
+    assert all(busy.reply()[:1] == b"$" for _ in range(count))
 
 
 def test_all_unread_replies_together_have_a_limit(start_leader: StartLeader, connect: Connect) -> None:
