@@ -1,10 +1,13 @@
 """A rolling upgrade from a release before the previous one is refused, and both steps of the refusal lose nothing."""
 
+import subprocess
+
 import pytest
 
 from retinue import Client, __version__, cli
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
+from retinue.cluster.processes import RETINUE
 from retinue.links.handshake import UPGRADE_STEP
 from tests.releases.recorded import PREVIOUS, running
 from tests.system.cluster.verification import led, put, status, wait_for_agreement
@@ -61,6 +64,19 @@ def test_all_nodes_are_stopped_and_started(refused):
     refused.stop()
     refused.start()
     check_upgraded(refused)
+
+
+def test_a_refused_node_is_not_recovered_while_the_old_nodes_serve(machines):
+    def run_old(name, *words):
+        command = [*RETINUE, *words, *machines.options(name), "--home", str(machines.home(name).path)]
+        with running(LAST_REFUSED):
+            return subprocess.check_output(command, text=True)
+
+    ticket = run_old("a", "init").split()[-1]
+    run_old("b", "join", ticket)
+    run_old("c", "join", ticket)
+    machines.run("b", "restart", "--background")
+    assert "Nothing was changed" in machines.run("b", "recover", "--yes", code=1)
 
 
 def test_the_nodes_go_through_the_previous_release(refused):

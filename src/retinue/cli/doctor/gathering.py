@@ -23,7 +23,7 @@ from retinue.core.origin import supersedes
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home
-from retinue.links.handshake import PROTOCOLS
+from retinue.links.handshake import PROTOCOLS, UPGRADE_STEP
 from retinue.status import Links, MemberStatus, Status
 
 TIMEOUT_S = 2.0
@@ -241,7 +241,7 @@ def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Fut
     fields = msgspec.convert(response.checked().json(), dict[str, Any])
     # Every release reports `takeover_quorum`, but the other fields of an old one may not suit `Status`.
     if "takeover_quorum" in fields and (fields.get("peer_protocol") or 0) < PROTOCOLS.oldest:
-        return Failure(url, "Its release is too old.", is_too_old=True)
+        return Failure(url, "Its release is too old.", UPGRADE_STEP, is_too_old=True)
     own = msgspec.convert(fields, Status)
     settings = msgspec.convert(config.result(0)[0].checked().json(), dict[str, Any])
     found = msgspec.convert(links.result(0)[0].checked().json(), Links)
