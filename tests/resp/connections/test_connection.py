@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 import struct
@@ -223,17 +222,15 @@ def test_what_waits_behind_a_command_is_bounded_in_bytes(start_leader: StartLead
 
 def test_a_pipeline_of_reads_does_not_starve_other_clients(host: Host, start_leader: StartLeader, connect: Connect):
     served = start_leader()
-    busy, count = connect(served), 2500
+    busy, other = connect(served), connect(served)
+    assert busy("PING") == other("PING") == b"+PONG"
+    count = 2500
 
     async def processed_during_three_pings() -> int:
-        """This client runs in the node's event loop, because a thread may have to wait until the pipeline has ended."""
-        reader, writer = await asyncio.open_connection("127.0.0.1", served.resp.port)
         before = served.resp.commands_processed
         busy.send(b"INFO\r\n" * count)
-        with contextlib.closing(writer):
-            for _ in range(3):
-                writer.write(b"PING\r\n")
-                assert await reader.readline() == b"+PONG\r\n"
+        for _ in range(3):
+            assert await other.call_in_loop("PING") == b"+PONG"
         return served.resp.commands_processed - before
 
     assert 3 < host.run(processed_during_three_pings()) < count
