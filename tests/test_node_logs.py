@@ -1,4 +1,4 @@
-"""A test fails if one of its nodes stops with a broken invariant, however the node was started."""
+"""A test fails if one of its nodes stops with a broken invariant."""
 
 from tests.manual import ROOT
 from tests.test_ci import run_pytest
