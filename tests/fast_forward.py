@@ -86,7 +86,7 @@ class FastForwardHost(Host):
     def __init__(self) -> None:
         super().__init__(_Loop())
         _clocks[self._thread.ident] = self._loop.time
-        clock.node_s, clock.cpu_s = _by_thread(time.monotonic), _by_thread(time.thread_time)
+        clock.node_s, clock.cpu_s = _by_thread(clock.now_s), _by_thread(time.thread_time)
 
     def close(self) -> None:
         try:
@@ -94,7 +94,7 @@ class FastForwardHost(Host):
         finally:
             del _clocks[self._thread.ident]
             if not _clocks:
-                clock.node_s, clock.cpu_s = time.monotonic, time.thread_time
+                clock.node_s, clock.cpu_s = clock.now_s, time.thread_time
 
     def speed_up(self, factor: float) -> None:
         """Let the clock run so many times as fast as the real one. Unlike a jump, this also shortens a long step."""

@@ -342,7 +342,7 @@ class Settings:
     )
     forward_writes: bool = _setting(
         switch,
-        "a follower forwards HTTP writes to the leader instead of refusing them; `retinue init` turns it on",
+        "a follower forwards HTTP writes and reads of keys to the leader; `retinue init` turns it on",
         default=False,
     )
     heartbeat_ms: float = _setting(milliseconds(1, MS_MAX), "heartbeat interval on a link", 100.0, unit="ms")

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from retinue.checking.checks import (
-    FIXED_LEADER,
+    AT_LEADER,
     FinalNode,
     check_final,
     check_history,
@@ -139,13 +139,13 @@ def test_wrong_histories_are_refused(name: str) -> None:
 def test_committed_reads_count_only_with_a_fixed_leader() -> None:
     history = [*WRITES, read("a", 4, 5, 1, Level.COMMITTED)]
     assert checks_of(history) == set()
-    assert "stale read" in checks_of(history, linearizable=FIXED_LEADER)
+    assert "stale read" in checks_of(history, linearizable=AT_LEADER)
 
 
 def test_a_failed_condition_shows_the_state_where_the_leader_is_fixed() -> None:
     history = [*WRITES, put("c", 4, 5, 1, expected=7, outcome=OperationOutcome.CONDITION_FAILED)]
     assert checks_of(history) == set()
-    assert "stale read" in checks_of(history, linearizable=FIXED_LEADER)
+    assert "stale read" in checks_of(history, linearizable=AT_LEADER)
 
 
 def test_the_search_gives_up_at_its_cap() -> None:
@@ -276,23 +276,23 @@ def test_versions_are_used_if_present() -> None:
 
 
 def test_the_final_state_is_part_of_the_history() -> None:
-    good = check_outcome(WRITES, {"k": Cell("b", 2)}, 10, FIXED_LEADER)
+    good = check_outcome(WRITES, {"k": Cell("b", 2)}, 10, AT_LEADER)
     assert (good.lost, good.violations, good.linearizable) == ([], [], True)
-    bad = check_outcome(WRITES, {"k": Cell("a", 1)}, 10, FIXED_LEADER)
+    bad = check_outcome(WRITES, {"k": Cell("a", 1)}, 10, AT_LEADER)
     assert bad.linearizable is False
     assert "stale read" in {violation.check for violation in bad.violations}
 
 
 def test_without_versions_the_search_for_an_order_decides() -> None:
     history = [put("a", 0, 1), put("b", 2, 3), read("a", 4, 5, level=Level.COMMITTED)]
-    stale = check_outcome(history, {"k": Cell("b", 0)}, 10, FIXED_LEADER)
+    stale = check_outcome(history, {"k": Cell("b", 0)}, 10, AT_LEADER)
     assert [violation.check for violation in stale.violations] == ["linearizability"]
     assert (stale.lost, stale.linearizable) == ([], False)
-    assert check_outcome(history[:2], {"k": Cell("b", 0)}, 10, FIXED_LEADER).violations == []
+    assert check_outcome(history[:2], {"k": Cell("b", 0)}, 10, AT_LEADER).violations == []
 
 
 def test_without_a_final_state_no_write_is_reported_lost() -> None:
-    found = check_outcome([put("a", 0, 1)], None, 10, FIXED_LEADER)
+    found = check_outcome([put("a", 0, 1)], None, 10, AT_LEADER)
     assert (found.lost, found.violations, found.linearizable) == ((), [], True)
 
 
@@ -315,19 +315,19 @@ def test_a_correct_history_stays_correct_whichever_versions_are_unknown(
         write = delete(begin, end) if value is None else put(value, begin, end, expected=expected)
         history.append(structs.replace(write, client="r", version=version if known else 0))
     state = {} if value is None else {"k": Cell(value, version if final_known else 0)}
-    found = check_outcome(history, state, 100, FIXED_LEADER)
+    found = check_outcome(history, state, 100, AT_LEADER)
     assert (found.violations, found.lost) == ([], [])
 
 
 def test_a_delete_without_a_version_is_not_older_than_a_put_with_one() -> None:
     history = [put("a", 0, 1, 7), delete(2, 3)]
-    found = check_outcome(history, {}, 10, FIXED_LEADER)
+    found = check_outcome(history, {}, 10, AT_LEADER)
     assert (found.violations, found.lost) == ([], [])
     [loss] = find_losses(history, {"k": Cell("a", 7)})
     assert loss.write.kind is OperationKind.DELETE
 
 
 def test_a_delete_without_a_version_does_not_excuse_the_loss_of_a_later_put() -> None:
-    found = check_outcome([delete(0, 1), put("a", 2, 3, 7)], {}, 10, FIXED_LEADER)
+    found = check_outcome([delete(0, 1), put("a", 2, 3, 7)], {}, 10, AT_LEADER)
     assert [loss.write.value for loss in found.lost] == ["a"]
     assert found.linearizable is False

@@ -30,10 +30,10 @@ from retinue.checking.linearizability import STEP_CAP, search_key
 from retinue.checking.replicas import Cell
 
 STRONG_ONLY = frozenset({Level.STRONG})
-"""The read levels that are always linearizable."""
+"""The read levels that are linearizable even where a replaced leader serves reads, as in other systems."""
 
-FIXED_LEADER = frozenset({Level.STRONG, Level.COMMITTED})
-"""The read levels that are linearizable as long as the leader does not change."""
+AT_LEADER = frozenset({Level.STRONG, Level.COMMITTED})
+"""The read levels that are linearizable under a read lease, or as long as the leader does not change."""
 
 LINEARIZABILITY = "linearizability"
 

@@ -39,15 +39,19 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     get = add_subcommand(subcommands, "get", _get, "print the value of a key")
     get.add_argument("key", metavar="KEY")
     get.add_argument(
-        "--read", default="", choices=("committed", "strong", "local"), help="consistency level of the read"
-    )
-    get.add_argument(
         "--min-version", metavar="TOKEN", default="", help="read no older than this session token of a write"
     )
     scan = add_subcommand(subcommands, "scan", _scan, "list keys and values in order")
     scan.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
     scan.add_argument("--after", metavar="KEY", default="", help="only keys after this one")
     scan.add_argument("--limit", metavar="N", type=int, help="at most N keys (default: all)")
+    for reader in get, scan:
+        reader.add_argument(
+            "--read",
+            default="committed",
+            choices=("committed", "strong", "local"),
+            help="read level (default: committed); local shows the first node's own copy",
+        )
     watch = add_subcommand(subcommands, "watch", _watch, "print changes of keys as they happen, until Ctrl-C")
     watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
     begin = watch.add_mutually_exclusive_group()
@@ -164,7 +168,7 @@ def _get(parsed: argparse.Namespace) -> int:
 
 def _scan(parsed: argparse.Namespace) -> int:
     with _client(parsed) as client:
-        found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit)
+        found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
 
     def show() -> None:
         for item in found:
@@ -178,7 +182,7 @@ def _watch(parsed: argparse.Namespace) -> int:
     with _client(parsed, retry=True) as client:
         since = parsed.since
         if since is None and not parsed.all:
-            since = client.scan(limit=1).version
+            since = client.scan(limit=1, read="session").version
         for change in client.watch(parsed.prefix, since=since):
             event = "delete" if change.deleted else "put"
             if parsed.json:

@@ -18,6 +18,8 @@ from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.errors import BadRequest, SettingsError
 from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
 
+READ_LEVELS = ("strong", "committed", "session", "local")
+
 BYTES_TYPES = (bytes, bytearray, memoryview)
 MAX_TIMEOUT_S = 1e7
 """Stands in for an infinite timeout, which sockets do not accept."""
@@ -153,6 +155,13 @@ def key_value_pairs(argument: Any) -> list[tuple[str, object]]:
     if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in parsed):
         raise BadRequest('puts must map keys to values, such as {"color": "blue"}.')
     return [(key_text(key), value) for key, value in parsed]
+
+
+def read_level(level: str) -> str:
+    """Check the argument `read`."""
+    if level not in READ_LEVELS:
+        raise BadRequest(f"read must be one of {', '.join(READ_LEVELS)}, not {level!r}.")
+    return level
 
 
 def session_token(argument: object) -> str:

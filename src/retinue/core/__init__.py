@@ -3,9 +3,9 @@
 Guarantees
 ----------
 A write whose result is `committed` is on the leader's disk and on the disks of `k` followers, and no later leader will
-ever have a history without it. A strong read sees every write that was acknowledged before the read began. A refused
-write was not written. The outcome of any other write is unknown: it may still take effect. A client that gives its
-write a request id may retry it, and it takes effect once.
+ever have a history without it. A committed or strong read sees every write that was acknowledged before the read
+began. A refused write was not written. The outcome of any other write is unknown: it may still take effect. A client
+that gives its write a request id may retry it, and it takes effect once.
 
 Why they hold
 -------------
@@ -26,7 +26,8 @@ or exposes anything new. A follower trusts only entries that its current leader 
 new configuration apply.
 
 None of this depends on a clock. Time decides only when a message is retransmitted, when a request times out, and when a
-node tries to replace a silent leader. Promises decide whether it may.
+node tries to replace a silent leader. Promises decide whether it may. The one exception is the read lease, which spares
+committed reads a round trip.
 
 For readers who know Raft or Paxos
 ----------------------------------
@@ -69,7 +70,8 @@ Reading order
    `readiness` decides when it has caught up enough to be offered for reads.
 5. `leader`: the write path. `Leadership.may_commit` is the commit rule. `progress` is the leader's state
    for one follower, and `replicator` decides what each follower is sent.
-6. `waits`: the requests in flight on a leader, and why a strong read needs a round.
+6. `waits`: the requests in flight on a leader, and why a strong read needs a round. `lease`: why a committed read
+   usually needs none.
 7. `takeover`: from the first link to leadership. `Merge` reconciles what the other nodes hold.
 8. `election`: which node tries to lead, and when. `transfer`: leadership transfer. `long_steps`: how a busy node
    keeps timeouts from running, and `sizes`: which entries are large.
@@ -83,7 +85,6 @@ Non-goals
 ---------
 * Sharding. One leader's throughput is the limit; run several clusters.
 * Replicating operations. The leader evaluates conditions and counters and replicates results, so nodes cannot diverge.
-* Leases. A strong read costs a round trip; in return no clock can make it wrong.
 * Repairing a diverged history. Such a node quarantines itself and reports it; an operator must wipe it.
 * Byzantine faults. Nodes may be slow, partitioned, restarted or wiped, but they do not lie.
 """

@@ -37,8 +37,8 @@ def idle_ms(replica: Replica, now_ms: float) -> float:
 
 def _is_idle(leadership: Leadership) -> bool:
     """Whether a leader can write, no request waits, and all linked followers have everything."""
-    reads, last = leadership.strong_reads, leadership.log.last
-    if leadership.pending.versions or reads.waiting or reads.confirming or leadership.transfer.is_begun:
+    is_in_round, last = leadership.strong_reads.is_in_round or leadership.lease.is_in_round, leadership.log.last
+    if leadership.pending.versions or is_in_round or leadership.transfer.is_begun:
         return False
     if leadership.call_id is not None or leadership.reconfiguration.change is not None:
         return False

@@ -98,6 +98,7 @@ class Reconfiguration:
         for each in self.enforced(configurations):
             followers = self.followers_in(each)
             self.quorums[followers] = max(self.quorums.get(followers, 0), each.write_quorum)
+        self.leadership.lease.reconsider([(self.followers_in(each), each.write_quorum) for each in configurations])
         self.quorum, self.is_joint = max(self.quorums.values()), len(self.quorums) > 1
         names = self.leadership.replica.membership.others_in(configurations)
         self.followers = [progress.get(name) or progress.setdefault(name, Progress(name)) for name in names]

@@ -5,7 +5,8 @@ the transferee has all of them. Only then does the transferee take over. If the 
 promotion deposes it, and the outcome of its pending writes is unknown.
 
 If the log has pop receipts, the leader first gives its executor up to `DRAIN_MS` to remove them: the transferee would
-give their elements back, which repeats jobs.
+give their elements back, which repeats jobs. It also lets the read lease run out, so that no write is held back while
+followers are bound.
 
 A leader that is about to stop starts the same procedure, by offering the leadership to a follower (`Succession`).
 """
@@ -34,7 +35,7 @@ class LeadershipTransfer:
         self.transferee = ""
         """The member that is to lead; empty if no transfer is in progress."""
         self.requester = ""
-        """The member whose request waits for pop receipts, until `until_ms`."""
+        """The member whose request waits for pop receipts or the end of the lease, until `until_ms`."""
         self.held: list[Write] = []
         """Writes that arrived during the transfer. They have no version."""
         self.until_ms = 0.0
@@ -43,7 +44,7 @@ class LeadershipTransfer:
 
     @property
     def is_begun(self) -> bool:
-        """Whether a transfer is in progress, or waits for pop receipts."""
+        """Whether a transfer is in progress, or waits to begin."""
         return bool(self.transferee or self.requester)
 
     def begin(self, transferee: str) -> None:
@@ -69,7 +70,8 @@ class LeadershipTransfer:
 
     def _begin_if_drained(self) -> None:
         replica = self.leadership.replica
-        if self.is_drained() or replica.now >= self.until_ms:
+        is_unbound = replica.now >= self.leadership.lease.bound_until_ms
+        if (self.is_drained() and is_unbound) or replica.now >= self.until_ms:
             requester, self.requester = self.requester, ""
             if self._is_fit(requester):
                 self.transferee, self._ready_sent = requester, False

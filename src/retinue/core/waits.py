@@ -7,6 +7,8 @@ A request that a leader cannot complete immediately waits in one of two places:
 | `PendingVersions` | writes that have a version | the acknowledgements of followers |
 | `StrongReads` | reads that have their value | followers to confirm that this node still leads |
 
+Committed reads wait in the same way, but only if the lease has run out (`lease.py`).
+
 A request timeout ends the client's wait, but never cancels a write that has a version: that write may still commit.
 
 Why a strong read needs a round
@@ -23,7 +25,7 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -185,6 +187,8 @@ class StrongReads:
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
         self.round = 0
+        self.is_in_round = False
+        self.retry_ms = leadership.replica.limits.seal_retry_ms
         self.waiting: list[tuple[StrongRead, ReadResult]] = []
         """Reads that arrived after the current round began, and wait for the next."""
         self.confirming: list[tuple[StrongRead, ReadResult]] = []
@@ -201,12 +205,17 @@ class StrongReads:
             leadership.reply(read.call_id, ReadResult(Reason.NO_QUORUM))
         else:
             session = leadership.replica.session(read.key)
-            self.waiting.append((read, ReadResult(_OK, leadership.committed_row(read.key), session)))
-            if not self.confirming:
-                self._begin_round()
+            self.wait_for_round(read, ReadResult(_OK, leadership.committed_row(read.key), session))
+
+    def wait_for_round(self, read: StrongRead, result: ReadResult) -> None:
+        """Return this result after a round that begins now or later."""
+        self.waiting.append((read, result))
+        if not self.is_in_round:
+            self._begin_round()
 
     def _begin_round(self) -> None:
         self.round += 1
+        self.is_in_round = True
         self.confirming, self.waiting = self.waiting, []
         self.confirmed_by = set()
         self._send_confirms()
@@ -227,17 +236,21 @@ class StrongReads:
             self._finish_if_confirmed()
 
     def _finish_if_confirmed(self) -> None:
-        if not self.confirming or len(self.confirmed_by) < self.leadership.quorum:
-            return
+        if self.is_in_round and self.is_enough(self.confirmed_by):
+            self._end_round()
+
+    def is_enough(self, names: Container[str]) -> bool:
+        """Whether these followers are the write quorum."""
         leadership, reconfiguration = self.leadership, self.leadership.reconfiguration
-        members = [each.name for each in reconfiguration.followers if each.name in self.confirmed_by]
-        has_quorum = len(members) >= leadership.quorum
-        if has_quorum and (not reconfiguration.is_joint or leadership.is_quorum(members)):
-            for read, result in self.confirming:
-                self.leadership.reply(read.call_id, result)
-            self.confirming = []
-            if self.waiting:
-                self._begin_round()
+        members = [each.name for each in reconfiguration.followers if each.name in names]
+        return len(members) >= leadership.quorum and (not reconfiguration.is_joint or leadership.is_quorum(members))
+
+    def _end_round(self) -> None:
+        for read, result in self.confirming:
+            self.leadership.reply(read.call_id, result)
+        self.confirming, self.is_in_round = [], False
+        if self.waiting:
+            self._begin_round()
 
     def tick(self) -> None:
         """Time out the reads whose deadline has passed, and repeat overdue confirmation requests."""
@@ -248,10 +261,13 @@ class StrongReads:
                 self.leadership.reply(read.call_id, ReadResult(Reason.TIMEOUT))
         self.confirming = [item for item in self.confirming if item[0].deadline > now]
         self.waiting = [item for item in self.waiting if item[0].deadline > now]
-        if not self.confirming and self.waiting:
+        is_overdue = replica.now >= self.sent_ms + self.retry_ms
+        if self.waiting and not self.confirming:
             self._begin_round()
-        elif self.confirming and replica.now >= self.sent_ms + replica.limits.seal_retry_ms:
+        elif is_overdue and self.confirming:
             self._send_confirms()
+        elif is_overdue:
+            self.is_in_round = False
 
     def end(self, reason: Reason) -> None:
         """Fail all reads at the end of the leadership: none can be confirmed."""

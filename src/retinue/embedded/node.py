@@ -63,8 +63,8 @@ class LocalNode:
         return self.pid is not None
 
     def client(self, **options: Any) -> Client:
-        """A client that reads from this node. It takes the options of `Client`, and is closed with the cluster."""
-        return self._running().client([self.name], options)
+        """A client that reads this node's own copy. It takes the options of `Client`, and closes with the cluster."""
+        return self._running().client([self.name], {"read": "session", **options})
 
     def log(self, lines: int = 1000) -> str:
         """The end of its log, with at most `lines` lines."""

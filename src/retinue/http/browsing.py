@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 from msgspec import UNSET, Meta, Struct
 
 from retinue import clock
-from retinue.http.keys import PAGE_DEFAULT
+from retinue.http.lists import PAGE_DEFAULT
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, NodeRole
 from retinue.live.canvas import PAINTED

@@ -32,7 +32,7 @@ from retinue.http.schemas import (
     validate,
 )
 from retinue.http.values import json_from_stored, without_fraction
-from retinue.node.node import Node, next_page
+from retinue.node.node import OWN_COPY, Node, next_page
 
 if TYPE_CHECKING:
     from retinue.core.entries import Row
@@ -64,7 +64,7 @@ async def delete_from_path(request: NodeRequest) -> Response:
 
 async def read_from_path(request: NodeRequest) -> Response:
     """Read a value (compatibility route)."""
-    return read_response(request, await read_one(request, request.key_in_path(), ReadQuery), "success")
+    return read_response(request, await read_one(request, request.key_in_path(), ReadQuery, OWN_COPY), "success")
 
 
 async def read_from_query(request: NodeRequest) -> Response:
@@ -72,7 +72,7 @@ async def read_from_query(request: NodeRequest) -> Response:
     key = request.query(KeyQuery).get("key")
     if key is None:
         raise BadRequest("The parameter key is missing: name the key, as in ?key=color.")
-    return read_response(request, await read_one(request, request.take_key(key), KeyQuery), "success")
+    return read_response(request, await read_one(request, request.take_key(key), KeyQuery, OWN_COPY), "success")
 
 
 async def get_all(request: NodeRequest) -> Response:

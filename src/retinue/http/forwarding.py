@@ -1,7 +1,7 @@
-"""`forward_writes`: a follower sends a write request to the leader, and returns the leader's response.
+"""`forward_writes`: a follower sends writes and reads of keys to the leader, and returns the leader's response.
 
 The request keeps the caller's token and idempotency key, so the leader decides everything about it. It is sent once:
-never retried, and never forwarded a second time. It is `not_written` only if no byte of it was sent.
+never retried, and never forwarded a second time. A write is `not_written` only if no byte of it was sent.
 """
 
 from __future__ import annotations
@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlencode
 
+import msgspec
 from starlette.responses import Response
 
 from retinue import clock
@@ -18,10 +20,12 @@ from retinue.client import exchange
 from retinue.client.exchange import NotSent, ResponseLost, parse_address
 from retinue.client.pool import CONNECT_TIMEOUT_S, Pool
 from retinue.client.trust import Trust
-from retinue.errors import NoLeader, Overloaded, QuorumTimeout, Unreachable
+from retinue.errors import NoLeader, NotServing, Overloaded, QuorumTimeout, Unreachable
 from retinue.http.requests import ENVELOPE_BYTES, ESCAPE_FACTOR
-from retinue.http.schemas import BatchBody
+from retinue.http.responses import LINES
+from retinue.http.schemas import BatchBody, ListQuery, ReadQuery
 from retinue.node.forwarding import Upstream, upstream
+from retinue.tokens import Role
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
@@ -30,8 +34,6 @@ if TYPE_CHECKING:
 
 GRACE_S = 2.0
 """How much longer than the write's deadline the leader may take: its own 504 tells the caller more than ours."""
-
-RESPONSE_LIMIT_BYTES = 1 << 20
 
 SLOWEST_BYTES_PER_S = 256 << 10
 """A large body adds the time that it takes at this rate."""
@@ -59,7 +61,7 @@ _Send = Callable[[float], Awaitable[exchange.Response]]
 
 
 class Forwarder:
-    """The forwarded writes of one node, and its connections to the leader."""
+    """The forwarded requests of one node, and its connections to the leader."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -67,34 +69,66 @@ class Forwarder:
         self._pool: Pool | None = None
         self._pool_key = ("", "")
 
-    def takes(self, request: NodeRequest) -> bool:
-        """Whether to forward this write. If not, its handler serves or refuses it."""
-        if upstream(self._node) is None:
-            return False
-        return request.headers.get(b"retinue-forward", b"").strip().lower() != b"no"
+    def takes(self, request: NodeRequest, route: HttpRoute) -> bool:
+        """Whether to forward this request. If not, its handler serves or refuses it."""
+        if route.role is Role.WRITE:
+            return request.may_be_forwarded and upstream(self._node) is not None
+        is_read = route.one_key or (route.query is ListQuery and not request.prefers(LINES))
+        return is_read and self.takes_read(request)
+
+    def takes_read(self, request: NodeRequest) -> bool:
+        """Whether a read of keys is for the leader, and this node is not the leader."""
+        is_local = request.query(ReadQuery).get("read") == "local"
+        return request.may_be_forwarded and not (is_local or self._node.cluster.leads)
 
     async def forward(self, request: NodeRequest, route: HttpRoute) -> Response:
-        """Send a write to the leader, and return its response. This may run without a task (`fast_path.py`).
+        """Send a request to the leader, and return its response. This may run without a task (`fast_path.py`).
 
-        Raises `QuorumTimeout` if the outcome is unknown. After any other error nothing was sent.
+        Raises `QuorumTimeout` if the outcome of a write is unknown. After any other error nothing was written.
         """
-        settings = request.settings
         if request.tail:
             request.key_in_path()
-        assert route.query is not None, "every write takes timeout_ms"
-        timeout_s = request.query(route.query).get("timeout_ms", settings.write_timeout_ms) / 1000 + GRACE_S
-        value_bytes = settings.value_limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES
-        body = await request.read_body(settings.batch_limit_bytes if route.body is BatchBody else value_bytes)
+        assert route.query is not None, "every forwarded route has parameters"
+        if route.role is Role.WRITE:
+            settings, query = request.settings, request.scope["query_string"].decode("latin-1")
+            timeout_ms = request.query(route.query).get("timeout_ms")
+            value_bytes = settings.value_limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES
+            body = await request.read_body(settings.batch_limit_bytes if route.body is BatchBody else value_bytes)
+            received = await self._exchange(request, request.method, f"?{query}" if query else "", body, timeout_ms)
+        else:
+            received = await self.read(request, request.method, request.query(route.query))
+        headers = {name: text for name, text in received.headers.items() if name not in _NOT_IN_RESPONSE}
+        if request.method == "HEAD" and "content-length" in received.headers:
+            headers["content-length"] = received.headers["content-length"]
+        return Response(received.body, received.status, headers)
+
+    async def read(self, request: NodeRequest, method: str, query: dict[str, Any]) -> exchange.Response:
+        """Send a read with these parameters to the leader. Raises `NotServing` and `Overloaded`."""
+        # With a level, a node that no longer leads refuses the read, and does not serve its own copy.
+        parameters = "?" + urlencode({"read": "committed"} | query, quote_via=quote)
+        try:
+            return await self._exchange(request, method, parameters, b"", query.get("timeout_ms"))
+        except (NoLeader, Unreachable, QuorumTimeout) as error:
+            raise NotServing(
+                "This node forwards reads, and no leader responds: retry shortly, use another node, or ask for this "
+                "node's own copy with read=local.",
+                leader=error.fields.get("leader"),
+            ) from None
+
+    async def _exchange(
+        self, request: NodeRequest, method: str, query: str, body: bytes, timeout_ms: float | None
+    ) -> exchange.Response:
         leader = self._admit()
-        task = asyncio.create_task(self._send(leader, request, body, timeout_s))
+        timeout_s = (timeout_ms or request.settings.write_timeout_ms) / 1000 + GRACE_S
+        target = request.path_prefix + request.tail + query
+        task = asyncio.create_task(self._send(leader, method, target, self._headers_of(request), body, timeout_s))
         self._in_flight.add(task)
         task.add_done_callback(self._in_flight.discard)
         received = await task
-        headers = {name: text for name, text in received.headers.items() if name not in _NOT_IN_RESPONSE}
-        return Response(received.body, received.status, headers | {"retinue-leader": leader.url})
+        return msgspec.structs.replace(received, headers={**received.headers, "retinue-leader": leader.url})
 
     async def close(self) -> None:
-        """Abandon the writes in flight, and close all connections."""
+        """Abandon the requests in flight, and close all connections."""
         if self._pool is not None:
             self._pool.close()
         for task in self._in_flight:
@@ -102,7 +136,7 @@ class Forwarder:
         await asyncio.gather(*self._in_flight, return_exceptions=True)
 
     def _admit(self) -> Upstream:
-        """The leader to send a write to now. Raises `NoLeader`, `Unreachable` and `Overloaded`."""
+        """The leader to send a request to now. Raises `NoLeader`, `Unreachable` and `Overloaded`."""
         node = self._node
         leader = upstream(node)
         if leader is None:
@@ -116,21 +150,25 @@ class Forwarder:
         limit = max(node.settings.max_connections // (2 * max(len(node.members) - 1, 1)), 1)
         if len(self._in_flight) >= limit:
             raise Overloaded(
-                f"This node has reached its limit of forwarded writes in flight ({limit}, from max_connections): "
-                f"nothing was written. Retry shortly, or send the write to {leader}.",
+                f"This node has reached its limit of forwarded requests in flight ({limit}, from max_connections): "
+                f"nothing was written. Retry shortly, or use {leader}.",
                 leader=leader.url,
             )
         return leader
 
-    async def _send(self, leader: Upstream, request: NodeRequest, body: bytes, timeout_s: float) -> exchange.Response:
+    def _headers_of(self, request: NodeRequest) -> dict[str, str]:
         headers = {name.decode("latin-1"): text.decode("latin-1") for name, text in request.headers.items()}
         headers = {name: text for name, text in headers.items() if name not in _NOT_IN_REQUEST}
+        if request.route is not None and request.route.query is ListQuery:
+            headers["accept"] = "application/json"  # A stream of lines is forwarded page by page.
         # The leader's address may belong to a node of another cluster by now.
-        headers |= {"retinue-forward": "no", "retinue-cluster": self._node.cluster.cluster_id}
-        path, query = request.path_prefix + request.tail, request.scope["query_string"].decode("latin-1")
-        target = f"{path}?{query}" if query else path
+        return headers | {"retinue-forward": "no", "retinue-cluster": self._node.cluster.cluster_id}
+
+    async def _send(
+        self, leader: Upstream, method: str, target: str, headers: dict[str, str], body: bytes, timeout_s: float
+    ) -> exchange.Response:
         try:
-            send = partial(self._pool_for(leader.url).request, request.method, target, body, headers)
+            send = partial(self._pool_for(leader.url).request, method, target, body, headers)
             response = await self._outlasting_steps(send, timeout_s + len(body) // SLOWEST_BYTES_PER_S)
             if response.is_gateway_error:
                 raise ResponseLost(f"status {response.status} from a proxy")
@@ -184,5 +222,5 @@ class Forwarder:
             address = parse_address(url)
             # A URL may be from before the cluster had TLS, and a token must not leave unencrypted.
             address = address._replace(tls=address.tls or credentials.tls)
-            self._pool, self._pool_key = Pool(address, None, Trust(ca), RESPONSE_LIMIT_BYTES), (url, ca)
+            self._pool, self._pool_key = Pool(address, None, Trust(ca)), (url, ca)
         return self._pool

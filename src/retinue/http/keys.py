@@ -1,4 +1,4 @@
-"""Key routes: put, get, delete, renew, list, batch, and the state of a version.
+"""Key routes: put, get, delete, renew, batch, and the state of a version.
 
 The compatibility routes use `write_one`, `delete_one` and `read_one` too. The handlers of one key run without a task:
 see the rules in `fast_path.py`.
@@ -7,8 +7,7 @@ see the rules in `fast_path.py`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable
-from functools import partial
+from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
@@ -23,16 +22,12 @@ from retinue.http import expiry
 from retinue.http.collections import TYPE_HEADER, count_of, json_from_collection, no_bytes, type_of
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
 from retinue.http.requests import LARGE_BODY_BYTES, checked_key
-from retinue.http.responses import BYTES, LINES, JsonResponse, encode_json, streamed
+from retinue.http.responses import BYTES, JsonResponse
 from retinue.http.schemas import (
-    PAGE_LIMIT,
     AckedBy,
     BatchBody,
     BatchItem,
     FoundAnswer,
-    ItemAnswer,
-    ListQuery,
-    PageAnswer,
     PutQuery,
     ReadQuery,
     ReceiptAnswer,
@@ -46,12 +41,9 @@ from retinue.http.values import json_from_stored
 from retinue.parsing import acknowledgements
 
 if TYPE_CHECKING:
-    from retinue.core.entries import Row
     from retinue.core.events import Condition
     from retinue.http.requests import NodeRequest
-    from retinue.node.node import Page, ReadResponse, Receipt
-
-PAGE_DEFAULT = 100
+    from retinue.node.node import ReadResponse, Receipt
 
 # Looking up an enum member on every request is slow.
 _PUT, _COMMITTED = Kind.PUT, Outcome.COMMITTED
@@ -59,7 +51,7 @@ _PUT, _COMMITTED = Kind.PUT, Outcome.COMMITTED
 # A receipt echoes the value up to this size.
 ECHO_LIMIT_BYTES = 4096
 
-_VARY = (b"vary", b"accept")
+VARY = (b"vary", b"accept")
 
 
 async def put_key(request: NodeRequest) -> Response:
@@ -93,6 +85,7 @@ async def renew_key(request: NodeRequest) -> Response:
         acks=_acks(request, query),
         timeout_ms=query.get("timeout_ms"),
         traced=query.get("trace") == 1,
+        attempt=request.attempt(),
     )
     body = _receipt_body(receipt, "Renewal")
     body.key, body.expires_ms = key, expiry.first_expiry(request, receipt, (stamped,))
@@ -101,7 +94,7 @@ async def renew_key(request: NodeRequest) -> Response:
 
 async def get_key(request: NodeRequest) -> Response:
     """Read a value, as JSON or as raw bytes."""
-    found = await read_one(request, request.key_in_path(), ReadQuery)
+    found = await read_one(request, request.key_in_path(), ReadQuery, default_level(request))
     if b"if-match" in request.headers and not _matches_header(request, found, b"if-match"):
         is_uncertain = not found.session and not request.node.cluster.serving
         if is_uncertain and (found.row.version, None) in parse_tags(request.headers[b"if-match"]):
@@ -117,7 +110,7 @@ async def get_key(request: NodeRequest) -> Response:
         response = Response(found.row.value, 200, _read_headers(found), BYTES)
     else:
         response = read_response(request, found)
-    response.raw_headers.append(_VARY)
+    response.raw_headers.append(VARY)
     return response
 
 
@@ -145,11 +138,12 @@ async def write_one(request: NodeRequest, change: Change) -> Response:
         condition = msgspec.structs.replace(condition, no_collection=True)
     if "ttl" in query and not change.expires_ms:
         change = msgspec.structs.replace(change, expires_ms=expiry.ttl_ms(query["ttl"]))
+    options = {} if condition is None else {"condition": condition, "attempt": request.attempt()}
     try:
         if change.expires_ms:
-            body = await _write_with_ttl(request, query, (change,), "Write", condition=condition)
+            body = await _write_with_ttl(request, query, (change,), "Write", **options)
         else:
-            body = _receipt_body(await _write(request, query, (change,), condition=condition), "Write")
+            body = _receipt_body(await _write(request, query, (change,), **options), "Write")
     except KeyNotFound as error:
         # For a PUT with `If-Match: *` an absent key is a failed condition (412), not a missing resource (404).
         raise ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields) from None
@@ -161,8 +155,8 @@ async def write_one(request: NodeRequest, change: Change) -> Response:
 
 async def delete_one(request: NodeRequest, key: str, status: Literal["success", "deleted"]) -> Response:
     """Delete one key and return its receipt, with this `status` field."""
-    condition = _condition_on_existing(request, "delete")
-    receipt = await _write(request, request.query(WriteQuery), (Change(Kind.DELETE, key),), condition=condition)
+    condition, changes = _condition_on_existing(request, "delete"), (Change(Kind.DELETE, key),)
+    receipt = await _write(request, request.query(WriteQuery), changes, condition=condition, attempt=request.attempt())
     body = _receipt_body(receipt, "Delete")
     body.key, body.status = key, status
     return _receipt_response(body)
@@ -251,14 +245,20 @@ def _receipt_response(receipt: ReceiptAnswer) -> Response:
     return JsonResponse(receipt, headers={"etag": tag, "server-timing": timing})
 
 
-def read_one(request: NodeRequest, key: str, schema: type[ReadQuery]) -> Awaitable[ReadResponse]:
-    """Read a key at the read level and session of the query. Raises `KeyNotFound` and `NotLeader`."""
+def default_level(request: NodeRequest) -> str | None:
+    """The level of a read that names none. A node that forwards never falls back on its own copy."""
+    return "committed" if request.may_be_forwarded else None
+
+
+def read_one(request: NodeRequest, key: str, schema: type[ReadQuery], default: str | None) -> Awaitable[ReadResponse]:
+    """Read a key at the level and session of the query, or at the level `default`. Raises as `Node.read`."""
     node, query = request.node, request.query(schema)
-    session = _session(query["min_version"]) if "min_version" in query else None
-    return node.read(key, query.get("read"), db=query.get("db", 0), session=session, timeout_ms=query.get("timeout_ms"))
+    session = session_of(query["min_version"]) if "min_version" in query else None
+    level = query.get("read", default)
+    return node.read(key, level, db=query.get("db", 0), session=session, timeout_ms=query.get("timeout_ms"))
 
 
-def _session(token: str) -> tuple[int, int]:
+def session_of(token: str) -> tuple[int, int]:
     """Epoch and version of a session token; the epoch is 0 for a version alone."""
     epoch, _, version = token.rpartition(".")
     return int(epoch or 0), int(version)
@@ -298,49 +298,6 @@ def _read_headers(found: ReadResponse) -> dict[str, str]:
     if row.encoding >= HASH:
         headers[TYPE_HEADER] = type_of(row)
     return headers
-
-
-async def list_keys(request: NodeRequest) -> Response:
-    """List keys and values in key order: one page, or all of them as newline-delimited JSON."""
-    query = request.query(ListQuery)
-    scan = partial(request.node.scan, db=request.db)
-    prefix, limit, level = query.get("prefix", ""), query.get("limit"), query.get("read")
-    if "min_version" in query:
-        if level == "committed":
-            request.node.check_committed_list()
-        await request.node.wait_until_trusted(_session(query["min_version"])[1])
-    if request.prefers(LINES):
-        # Read the first page now: once the stream has started, it cannot return an error status.
-        first = await scan(prefix, query.get("after"), limit or PAGE_LIMIT, level)
-        response = await streamed(request, _lines(request, first, prefix, limit, level), LINES)
-    else:
-        page = await scan(prefix, query.get("after"), limit or PAGE_DEFAULT, level)
-        response = JsonResponse(PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version))
-    response.raw_headers.append(_VARY)
-    return response
-
-
-def _item(key: str, row: Row) -> ItemAnswer:
-    if isinstance(row, CollectionRow):
-        return ItemAnswer(key, None, row.version, UNSET, row.expires_ms or UNSET, type_of(row), count_of(row), True)
-    value, encoding = json_from_stored(row.value, row.encoding)
-    return ItemAnswer(key, value, row.version, encoding, row.expires_ms or UNSET)
-
-
-async def _lines(
-    request: NodeRequest, page: Page, prefix: str, limit: int | None, level: str | None
-) -> AsyncGenerator[bytes, None]:
-    """Stream one item per line, from `page` on. Each page is consistent; writes may happen between pages."""
-    while True:
-        if page.items:
-            yield b"\n".join(encode_json(_item(key, row)) for key, row in page.items) + b"\n"
-        if limit is not None:
-            limit -= len(page.items)
-        if page.next is None or limit == 0:
-            return
-        # Yield to other requests, even if this client reads fast.
-        await asyncio.sleep(0)
-        page = await request.node.scan(prefix, page.next, limit or PAGE_LIMIT, level, request.db)
 
 
 async def batch(request: NodeRequest) -> Response:

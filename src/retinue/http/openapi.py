@@ -33,7 +33,8 @@ up to {DEPTH_LIMIT} levels deep, or bytes.
 A collection, which Redis commands create, has a `type`. A read returns its elements, or 409 if they are too many;
 lists, dumps and watches omit them. In a collection, a string that is not UTF-8 is an object with the field `base64`.
 Only the leader accepts writes; a follower returns 403 with the leader's URL in the field `leader`.
-With the setting `forward_writes` it forwards them instead, unless the request has the header `Retinue-Forward: no`.
+With the setting `forward_writes` it forwards them instead, and also reads of keys that do not have `read=local`,
+unless the request has the header `Retinue-Forward: no`.
 This document has the cluster members and limits of the node that serves it, as far as the caller may read them.
 Every write accepts `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version if the condition fails)
 and `Idempotency-Key` (a retry returns the first result; a different request with the same key is 422).

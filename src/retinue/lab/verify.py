@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 from rich.console import Console
 
-from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, CheckResult, check_outcome
+from retinue.checking.checks import AT_LEADER, STRONG_ONLY, CheckResult, check_outcome
 from retinue.checking.diagnosis import Facts, counted, diagnose
 from retinue.checking.history import Operation, load_history
 from retinue.checking.replicas import Settled, known_from, node_facts
@@ -157,7 +157,7 @@ async def verify(where: Where, history: Sequence[Operation], timeout_s: float, q
         if history:
             ended_ms = max(max(op.invoked_ms, op.completed_ms or 0.0) for op in history) + 1
             # The leader may have changed meanwhile, so only strong reads must have returned the newest value.
-            levels = STRONG_ONLY if any(op.version for op in history) else FIXED_LEADER
+            levels = STRONG_ONLY if any(op.version for op in history) else AT_LEADER
             judgement = check_outcome(history, settled.dumps.get(settled.leader), ended_ms, levels)
         return Findings(redact(target.description), settled, history, judgement, may_be_lag)
 

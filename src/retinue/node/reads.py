@@ -1,15 +1,17 @@
-"""What a read may have to wait for: the core, a confirmation of the leadership, a version, or a snapshot."""
+"""What a read may have to wait for: the core, the lease, a confirmation of the leadership, a version, or a snapshot."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from retinue import clock
 from retinue.core.events import ReadResult, Reason, StrongRead
+from retinue.core.lease import RENEW_MS
 from retinue.core.standing import Verdict
-from retinue.errors import Overloaded
+from retinue.errors import NotServing, Overloaded
 from retinue.node.driver.driver import Driver
-from retinue.node.refusals import read_error
+from retinue.node.refusals import read_error, unconfirmed
 from retinue.node.requests import CoreRead
 from retinue.node.versions import check_not_before_restore, wait_until_trusted
 from retinue.node.view import ClusterView
@@ -25,6 +27,41 @@ class Reads:
     def __init__(self, cluster: ClusterView, driver: Driver) -> None:
         self._cluster = cluster
         self._driver = driver
+        self._replica = driver.replica
+        self._renewal_due_ms = 0.0
+
+    def may_read(self) -> bool:
+        """Whether a read that does not ask for this node's own copy may be served at once (`core/lease.py`).
+
+        A leader needs its lease, which this call keeps alive. A node that has led must have caught up with its
+        successor, because its clients still take it for the leader.
+        """
+        replica = self._replica
+        if (leadership := replica.leadership) is None:
+            return not replica.freshness.is_deposed
+        now_ms = clock.node_s() * 1000
+        left_ms = leadership.lease.until_ms - now_ms
+        if 0 < left_ms < RENEW_MS and now_ms >= self._renewal_due_ms:
+            self._renewal_due_ms = now_ms + RENEW_MS
+            self._driver.read(StrongRead(0, "", now_ms + RENEW_MS, by_lease=True))
+        return left_ms > 0 and not replica.disputed
+
+    async def wait_until_readable(self) -> None:
+        """Wait until the reads that have arrived by now may be served; see `may_read`. Raises `NotServing`."""
+        driver, replica, timeout_ms = self._driver, self._replica, self._driver.settings.write_timeout_ms
+        deadline_ms = driver.now_ms + timeout_ms
+        while not self.may_read():
+            leadership = replica.leadership
+            if leadership is not None:
+                result = await driver.read(StrongRead(0, "", deadline_ms, by_lease=True))
+                if leadership is not replica.leadership:
+                    continue
+                if result.reason is not Reason.OK:
+                    raise unconfirmed(result.reason)
+                return  # The lease itself may be over, if the round has taken longer.
+            if driver.due_ms >= min(deadline_ms, replica.freshness.deposed_ms + timeout_ms):
+                raise NotServing("This node has lost the leadership, and may have old values: use another node.")
+            await asyncio.sleep(POLL_S)
 
     async def wait_until_trusted(self, version: int) -> None:
         """Wait until the trusted prefix includes `version`. Raises `NotServing` and `Conflict`."""

@@ -137,7 +137,7 @@ class View:
             raise CommandError(shut_out(self._node))
         if replica.leadership is None:
             try:
-                return replica.read_local(key)
+                return replica.read_committed(key)
             except NotServing:
                 raise CommandError(LOADING_SNAPSHOT) from None
         if not replica.leadership.recovered:
@@ -150,7 +150,7 @@ class View:
             raise CommandError(shut_out(self._node))
         if self._node.is_loading:
             raise CommandError(LOADING_SNAPSHOT)
-        return self._replica.visible_rows
+        return self._replica.log.rows
 
     def _untrusted(self) -> list[str]:
         """The keys of this database with versions above the trusted prefix."""
@@ -201,7 +201,7 @@ class View:
         """Pass the rows of these keys to `take` in slices, all as of one instant."""
         try:
             self._untrusted()  # Raises on a leader that does not know what is committed.
-            snapshot, is_alive = self._replica.all_rows(), alive_now(self._replica)
+            snapshot, is_alive = self._replica.all_rows(local=False), alive_now(self._replica)
             yield from self.until_durable()
             for start in range(0, len(raw_keys), KEYS_PER_SLICE):
                 found = [

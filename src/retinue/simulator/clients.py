@@ -2,7 +2,8 @@
 
 A client runs one operation at a time, and sends it to the node that it believes is the leader. It follows the rules for
 every client: an unknown outcome may be retried under the same request id; a refusal is definite only if no earlier
-attempt of the same request may still be in flight. Each finished operation goes into the history.
+attempt of the same request may still be in flight, or if it is a final failure. Each finished operation goes into the
+history.
 
 * registers: read at every level, write, compare-and-set, delete;
 * a list and a counter that grow by compare-and-set;
@@ -26,6 +27,8 @@ from retinue.checking.history import ABSENT, PRESENT, Level, Operation, Operatio
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Condition, Event, Outcome, ReadResult, Reason, Result, SessionRead, StrongRead
 from retinue.core.replica import Replica
+from retinue.node.requests import CoreResult
+from retinue.node.writes.commands import Attempt
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.network import Call, CallResult, NoResponse, Query
 
@@ -67,7 +70,7 @@ class SimulatedClient:
     no_response_is_unknown = True
     """A write without a response may still take effect."""
     doubt_remains = True
-    """After an attempt that may still take effect, no refusal of a later attempt is definite."""
+    """After an attempt that may still take effect, no refusal of a later attempt is definite unless it is final."""
     learns_from_reads = True
     """No later session read may return anything older than what was read."""
 
@@ -186,6 +189,8 @@ class SimulatedClient:
                 return StrongRead(call_id, key, deadline)
             if level is Level.SESSION:
                 return SessionRead(call_id, key, *session, deadline)
+            if level is Level.COMMITTED:
+                return partial(self._read_under_lease, call_id, node, key, deadline)
             return partial(self._read_now, call_id, key, level)
 
         response = yield _Request(node, request)
@@ -212,6 +217,18 @@ class SimulatedClient:
             self.cluster.oracle.shown(node, key, row, level.value)
         if response.session is not None and self.learns_from_reads:
             self._learn(response.session)
+
+    def _read_under_lease(self, call_id: int, node: str, key: str, deadline: float, _: Replica) -> None:
+        """Serve a committed read as the servers do: at some time after the lease or a round has allowed it."""
+        host = self.cluster.nodes[node]
+
+        def on_result(result: CoreResult) -> None:
+            if result.reason is Reason.OK:
+                host.deliver(partial(self._read_now, call_id, key, Level.COMMITTED))
+            else:
+                self.cluster.calls.complete(call_id, result)
+
+        host.request_lease(deadline, on_result)
 
     def _read_now(self, call_id: int, key: str, level: Level, replica: Replica) -> None:
         """Serve a read that needs no event, as the servers do."""
@@ -272,12 +289,13 @@ class SimulatedClient:
         for left in reversed(range(self.workload.attempts)):
             acks = self.time.random.randrange(len(self.cluster.names)) if self.time.chance(0.04) else None
             deadline = self.time.now_ms + self.workload.timeout_ms
-            request = self.cluster.write_request(self.leader, changes, deadline, request_id, required, acks)
+            attempt = Attempt(is_retry=doubtful)
+            request = self.cluster.write_request(self.leader, changes, deadline, request_id, required, acks, attempt)
             response = yield _Request(self.leader, request, request_id)
             fate, version, again = self._classify(response, request_id)
             if fate is OperationOutcome.UNKNOWN:
                 doubtful = True
-            elif fate is not OperationOutcome.OK and doubtful and self.doubt_remains:
+            elif fate is not OperationOutcome.OK and doubtful and self.doubt_remains and not _is_final(response):
                 fate, version = OperationOutcome.UNKNOWN, 0
             if not (again and left and not self.stopped and self.time.chance(0.8)):
                 break
@@ -327,6 +345,10 @@ class SimulatedClient:
             return no_response
         self._switch_leader()
         return refused
+
+
+def _is_final(response: CallResult) -> bool:
+    return isinstance(response, Result) and response.is_final
 
 
 def _change(key: str, value: str | None) -> Change:

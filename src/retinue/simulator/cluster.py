@@ -19,7 +19,7 @@ from retinue.errors import ClusterError
 from retinue.links.network import NetworkPatch
 from retinue.node.driver.driver import RANGE_LIMIT_BYTES
 from retinue.node.driver.ticker import TICK_S
-from retinue.node.writes.commands import Lane, SoloWrite
+from retinue.node.writes.commands import FIRST_ATTEMPT, Attempt, Lane, SoloWrite
 from retinue.settings import Settings
 from retinue.simulator.network import Calls, NetworkFaults, Pairs, Query, SimulatedNetwork
 from retinue.simulator.node import SimulatedNode
@@ -100,6 +100,7 @@ class SimulatedCluster:
         request_id: str,
         conditions: Sequence[tuple[str, Condition]] = (),
         acks: int | None = None,
+        attempt: Attempt = FIRST_ATTEMPT,
     ) -> Callable[[int], Query]:
         """Build a request for `Calls.send` that submits a write to a node's executor, as the HTTP server does."""
 
@@ -111,7 +112,14 @@ class SimulatedCluster:
                 if executor.fast_paths.try_put_once(*put, finish, request_id, first.fingerprint()):
                     return
             write = SoloWrite(
-                changes, finish, now_ms, deadline, conditions=conditions, request_id=request_id, acks=acks
+                changes,
+                finish,
+                now_ms,
+                deadline,
+                conditions=conditions,
+                request_id=request_id,
+                acks=acks,
+                attempt=attempt,
             )
             executor.submit(Lane(), write)
 

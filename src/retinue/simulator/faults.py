@@ -41,7 +41,7 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     write_quorum: int
     fixed_leader: bool
-    """Only the configured leader ever leads, so reads at level `committed` must be linearizable.
+    """Only the configured leader ever leads.
 
     Otherwise the nodes elect a leader, or a node is promoted whenever none serves, as a coordinator would do.
     """

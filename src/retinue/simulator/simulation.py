@@ -13,8 +13,7 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.checking.checks import (
-    FIXED_LEADER,
-    STRONG_ONLY,
+    AT_LEADER,
     CheckResult,
     FinalNode,
     Violation,
@@ -264,7 +263,7 @@ class Simulation:
             self.collections.check(leader, self._members())
         self.circuits.check(leader)
         self.oracle.check_rosters(Configuration(self.plan.write_quorum), self.cluster.setup.members)
-        verdict = check_history(history, FIXED_LEADER if self.plan.fixed_leader else STRONG_ONLY)
+        verdict = check_history(history, AT_LEADER)
         pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else CheckResult()
         violations = [
             *verdict.violations,

@@ -22,7 +22,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from retinue.checking.checks import FIXED_LEADER, STRONG_ONLY, check_outcome
+from retinue.checking.checks import AT_LEADER, STRONG_ONLY, check_outcome
 from retinue.checking.history import Level, OperationOutcome, encode_history
 from retinue.checking.recording import run_workload
 from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
@@ -364,7 +364,7 @@ class _FaultTrial(_Trial):
         moved = any(record.action is Action.PROMOTE for record in self.records)
         known = known_from(observed.history, settled, self._quorum)
         nodes = [node_facts(node, found, known) for node, found in settled.differences.items()]
-        self._end(settled, STRONG_ONLY if moved else FIXED_LEADER, nodes, [*self._violations, *silent])
+        self._end(settled, STRONG_ONLY if moved else AT_LEADER, nodes, [*self._violations, *silent])
 
     async def _client(self, number: int) -> None:
         observed = self.observed
@@ -461,6 +461,6 @@ class _ProbeTrial(_Trial):
         self._load_ended_ms = target.now_ms()
         run.at(0.8, "waiting for replicas to settle")
         settled = await probe.settle(settings.settle_s * 1000, settings.quiet_s * 1000)
-        self._end(settled, FIXED_LEADER, probe.facts(settled, self._quorum))
+        self._end(settled, AT_LEADER, probe.facts(settled, self._quorum))
         if settled.silent:
             raise ClusterError(f"Not all nodes could be compared: {next(iter(settled.silent.values()))}")

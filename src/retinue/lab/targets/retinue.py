@@ -211,7 +211,8 @@ class RunningCluster(HttpTarget):
         return await self._write(key, value, timeout_s=timeout_s, query="&".join(query), headers=headers, acks=acks)
 
     async def read(self, node: str, key: str, *, session: str = "", level: str = "") -> Seen:
-        """Read at one node."""
+        """Read at one node. Without a level, a follower shows its own copy, even if it forwards other reads."""
+        level = level or ("" if node == self._leading else "local")
         query = [f"min_version={quote(session)}"] if session else []
         query += [f"read={quote(level)}"] if level else []
         return await self._read(node, key, "&".join(query), (self._found.write_timeout_ms + RESPONSE_MARGIN_MS) / MS)

@@ -3,6 +3,7 @@
 Such a write has no entry whose commit would prove that its node still led. A replaced leader would acknowledge the
 `DEL` of a key that only its successor has. So the reply waits for a strong read that begins after the command has run.
 That needs no sync, and the core serves all strong reads that wait with one round (`core/waits.py`).
+A failed condition counts as a committed read, so the read lease may confirm it.
 
 A write of a circuit that has timed out waits here too, until its version is trusted (`circuits.py`).
 """
@@ -33,7 +34,7 @@ class Confirmations:
         self._requests = requests
         self._call_ids: dict[int, None] = {}
 
-    def request(self, finish: Callable[[Result], None], result: Result, deadline: float) -> None:
+    def request(self, finish: Callable[[Result], None], result: Result, deadline: float, *, by_lease: bool) -> None:
         """Call `finish` with `result` once the leadership is confirmed, or else with a refusal."""
 
         def on_read(read: CoreResult) -> None:
@@ -42,7 +43,7 @@ class Confirmations:
 
         call_id = self._requests.enter(on_read, deadline, _TIMEOUT)
         self._call_ids[call_id] = None
-        self._host.post(StrongRead(call_id, "", deadline))
+        self._host.post(StrongRead(call_id, "", deadline, by_lease))
 
     def await_commit(self, finish: Callable[[bool], None], result: Result, deadline: float) -> None:
         """Tell `finish` whether the write with this unknown result has committed, in its epoch and by the deadline."""

@@ -160,12 +160,23 @@ class WriteQueue:
 
     # --- results and refusals ---
 
-    def reply(self, lane: Lane, ran: Sequence[Command | SoloWrite], result: Result, *, confirm: bool = False) -> None:
-        """Finish commands that have no entry, once this step is durable. `confirm`: confirm the leadership first."""
+    def reply(
+        self,
+        lane: Lane,
+        ran: Sequence[Command | SoloWrite],
+        result: Result,
+        *,
+        confirm: bool = False,
+        by_lease: bool = False,
+    ) -> None:
+        """Finish commands that have no entry, once this step is durable.
+
+        `confirm`: confirm the leadership first. `by_lease`: the read lease may do that.
+        """
         finish = partial(self._finish_without_entry, lane, ran)
         if confirm:
             deadline = lane.deadline if lane.circuit is None else max(lane.deadline, lane.circuit.deadline)
-            self.confirmations.request(finish, result, deadline)
+            self.confirmations.request(finish, result, deadline, by_lease=by_lease)
         else:
             self._replies.append(Reply(self._requests.enter(finish, self.host.now_ms + self.timeout_ms), result))
 

@@ -21,6 +21,7 @@ from retinue.node.writes.commands import Lane
 from retinue.parsing import join_address
 from retinue.resp.client_state import ClientState
 from retinue.resp.connections import fast_path
+from retinue.resp.connections.read_gate import ReadWait
 from retinue.resp.connections.reply_budget import ReplyBudget
 from retinue.resp.connections.requests import RequestBuffer
 from retinue.resp.connections.slots import DeferredSlot, Slot
@@ -62,6 +63,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         "out_bytes",
         "proxied",
         "read_paused_at_s",
+        "read_wait",
         "reply_budget",
         "requests",
         "scheduler",
@@ -93,6 +95,8 @@ class RespConnection(ClientState, asyncio.Protocol):
         """Set while the client is blocked in `WAIT` or `WAITAOF`."""
         self.blocked: BlockedCommand | BlockedRead | None = None
         """Set while the client is blocked in a pop, or in a read of streams."""
+        self.read_wait: ReadWait | None = None
+        """Set once a read of the backlog has had to wait for the lease."""
 
         self.slots: deque[Slot] = deque()
         """Replies that are pending, or wait behind a pending one, in request order."""
@@ -165,6 +169,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.slots.clear()
         self.out.clear()
         self.requests.clear()
+        self.read_wait = None
         self.scheduler.release(self)
         self.server.forget(self)
         self.server.lingering.connection_lost(self.transport)
@@ -383,7 +388,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         if self.read_paused_at_s is not None:
             self.resume_reading()
         if not (slots or requests.backlog):
-            requests.in_flight_bytes = requests.parser.buffered_bytes
+            requests.in_flight_bytes, self.read_wait = requests.parser.buffered_bytes, None
             if not (out or requests.unparsed):
                 self._close_or_idle()
 

@@ -19,6 +19,7 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
 from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec, Work, find
 from retinue.resp.connections.large_requests import check_request
+from retinue.resp.connections.read_gate import may_read_keys, pass_gate
 from retinue.resp.connections.reply_budget import returns_value
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.atomic import AtomicCommand, PipelinedRead, RepeatedCommand
@@ -56,6 +57,8 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         if transaction.begun and command.queued:
             _queue(connection, command, arguments)
             return True
+        if _reads_keys(connection, command) and not (may_read_keys(connection.node) or pass_gate(connection)):
+            return False
     except CommandError as refused:
         _refuse(connection, arguments[0], str(refused))
         return True
@@ -121,6 +124,13 @@ def _queue(connection: RespConnection, command: CommandSpec, arguments: list[byt
 
 
 # --- reads ---
+
+
+def _reads_keys(connection: RespConnection, command: CommandSpec) -> bool:
+    """Whether the reply shows keys, and no entry or confirmation vouches for it."""
+    if command.name == "exec":
+        return connection.transaction.begun and not connection.transaction.writes
+    return command.role is not WRITE and (command.reads_keyspace or command.may_write)
 
 
 def _may_read(connection: RespConnection) -> bool:

@@ -29,6 +29,7 @@ class FollowerWait:
         self._timer = client.server.loop.call_later(timeout_ms / 1000, self.end) if timeout_ms else None
         # Any step of the core may bring the acknowledgement that is missing.
         client.node.add_step_listener(self.poll)
+        client.node.cluster.share_commit()
 
     def is_due(self, time_s: float) -> bool:
         """Whether the reply is expected by this time: the timeout ends, or enough followers are reachable."""
@@ -53,6 +54,6 @@ class FollowerWait:
         self._slot.fill(error(UNBLOCKED) if count is None else self._reply(count))
 
     def _acked_count(self) -> int | None:
-        """How many followers have everything up to the version; only a leader knows."""
+        """How many followers show everything up to the version; only a leader knows."""
         cluster = self._slot.connection.node.cluster
         return cluster.followers_with(self._version) if cluster.leads else None

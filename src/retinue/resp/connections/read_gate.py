@@ -1,0 +1,71 @@
+"""When a Redis port may show keys: on a leader under its read lease, and on a follower that is not stale.
+
+A read that finds no lease waits for one round. That round serves all requests that the connection has parsed by then,
+so a pipeline does not pay for each read on a link whose round trips outlast the lease.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from retinue.errors import NotServing
+from retinue.resp.protocol.replies import CommandError
+
+if TYPE_CHECKING:
+    from retinue.node.node import Node
+    from retinue.resp.connections.connection import RespConnection
+
+_STALE = "This node is cut off from a leader that can write, or far behind it, so it may have old values: use another."
+
+
+def may_read_keys(node: Node) -> bool:
+    """Whether a read may be served at once."""
+    return node.may_read() and (node.replica.leadership is not None or not node.cluster.is_stale)
+
+
+class ReadWait:
+    """The wait of a connection's backlog until it may read."""
+
+    def __init__(self, connection: RespConnection) -> None:
+        self.last_request = connection.requests.backlog[-1]
+        """The outcome applies only while the backlog ends with this request: a later one may have arrived too late."""
+        self.is_over = False
+        self.refusal = ""
+        self._task = asyncio.create_task(self._wait(connection))
+
+    async def _wait(self, connection: RespConnection) -> None:
+        try:
+            await connection.node.wait_until_readable()
+        except NotServing as error:
+            self.refusal = error.detail
+        self.is_over = True
+        connection.schedule_flush()
+
+
+def pass_gate(connection: RespConnection) -> bool:
+    """Whether the next read may be served although `may_read_keys` is false. If not, it gets another turn.
+
+    Raises `CommandError` if the read is refused. A circuit is cut instead, so that the proxy tries the next leader.
+    """
+    node, backlog, wait = connection.node, connection.requests.backlog, connection.read_wait
+    if node.exclusion.verdict or node.is_loading:
+        return True  # The read itself reports these.
+    if node.replica.leadership is None and not node.replica.freshness.is_deposed:
+        refusal = _STALE
+    elif not backlog:
+        return False  # A lone request, which now goes to the backlog.
+    elif wait is None or wait.last_request is not backlog[-1] or (wait.is_over and _is_outdated(wait, node)):
+        connection.read_wait = ReadWait(connection)
+        return False
+    elif not (refusal := wait.refusal):
+        return wait.is_over
+    if connection.proxied is None:
+        raise CommandError(f"MASTERDOWN {refusal}")
+    connection.proxied.circuit.cut()
+    return False
+
+
+def _is_outdated(wait: ReadWait, node: Node) -> bool:
+    """Whether the node was deposed after a successful wait."""
+    return not wait.refusal and node.replica.leadership is None
