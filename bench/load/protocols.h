@@ -144,7 +144,7 @@ static size_t build_http_put_bytes(char *to, uint64_t key) {
     char path[64];
     next_value();
     sprintf(path, "/kv/key:%012llu", (unsigned long long)key);
-    return http(to, "PUT", path, "application/octet-stream", "", value, want.value_bytes, "");
+    return http(to, "PUT", path, "text/plain", "", value, want.value_bytes, "");
 }
 
 static size_t build_http_post_set(char *to, uint64_t key) {

@@ -113,7 +113,7 @@ def test_keys_are_opaque(alone: Served, path: str, key: str) -> None:
 
 def test_raw_bytes(alone: Served) -> None:
     key = fresh()
-    for content_type in ("application/octet-stream", "text/plain", "application/x-www-form-urlencoded", None):
+    for content_type in ("text/plain", "application/x-www-form-urlencoded", None):
         headers = {} if content_type is None else {"Content-Type": content_type}
         assert alone("PUT", f"/kv/{key}", b'{"value": 1}', headers).status == 200
         assert alone("GET", f"/kv/{key}").json()["value"] == '{"value": 1}'

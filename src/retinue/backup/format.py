@@ -16,8 +16,8 @@ from msgspec import UNSET, UnsetType
 from retinue.backup import streams
 from retinue.backup.chunks import decode_chunk, encode_chunks
 from retinue.backup.words import Binary
-from retinue.core.collection import HASH, STREAM, TYPE_NAMES, Collection, encode_patch
-from retinue.core.entries import CollectionRow, Encoding, Number, Row, Timestamp
+from retinue.core.collection import COLLECTION_NAMES, STREAM, Collection, encode_patch
+from retinue.core.entries import CollectionRow, Encoding, Number, Row, Timestamp, encoding_of_bytes
 from retinue.core.names import DATABASES, Names
 from retinue.core.stream_copy import StreamCopy
 from retinue.errors import RetinueError
@@ -35,7 +35,8 @@ GROUPS_VERSION = NEWEST_VERSION = 4
 
 _Database = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 
-_JSON, _RAW = int(Encoding.JSON), int(Encoding.RAW)
+_COLLECTION_TYPES = {name: type_ for type_, name in COLLECTION_NAMES.items()}
+_BYTES, _JSON, _RAW = int(Encoding.BYTES), int(Encoding.JSON), int(Encoding.RAW)
 _encode_lines = msgspec.json.Encoder().encode_lines
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
@@ -85,7 +86,7 @@ class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
             _check_json(value)
             return value, _JSON
         if raw is not UNSET and text is json is UNSET:
-            return raw, _RAW
+            return raw, int(encoding_of_bytes(raw))
         raise ValueError(f"key {self.key!r} needs exactly one of text, json and base64")
 
 
@@ -120,9 +121,9 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
 
         All records of a key get the same `known_parts`, which is empty at first.
         """
-        if self.type not in TYPE_NAMES[HASH:]:
+        if self.type not in _COLLECTION_TYPES:
             raise ValueError(f"key {self.key!r} cannot have the type {self.type!r}")
-        type_ = TYPE_NAMES.index(self.type)
+        type_ = _COLLECTION_TYPES[self.type]
         if self.end > self.count or not (self.elements or (type_ == STREAM and not self.count)):
             raise ValueError(f"key {self.key!r} has no elements, or more than its count")
         if type_ == STREAM:
@@ -217,7 +218,7 @@ def _chunk_records(
     record = ChunkRecord(
         key=key,
         version=version,
-        type=TYPE_NAMES[collection.type],
+        type=COLLECTION_NAMES[collection.type],
         count=count,
         expires_ms=expires_ms,
         db=db,
@@ -231,8 +232,10 @@ def _chunk_records(
 
 def _record(db: int, key: str | Binary, row: Row) -> KeyRecord:
     try:
-        text = row.value.decode()
+        text = None if row.encoding == _BYTES else row.value.decode()
     except UnicodeDecodeError:
+        text = None
+    if text is None:
         return KeyRecord(key, row.version, UNSET, UNSET, row.value, row.expires_ms, db)
     if row.encoding == _JSON:
         return KeyRecord(key, row.version, UNSET, text, UNSET, row.expires_ms, db)

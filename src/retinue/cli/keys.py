@@ -117,6 +117,9 @@ def _put(parsed: argparse.Namespace) -> int:
     value = parsed.value if parsed.file is None else _file_content(parsed.file)
     if parsed.json_value:
         value = _parsed_json(value)
+    elif isinstance(value, bytes):
+        with suppress(UnicodeDecodeError):  # A text file is stored as text.
+            value = value.decode()
     with _client(parsed) as client:
         receipt = client.put(
             parsed.key,

@@ -25,7 +25,10 @@ from retinue.core.garbage import Garbage
 HASH, SET, ZSET, LIST, STREAM = range(2, 7)
 """The types, as the `encoding` of a row. Lower ones are strings."""
 
-TYPE_NAMES = ("string", "string", "hash", "set", "zset", "list", "stream")
+COLLECTION_NAMES = {HASH: "hash", SET: "set", ZSET: "zset", LIST: "list", STREAM: "stream"}
+
+TYPE_NAMES = dict.fromkeys(range(-1, HASH), "string") | COLLECTION_NAMES
+"""What Redis calls the type of each `encoding`."""
 
 ELEMENT_BYTES = {HASH: 140, SET: 100, ZSET: 200, LIST: 150, STREAM: 160}
 """The memory that an element takes beside its own bytes, about."""

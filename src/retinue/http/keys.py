@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from retinue.node.node import ReadResponse, Receipt
 
 # Looking up an enum member on every request is slow.
-_PUT, _COMMITTED = Kind.PUT, Outcome.COMMITTED
+_PUT, _JSON, _COMMITTED = Kind.PUT, Encoding.JSON, Outcome.COMMITTED
 
 # A receipt echoes the value up to this size.
 ECHO_LIMIT_BYTES = 4096
@@ -133,7 +133,7 @@ def _condition_failed(found: ReadResponse) -> ConditionFailed:
 async def write_one(request: NodeRequest, change: Change) -> Response:
     """Store one value and return its receipt. `change.expires_ms` is the TTL that the body gave, if any."""
     condition, query = request.condition(), request.query(PutQuery)
-    if condition is not None and condition.versions and change.encoding and change.value.startswith((b"{", b"[")):
+    if condition is not None and condition.versions and change.encoding == _JSON and change.value[:1] in (b"{", b"["):
         # A read-modify-write that ignores `type` would replace a collection by its JSON.
         condition = msgspec.structs.replace(condition, no_collection=True)
     if "ttl" in query and not change.expires_ms:
@@ -314,7 +314,7 @@ async def batch(request: NodeRequest) -> Response:
     changes: dict[str, Change] = {}
     for item in writes:
         change = changes[item.key] = _change(request, item, query.get("ttl"))
-        if change.encoding and len(change.value) > LARGE_BODY_BYTES:
+        if change.encoding == _JSON and len(change.value) > LARGE_BODY_BYTES:
             await asyncio.sleep(0)  # Encoding it took a while.
     if any(change.expires_ms for change in changes.values()):
         body = await _write_with_ttl(request, query, tuple(changes.values()), "Batch", batch=True)
@@ -353,4 +353,4 @@ async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding, int]:
     raw = await request.read_body(request.node.limits.value_bytes)
     if not raw and b"content-type" not in request.headers:
         raise BadRequest("The request has no body: send the value. An empty value needs a Content-Type.")
-    return raw, Encoding.RAW, 0
+    return raw, request.node.encoding_of_bytes(raw) if request.is_bytes() else Encoding.RAW, 0

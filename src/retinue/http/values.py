@@ -20,7 +20,7 @@ _CONTAINERS = (dict, list)
 _SPACES = " \t\n\r"
 
 # Looking up an enum member on every request is slow.
-_RAW, _JSON = Encoding.RAW, Encoding.JSON
+_BYTES, _RAW, _JSON = Encoding.BYTES, Encoding.RAW, Encoding.JSON
 
 
 def parse_json(body: bytes) -> object:
@@ -116,13 +116,15 @@ def _bytes_from_base64(value: object, encoding_name: object) -> bytes:
 
 
 def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"] | msgspec.UnsetType]:
-    """Convert a stored value to JSON. The second result is `base64` if it needed that encoding."""
+    """Convert a stored value to JSON. The second result is `base64` if the value is bytes."""
     if encoding == _JSON:
         return msgspec.Raw(value), msgspec.UNSET
-    try:
-        return value.decode(), msgspec.UNSET
-    except UnicodeDecodeError:
-        return base64.b64encode(value).decode(), "base64"
+    if encoding != _BYTES:
+        try:
+            return value.decode(), msgspec.UNSET
+        except UnicodeDecodeError:
+            pass
+    return base64.b64encode(value).decode(), "base64"
 
 
 def without_fraction(document: dict[str, object], *names: str) -> None:

@@ -407,7 +407,7 @@ def find_all(view: View, pattern: Pattern) -> ReplyTask:
 
 def find_some(view: View, cursor: int, pattern: Pattern, count: int, type_name: str | None = None) -> ReplyTask:
     """The reply to SCAN: the next cursor, and the keys that match, and have this type, among the next `count`."""
-    types = TYPE_NAMES if type_name is None else (type_name,)
+    types = TYPE_NAMES.values() if type_name is None else (type_name,)
     matching: list[bytes] = []
     size_bytes = 0
     while True:

@@ -15,7 +15,7 @@ from retinue.backup.importing import groups, obstacles
 from retinue.backup.importing.connection import Command, Connection, ErrorReply
 from retinue.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages
 from retinue.backup.importing.server import Server
-from retinue.core.collection import HASH, STREAM, TYPE_NAMES, Changes
+from retinue.core.collection import COLLECTION_NAMES, HASH, STREAM, Changes
 from retinue.core.entries import Encoding
 from retinue.core.names import DATABASES, KEY_BYTES
 from retinue.core.streams import LAST_ID
@@ -27,7 +27,7 @@ CLOCK_SKEW_MS = 1000
 """If the source's clock is further from ours, a TTL keeps its remaining time instead of its deadline."""
 
 _LATEST_MS = (1 << 63) - 1
-_TYPES = {name.encode(): type_ for type_, name in enumerate(TYPE_NAMES)} | {b"string": STRING}
+_TYPES = {name.encode(): type_ for type_, name in COLLECTION_NAMES.items()} | {b"string": STRING}
 _UNPAGED_READS: dict[int, list[Command]] = {STRING: [(b"GET",)], STREAM: [(b"XINFO", b"GROUPS"), (b"XINFO", b"STREAM")]}
 
 

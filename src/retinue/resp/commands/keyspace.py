@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from retinue.core.collection import TYPE_NAMES
+from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, each_option, integer_of, options_of, word_of
 from retinue.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
@@ -42,7 +42,7 @@ def type_(client: ClientState, arguments: list[bytes]) -> bytes:
 container("object")
 
 # What Redis calls its representations of large values.
-_ENCODINGS = ("raw", "raw", "hashtable", "hashtable", "skiplist", "quicklist", "stream")
+_ENCODINGS = {HASH: "hashtable", SET: "hashtable", ZSET: "skiplist", LIST: "quicklist", STREAM: "stream"}
 
 
 @command("object|encoding object|refcount object|idletime object|freq", 3, READ, (2, 2, 1))
@@ -53,7 +53,7 @@ def object_(client: ClientState, arguments: list[bytes]) -> bytes:
         return NULLS[client.protocol]
     if word == "FREQ":
         raise CommandError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
-    return text(_ENCODINGS[row.encoding]) if word == "ENCODING" else integer(word == "REFCOUNT")
+    return text(_ENCODINGS.get(row.encoding, "raw")) if word == "ENCODING" else integer(word == "REFCOUNT")
 
 
 # Memory per row beyond key and value: the row, its table slot, and two string headers.
@@ -105,7 +105,7 @@ def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
             raise CommandError(SYNTAX_ERROR)
     pattern = Pattern(given.get("MATCH", b"*"))
     type_name = word_of(given["TYPE"]).lower() if "TYPE" in given else None
-    if type_name not in (None, *TYPE_NAMES):
+    if type_name not in (None, *TYPE_NAMES.values()):
         return array([text("0"), array([])])
     task = find_some(client.view, cursor, pattern, min(count, SCAN_COUNT_MAX), type_name)
     if isinstance(client.view, Draft):

@@ -16,7 +16,8 @@ from retinue.resp.execution.writes import Changes, KeySteps, StoredValue, check_
 from retinue.resp.keys import MgetReply, get_many
 from retinue.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, bulk, error, integer
 
-_PUT, _RAW = int(Kind.PUT), int(Encoding.RAW)  # Each access to an enum member costs a lookup.
+# Each access to an enum member costs a lookup.
+_PUT, _RAW, _JSON = int(Kind.PUT), int(Encoding.RAW), int(Encoding.JSON)
 
 
 @command("get", 2, READ, ONE_KEY)
@@ -182,6 +183,11 @@ def getex(client: ClientState, arguments: list[bytes]) -> KeySteps:
     return KeySteps([client.view.name_of(arguments[1])], step, needs_string=True)
 
 
+def _edited(before: StoredValue, value: bytes) -> StoredValue:
+    """A value after a change of some of its bytes. Marked bytes stay bytes, and JSON becomes a plain string."""
+    return StoredValue(value, _RAW if before.encoding == _JSON else before.encoding, before.expires_ms)
+
+
 @command("append", 3, WRITE, ONE_KEY)
 def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """APPEND key value: adds to the end of a value."""
@@ -192,7 +198,7 @@ def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
             value = limited(client, before.value + arguments[2])
         except CommandError as failed:
             return error(str(failed)), stored
-        return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
+        return integer(len(value)), _edited(before, value)
 
     return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
 
@@ -211,6 +217,6 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
         if offset + len(part) > client.limits.value_bytes:
             return error(TOO_LONG), stored
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
-        return integer(len(value)), StoredValue(value, _RAW, before.expires_ms)
+        return integer(len(value)), _edited(before, value)
 
     return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
