@@ -10,6 +10,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from retinue.core.names import is_internal
 from tests.serving import Cluster, Host, Served, StartLeader, wait_until
 
 pytestmark = pytest.mark.quick
@@ -81,7 +82,7 @@ def test_values_round_trip(alone: Served, value: object) -> None:
     assert alone("GET", "/kv/value").json()["value"] == value
 
 
-@given(key=st.text(min_size=1, max_size=60))
+@given(key=st.text(min_size=1, max_size=60).filter(lambda key: not is_internal(key)))
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 def test_any_text_is_a_key(alone: Served, key: str) -> None:
     path = f"/kv/{quote(key, safe='')}"

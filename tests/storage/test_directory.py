@@ -156,11 +156,11 @@ def test_a_file_that_is_not_a_database_is_left_unchanged(tmp_path: Path) -> None
     assert (tmp_path / "retinue.db").read_text().startswith("my holiday diary")
 
 
-@pytest.mark.parametrize("other", [1, 2, 10])
+@pytest.mark.parametrize("other", [1, 2, 11])
 def test_another_format_is_refused(tmp_path: Path, other: int) -> None:
     load(tmp_path)
     tamper(tmp_path, "REPLACE INTO meta VALUES ('format', ?, ?)", other, text_checksum("format", other))
-    with pytest.raises(DataDirError, match=f"has format {other} and this release reads formats 3 to 9: start"):
+    with pytest.raises(DataDirError, match=f"has format {other} and this release reads formats 3 to 10: start"):
         Store(tmp_path)
 
 

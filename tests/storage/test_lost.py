@@ -188,9 +188,9 @@ def test_a_release_that_cannot_read_the_database_costs_no_vote(healthy: Path, tm
     before, directory = Path(shutil.copytree(healthy, tmp_path / "before")), tmp_path / "copy"
     set_format = "UPDATE meta SET value = ?, checksum = ? WHERE name = 'format'"
     with closing(sqlite3.connect(before / FILE, isolation_level=None)) as shell:
-        shell.execute(set_format, (10, text_checksum("format", 10)))
+        shell.execute(set_format, (11, text_checksum("format", 11)))
         shutil.copytree(before, directory)
-    with pytest.raises(DataDirError, match="has format 10"):
+    with pytest.raises(DataDirError, match="has format 11"):
         Store(directory)
     with closing(sqlite3.connect(directory / FILE, isolation_level=None)) as shell:
         shell.execute(set_format, (FORMAT, text_checksum("format", FORMAT)))

@@ -117,8 +117,8 @@ def _put(parsed: argparse.Namespace) -> int:
     value = parsed.value if parsed.file is None else _file_content(parsed.file)
     if parsed.json_value:
         value = _parsed_json(value)
-    elif isinstance(value, bytes):
-        with suppress(UnicodeDecodeError):  # A text file is stored as text.
+    elif isinstance(value, bytes) and b"\0" not in value:  # A text file is stored as text.
+        with suppress(UnicodeDecodeError):
             value = value.decode()
     with _client(parsed) as client:
         receipt = client.put(

@@ -49,6 +49,13 @@ def test_a_feature_stays_open_after_a_restart_while_the_other_members_are_down(u
     assert is_open(upgraded, 1)
 
 
+def test_a_new_cluster_does_not_wait_for_a_member_that_it_has_never_reached(nodes):
+    nodes.start(1, 0)
+    nodes.wait_for(1)
+    assert nodes.node(0).driver.features.is_open(PROTOCOLS.newest)
+    wait_until(lambda: nodes.node(1).driver.features.is_open(PROTOCOLS.newest))
+
+
 def test_a_downgraded_member_closes_a_feature_on_all_nodes(upgraded):
     speak(upgraded, 2, PROTOCOLS.newest)
     wait_until(lambda: not any(is_open(upgraded, number) for number in range(3)))
