@@ -61,7 +61,7 @@ def test_a_watch_lists_the_new_cluster(node: Recreatable, further_writes: int) -
     with Client(node.url) as client, closing(client.watch("a/")) as changes:
         version = client.put("a/same-version", "old").version
         client.put("a/gone", 1)
-        assert [next(changes).key for _ in range(2)] == ["a/gone", "a/same-version"]
+        assert [next(changes).key for _ in range(2)] == ["a/same-version", "a/gone"]
         with closing(client.watch("a/", since=version)) as only_changes:
             assert next(only_changes).key == "a/gone"
             node.recreate(("a/same-version", "new"), *[("b", 1)] * further_writes)

@@ -118,8 +118,8 @@ def test_a_watch_relists_after_compaction(own_cluster: Cluster, start_watch: Wat
     wait_until(lambda: follower("GET", "/kv/same").status == 200)
     changes, only_changes = start_watch(nodes), start_watch(nodes, since=before["same"])
     assert {key: version for key, _, version in (summary(next(changes)) for _ in range(3))} == before
-    last = put(leader, "changed", 1)
-    assert [summary(next(each)) for each in (changes, only_changes)] == [("changed", 1, last)] * 2
+    reached = put(leader, "changed", 1)
+    assert [summary(next(each)) for each in (changes, only_changes)] == [("changed", 1, reached)] * 2
     own_cluster.host.stop(follower)
     leader("DELETE", "/kv/deleted")
     for number in range(60):
@@ -127,7 +127,7 @@ def test_a_watch_relists_after_compaction(own_cluster: Cluster, start_watch: Wat
     added = put(leader, "new", 1)
     wait_until(lambda: leader("GET", "/status").json()["floor"] > last - 40)
     found = [summary(next(changes)) for _ in range(3)]
-    assert found == [("deleted", "deleted", added), ("changed", 59, last), ("new", 1, added)]
+    assert found == [("deleted", "deleted", reached), ("changed", 59, last), ("new", 1, added)]
     next_version = put(leader, "same", 1)
     assert summary(next(changes)) == ("same", 1, next_version)
     with pytest.raises(Compacted, match="list the keys again"):

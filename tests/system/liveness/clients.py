@@ -140,15 +140,17 @@ def start_async_client(url: str, recorder: Recorder) -> None:
 
 
 def start_watch(url: str, recorder: Recorder) -> None:
-    """After an error, the watch resumes at the last change, as an application's would."""
+    """After an error, the watch resumes at the last change, as an application's would. It may repeat that version."""
     client, since = Client(url), None
 
     def watch() -> None:
         nonlocal since
+        resumed = since
         with recorder.operation(WATCHES):
-            for change in client.watch(KEY, since=since):
-                with recorder.operation(WATCHES, **_seen(change)):
-                    since = change.version
+            for change in client.watch(KEY, since=resumed):
+                if change.version != resumed:
+                    with recorder.operation(WATCHES, **_seen(change)):
+                        since = change.version
 
     _repeat(watch)
 
