@@ -426,9 +426,15 @@ class Settings:
     )
     log_retention: int = _setting(
         integer(0, COUNT_MAX),
-        "number of past log entries to keep, so that followers can catch up and retried writes are recognised",
+        "number of past versions to keep for watches, for followers that catch up, and to recognise retried writes",
         100_000,
         unit="versions",
+    )
+    history_s: float = _setting(
+        seconds(1, 365 * 86_400),
+        "age at which past changes are no longer served to watches, and leave the disk",
+        3600.0,
+        unit="s",
     )
     min_free_bytes: int = _setting(
         size(0, BYTES_MAX), "writes are refused while the disk has less free space than this", 64 * MIB, unit="bytes"

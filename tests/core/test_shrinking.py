@@ -1,8 +1,10 @@
-"""Compaction after the state has shrunk, and the size of its steps."""
+"""Compaction after the state has shrunk or the log has aged, and the size of its steps."""
 
 from __future__ import annotations
 
-from retinue.core.compaction import FALLING_TICKS, MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
+import pytest
+
+from retinue.core.compaction import FALLING_TICKS, KEPT_FRACTION, MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
 from retinue.core.entries import HardState, encode_batch
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import MARK_BYTES, Log
@@ -68,7 +70,48 @@ def test_the_log_is_dropped_in_even_steps_although_its_entries_are_uneven():
     steps = node.rest()
     assert len(steps) < 15
     assert max(steps) < SHRINK_SLICES * SLICE_BYTES + MARK_BYTES
-    assert LOG_BYTES - MARK_BYTES < node.log_bytes < LOG_BYTES + MARK_BYTES
+    assert 0 < node.log_bytes < 2 * LOG_BYTES // KEPT_FRACTION
+
+
+def test_a_halved_state_keeps_as_much_log_as_its_own_size():
+    node = Node()
+    node.fill()
+    node.write(range(190), None)
+    node.wait()
+    node.rest()
+    assert node.log_bytes == pytest.approx(node.log.rows.size_bytes, abs=2 * len(VALUE))
+    assert node.log.floor == node.compaction.horizon - 1
+
+
+def test_an_aged_log_is_dropped_once_a_checkpoint_is_worth_it_but_for_its_last_entry():
+    node = Node()
+    node.fill(5)
+    node.compaction.aged = 4
+    assert (node.tick(), node.compaction.horizon) == ([], 4)
+    node.compaction.overdue = 4
+    assert only(node.tick(), DropLog) == [DropLog(3, shrink=True)]
+    assert node.rest() == []
+    node.compaction.aged = node.compaction.overdue = 5
+    assert node.tick() == [DropLog(4, shrink=True)]
+    node.restart()
+    assert (list(node.disk.log), len(node.log.rows)) == ([5], 5)
+
+
+def test_an_aged_log_in_memory_is_dropped_in_large_steps():
+    node = Node()
+    node.compaction = Compaction(node.log, node.retention, LOG_BYTES, 0)
+    for key in range(1000):
+        node.write([key], "v")
+    node.tick()
+    node.compaction.aged = 1000
+    assert len(node.rest()) < 20
+    assert node.log.floor == 999
+
+
+def test_the_history_ends_at_the_retention_before_any_checkpoint():
+    node = Node(retention=3)
+    node.fill(5)
+    assert (node.compaction.horizon, node.log.floor) == (2, 0)
 
 
 def test_a_checkpoint_is_replaced_when_most_of_it_is_deleted():
@@ -87,9 +130,11 @@ def test_a_checkpoint_is_replaced_when_most_of_it_is_deleted():
 def test_the_store_is_told_to_shrink_even_if_no_log_is_dropped():
     node = Node()
     node.fill(15)
+    node.disk.commit([Install(15, list(node.log.state().cut(SLICE_BYTES)))])
+    node.compaction.restart_at(15)
     node.write(range(15), None)
     node.wait()
-    assert only(node.tick(), DropLog) == [DropLog(0, shrink=True)]
+    assert only(node.tick(), DropLog) == [DropLog(15, shrink=True)]
     assert node.tick() == []
 
 

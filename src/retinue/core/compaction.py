@@ -8,10 +8,14 @@ A checkpoint is *fuzzy*: it saves each row as it is when its turn comes, so no o
 that is written meanwhile may be saved in either state, or not at all. That write is in the log after the checkpoint's
 version, and the trusted prefix is saved with each slice, so a restart replays it.
 
-A checkpoint is due when the log has outgrown the state, or when the state has halved. In the second case the node is
-*shrinking*: it takes larger steps, and tells the store to return the freed space. A workload that only overwrites never
-gets there, so its file keeps the size that each cycle needs again. No checkpoint begins while deletes free more than
-the log grows: it would save keys that are about to go.
+A checkpoint is due when the log has outgrown the state, when the state has halved, or when the log is old. In the last
+two cases the node is *shrinking*: it takes larger steps, and tells the store to return the freed space. A busy workload
+that only overwrites never gets there, so its file keeps the size that each cycle needs again. No checkpoint begins
+while deletes free more than the log grows: it would save keys that are about to go.
+
+The *history* is the part of the log that watches may begin in. It ends at the `horizon`, whether or not a checkpoint
+has let the older entries go yet. Age and shrinking leave the horizon's own entry in the log, for a watcher that has
+stopped among its changes.
 
 A restart loads the slices in the order in which they were written, then replays the log. An incomplete checkpoint is
 harmless, because the log still has everything since the previous one.
@@ -37,6 +41,9 @@ SHRINK_SLICES = 24
 FALLING_TICKS = 10
 """A checkpoint waits until state and log together have not reached a new low for this many ticks."""
 
+KEPT_FRACTION = 64
+"""After the state has halved, the log keeps the size of the state, and at least this fraction of `log_bytes`."""
+
 MAX_SLICES = 64
 MAX_ROWS = 8192
 """A tick saves no further slice once it has saved this many slices or rows, however much was written."""
@@ -56,6 +63,11 @@ class Compaction:
         """Set by the driver while the store has not returned the space that was freed; shrinking then slows down."""
         self.is_paused = False
         """Set by the driver while it writes a fresh store: nothing is saved or dropped."""
+        self.aged = 0
+        """Set by the driver: the last trusted version that is too old for the history."""
+        self.overdue = 0
+        """Set by the driver: a version that is old enough to be worth a checkpoint."""
+        self._outweighed = 0  # When the state halved, the log before this version was larger than it is worth.
         self._log = log
         self._retention = retention
         self._log_bytes = log_bytes
@@ -85,6 +97,11 @@ class Compaction:
         budget = max(self._slice_bytes, fresh_bytes)
         return [*(() if disk_low else self._save(budget)), *self._drop(2 * budget, snapshot_version)]
 
+    @property
+    def horizon(self) -> int:
+        """The oldest version from which a watch may resume, if the log still has what follows it."""
+        return max(self.aged, self._outweighed, self._log.trusted - self._retention)
+
     def restart_at(self, version: int) -> None:
         """Go on with a fresh store, which has a checkpoint at `version` and only the log after it."""
         self._raise_floor(version)
@@ -92,7 +109,8 @@ class Compaction:
         self._slices, self._is_shrinking = None, False
 
     def _paced(self, budget: int) -> int:
-        return max(budget, SHRINK_SLICES * self._slice_bytes) if self._is_shrinking else budget
+        step_bytes = SHRINK_SLICES * self._slice_bytes or self._log_bytes // KEPT_FRACTION
+        return max(budget, step_bytes) if self._is_shrinking else budget
 
     def _save(self, budget: int) -> Iterator[Save]:
         """Yield the next slices of the checkpoint in progress, or start one that is due."""
@@ -107,6 +125,10 @@ class Compaction:
         if self._slices is None:
             if has_halved:
                 self._peak_bytes = log.rows.size_bytes
+                kept_bytes = max(log.rows.size_bytes, self._log_bytes // KEPT_FRACTION)
+                self._outweighed = math.ceil(self._interpolate(_BYTES, log.written_bytes - kept_bytes))
+            elif self.overdue > log.covered:
+                self._is_shrinking = True
             elif not self._is_due():
                 return
             self._begun, self._begun_bytes = log.trusted, log.written_bytes
@@ -145,9 +167,10 @@ class Compaction:
 
     def _drop(self, budget: int, snapshot_version: int | None) -> Iterator[Save]:
         """Truncate the log that neither a restart nor a follower needs, up to `budget` bytes."""
-        log, shrink = self._log, self._is_shrinking
+        log, ended = self._log, max(self.aged, self._outweighed) - 1
+        shrink = self._is_shrinking = self._is_shrinking or log.floor < min(log.covered, ended)
         too_large = math.ceil(self._interpolate(_BYTES, log.written_bytes - self._log_bytes))
-        unneeded = min(log.covered, max(log.trusted - self._retention, too_large))
+        unneeded = min(log.covered, max(log.trusted - self._retention, too_large, ended))
         budget = budget if self.store_is_behind else self._paced(budget)
         floor = min(unneeded, 1 + int(self._interpolate(_BYTES, self._floor_bytes + budget)))
         kept_bytes = log.written_bytes - self._floor_bytes

@@ -34,7 +34,9 @@ async def watch(request: NodeRequest) -> Response:
     node = request.node
     if "cluster" in query:
         check_cluster(node.cluster, query["cluster"])
-    since = await node.watches.begin(_last_event(request, query.get("since")))
+    if (since := _last_event(request, query.get("since"))) is not None:
+        node.watches.check_in_history(since)
+    since = await node.watches.begin(since)
     events = _events(request, query.get("prefix", ""), since, node.cluster.cluster_id)
     return EventStreamResponse(request, events, node.watches.watcher())
 

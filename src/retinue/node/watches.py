@@ -81,6 +81,14 @@ def _changes(entry: Entry) -> list[tuple[str, Row]]:
     return [(key, row) for key, row in writes if key not in patched or row is last[key]]
 
 
+def _compacted(after: int, floor: int) -> Compacted:
+    return Compacted(
+        f"This node no longer has the changes after version {after}, only those after {floor}: list the keys again, "
+        "then watch from the version of the list.",
+        floor=floor,
+    )
+
+
 class Watches:
     """The watchers of one node."""
 
@@ -129,6 +137,15 @@ class Watches:
             if since < durable and since + 1 not in self._recent:
                 self._read(since, durable)  # Damage is refused before the response begins.
         return durable if since is None else since
+
+    def check_in_history(self, since: int) -> None:
+        """Raise `Compacted` if the history has ended after `since`, even while the log still has those entries.
+
+        The changes of the horizon itself are served, because a client that resumes from a version asks for them again.
+        """
+        replica = self._driver.replica
+        if since < (horizon := replica.compaction.horizon) - 1:
+            raise _compacted(since, max(horizon, replica.log.floor))
 
     @contextmanager
     def watcher(self) -> Iterator[None]:
@@ -274,13 +291,8 @@ class Watches:
         return [_Written(entry.version, _changes(entry), ROW_BYTES + len(entry.value)) for entry in entries]
 
     def _refuse_compacted(self, after: int) -> None:
-        floor = self._driver.replica.log.floor
-        if after < floor:
-            raise Compacted(
-                f"This node no longer has the changes after version {after}, only those after {floor}: list the keys "
-                "again, then watch from the version of the list.",
-                floor=floor,
-            )
+        if after < (floor := self._driver.replica.log.floor):
+            raise _compacted(after, floor)
 
     def _refuse_flushed(self, after: int) -> None:
         version = self._driver.replica.log.last_unlisted_flush

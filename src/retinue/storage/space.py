@@ -1,9 +1,9 @@
 """Returning free space to the file system.
 
 SQLite keeps the pages of deleted rows for later writes, which is right for a steady workload. After the state has
-shrunk, the store returns them in bounded steps with `PRAGMA incremental_vacuum`, which moves pages from the end of the
-file into the gaps. SQLite searches its list of free pages for each of them: with 2 GB free, one page takes a
-millisecond. So the pages are returned as fast as they are freed, and the list stays short.
+shrunk or the log has aged, the store returns them in bounded steps with `PRAGMA incremental_vacuum`, which moves pages
+from the end of the file into the gaps. SQLite searches its list of free pages for each of them: with 2 GB free, one
+page takes a millisecond. So the pages are returned as fast as they are freed, and the list stays short.
 
 A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start. A start
 and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and steps would be slow.
@@ -26,7 +26,7 @@ STEP_SLICES = 32
 """The limits of one step."""
 
 KEPT_BYTES = 4 << 20
-"""Free space that stays in the file."""
+"""This much free space is not worth a `VACUUM`."""
 
 CHEAP_VACUUM_BYTES = 16 << 20
 """A database of an earlier release that holds no more than this is converted even if it has no free space."""
@@ -74,8 +74,8 @@ class Space:
 
     @property
     def surplus_bytes(self) -> int:
-        """The free space that `reclaim` can return."""
-        return max(0, self.free_bytes - KEPT_BYTES) if self._is_incremental else 0
+        """The free space that `reclaim` can return: all of it, because free pages still hold deleted values."""
+        return self.free_bytes if self._is_incremental else 0
 
     def has_slices(self, before: int) -> bool:
         """Whether a slice has a number below `before`."""

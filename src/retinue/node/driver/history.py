@@ -1,0 +1,75 @@
+"""The age of the history. Entries carry no time, so each node notes now and then which version it has reached.
+
+The notes use the wall clock and are saved in the store's metadata, so a node that runs only for moments ages too. A
+note that a crash loses only makes its versions seem younger.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from retinue.core.replica import Replica
+from retinue.errors import DiskFull
+from retinue.node import ttl
+from retinue.storage.memory import AnyStore
+
+NOTES_PER_PERIOD = 60
+"""A node that is written to takes this many notes in `history_s`. An idle node takes none."""
+
+_META = "history"
+
+
+class _Note(NamedTuple):
+    """All versions up to `version` were written before `wall_ms`."""
+
+    wall_ms: int
+    version: int
+
+
+class History:
+    """Tells the compaction which versions are older than `history_s`."""
+
+    def __init__(self, replica: Replica, store: AnyStore, history_s: float) -> None:
+        self._replica, self._store = replica, store
+        self._period_ms = history_s * 1000
+        self._interval_ms = self._period_ms / NOTES_PER_PERIOD
+        self._notes = msgspec.json.decode(store.get_meta(_META) or "[]", type=list[_Note])
+        self._is_saved = True
+        self.note()
+        self.poll()
+
+    def note(self) -> None:
+        """Note the trusted version if it is new. The last note gives way if it is close to the one before it."""
+        log, notes = self._replica.log, self._notes
+        now_ms = self._noted_ms = ttl.now_ms()
+        if log.trusted > (notes[-1].version if notes else log.floor):
+            if len(notes) > 1 and now_ms - notes[-2].wall_ms < self._interval_ms:
+                notes.pop()
+            notes.append(_Note(now_ms, log.trusted))
+            self._is_saved = False
+
+    def poll(self) -> None:
+        """Take a note if one is due, and let the history age."""
+        log, compaction, now_ms = self._replica.log, self._replica.compaction, ttl.now_ms()
+        if abs(now_ms - self._noted_ms) >= self._interval_ms:
+            self.note()
+        # After the clock was set back, a note from the future ages from now on.
+        notes = [_Note(min(wall_ms, now_ms), version) for wall_ms, version in self._notes if version > log.floor]
+        old = [note for note in notes if note.wall_ms <= now_ms - self._period_ms]
+        unsaved = [note for note in old if note.version > log.covered][:1]
+        self._notes = [note for note in notes if note not in old[:-1] or note in unsaved]
+        # A checkpoint writes the whole state. So a large state waits longer, and age costs `log_bytes` in a period.
+        periods = log.rows.size_bytes / self._replica.limits.log_bytes
+        overdue = [note for note in unsaved if note.wall_ms <= now_ms - periods * self._period_ms]
+        compaction.aged = min(log.trusted, old[-1].version if old else 0)
+        compaction.overdue = min(log.trusted, overdue[0].version if overdue else 0)
+
+    def save(self) -> None:
+        """Write new notes to the store, between two of its transactions. Raises `StorageError`."""
+        if not self._is_saved:
+            with suppress(DiskFull):
+                self._store.set_meta(_META, msgspec.json.encode(self._notes).decode())
+                self._is_saved = True
