@@ -143,7 +143,7 @@ def test_watch_errors_are_raised(host: Host, start_watch: Watch, monkeypatch: py
     assert next(changes).key == "k"
     host.stop(leader)
     # A second passes with each look at the clock, so the retries end soon.
-    monkeypatch.setattr("retinue.client.router.now_s", count(now_s()).__next__)
+    monkeypatch.setattr("retinue.client.retries.now_s", count(now_s()).__next__)
     with pytest.raises(Unreachable):
         next(changes)
 

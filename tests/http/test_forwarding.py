@@ -134,7 +134,7 @@ def test_what_is_not_forwarded(nodes):
     follower = nodes.followers[0]
     for refused in (
         follower("PUT", "/kv/k", b"v", {"Retinue-Forward": "no"}),
-        follower("GET", "/kv/k?read=strong"),
+        follower("GET", "/kv/k?read=strong", None, {"Retinue-Forward": "no"}),
         follower("PATCH", "/config", {"write_quorum": 1}),
     ):
         assert (refused.status, refused.json()["leader"]) == (403, nodes.leader.http.url)
@@ -264,3 +264,27 @@ def test_the_error_page_of_a_proxy_before_the_leader_is_an_unknown_outcome(statu
         response = follower("DELETE", "/kv/k")
         assert response.headers["content-type"] != "text/html"
         assert outcome(response) == (504, "unknown")
+
+
+def test_reads_of_keys_are_forwarded_unless_they_ask_for_the_copy():
+    with forwarding(write_quorum=1) as cluster:
+        follower, leader = cluster.followers[0], cluster.leader
+        keys = [f"a b/{number:04}" for number in range(1001)]
+        with cluster.holding_back(follower):
+            for part in (keys[:1000], keys[1000:]):
+                leader("POST", "/batch", {"writes": [{"key": key, "value": "é"} for key in part]}).checked()
+            for path in ("/kv/a%20b/0001", "/kv/a%20b/0001?read=strong", "/kv/absent", "/kv?prefix=a%20b&limit=2"):
+                direct, forwarded = leader("GET", path), follower("GET", path)
+                assert (forwarded.status, forwarded.body) == (direct.status, direct.body)
+                assert forwarded.headers["retinue-leader"] == leader.http.url
+            head = follower("HEAD", "/kv/a%20b/0001")
+            assert int(head.headers["content-length"]) == len(leader("GET", "/kv/a%20b/0001").body)
+            assert follower("GET", "/kv/a%20b/0001", None, {"If-None-Match": head.headers["etag"]}).status == 304
+            lines = follower("GET", "/kv", None, {"Accept": "application/x-ndjson"}).body.splitlines()
+            assert [json.loads(line)["key"] for line in lines] == keys
+            assert follower("GET", "/kv/a%20b/0001?read=local").status == 404
+            assert follower("GET", "/get/a%20b/0001").json()["value"] == "é"
+            assert follower("GET", "/dump").json() == {}
+            assert follower("GET", "/kv/a%20b/0001", None, {"Retinue-Forward": "no"}).status == 404
+        cluster.stop(0)
+        assert {follower("GET", path).status for path in ("/kv/a%20b/0001", "/kv")} == {503}

@@ -9,7 +9,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from retinue.client.exchange import NotSent, ResponseLost
-from retinue.client.router import Steps
+from retinue.client.retries import Steps
 from retinue.clock import now_s
 
 MIN_REQUEST_S = 0.005

@@ -31,7 +31,8 @@ from retinue.client.deadlines import DeadlinePassed, until
 from retinue.client.exchange import EVENTS, Request
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.results import WriteReceipt
-from retinue.client.router import MAX_BACKOFF_S, MIN_BACKOFF_S, Router, Steps, query_of
+from retinue.client.retries import MAX_BACKOFF_S, MIN_BACKOFF_S, Steps
+from retinue.client.router import Router, query_of
 from retinue.client.sse import EventParser
 from retinue.clock import now_s
 from retinue.errors import UNKNOWN, CollectionTooLarge, ConditionFailed, LockError, QuorumTimeout, RetinueError

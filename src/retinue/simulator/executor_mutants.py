@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from retinue.core.commit_order import CommitOrder
 from retinue.core.entries import Content, Row
-from retinue.core.events import Reply, Write
+from retinue.core.events import Reply, Result, Write
 from retinue.core.leader import Leadership
 from retinue.node.writes.batch import Batch, State
 from retinue.node.writes.commands import Command, Lane, SoloWrite
@@ -15,7 +15,13 @@ from retinue.node.writes.executor import Executor
 from retinue.node.writes.queue import WriteQueue
 from retinue.node.writes.step import StepRunner
 from retinue.node.writes.watched_keys import WatchedKeys
-from retinue.simulator.faults import draw_flushing, draw_pipelined, draw_stale_leaders, draw_transferring
+from retinue.simulator.faults import (
+    draw_flushing,
+    draw_impatient,
+    draw_pipelined,
+    draw_stale_leaders,
+    draw_transferring,
+)
 from retinue.simulator.mutant_registry import mutant
 from retinue.simulator.node import SimulatedHost
 from retinue.simulator.pipelines import PipelineClient
@@ -157,3 +163,12 @@ class _OvertakesReaders(CommitOrder):
 class _OvertakesFlushes(CommitOrder):
     def follows_flush(self, version: int) -> bool:
         return False
+
+
+# --- final failures ---
+
+
+@mutant("an attempt fails if the log has the failure of its call", draw_impatient)
+class _LateAttemptsRun(StepRunner):
+    def fails_finally(self, write: SoloWrite, failure: Result | None, leadership: Leadership) -> bool:
+        return failure is not None and super().fails_finally(write, failure, leadership)

@@ -13,6 +13,7 @@ from retinue.core.commit_order import CommitOrder
 from retinue.core.election import Election
 from retinue.core.follower import Follower
 from retinue.core.leader import Leadership
+from retinue.core.lease import Lease
 from retinue.core.log import Log
 from retinue.core.long_steps import LongSteps
 from retinue.core.member_changes import MemberChanges
@@ -68,6 +69,7 @@ _OWNERS: dict[type, tuple[type, str]] = {
     LongSteps: (Replica, "long_steps_class"),
     CommitOrder: (Leadership, "commit_order_class"),
     LeadershipTransfer: (Leadership, "transfer_class"),
+    Lease: (Leadership, "lease_class"),
     Log: (Replica, "log_class"),
     Table: (Log, "table_class"),
     PopReceipts: (Executor, "pop_receipts_class"),

@@ -33,7 +33,7 @@ from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
 from retinue.core.waits import Pending
-from retinue.simulator import circuit_mutants, collection_mutants, executor_mutants, member_mutants
+from retinue.simulator import circuit_mutants, collection_mutants, executor_mutants, lease_mutants, member_mutants
 from retinue.simulator.clients import SimulatedClient
 from retinue.simulator.disk import SimulatedDisk
 from retinue.simulator.faults import (
@@ -52,7 +52,7 @@ from retinue.simulator.faults import (
 from retinue.simulator.mutant_registry import MUTANTS, mutant
 from retinue.simulator.node import SimulatedNode
 
-__all__ = ["MUTANTS", "circuit_mutants", "collection_mutants", "executor_mutants", "member_mutants"]
+__all__ = ["MUTANTS", "circuit_mutants", "collection_mutants", "executor_mutants", "lease_mutants", "member_mutants"]
 
 # --- counting ---
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from retinue.checking.checks import STRONG_ONLY, FinalNode, check_final, check_history
+from retinue.checking.checks import AT_LEADER, FinalNode, check_final, check_history
 from retinue.checking.history import Operation
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
@@ -101,7 +101,7 @@ def verify(cluster: Cluster, history: Sequence[Operation]) -> None:
     for name, body in statuses.items():
         pending = body["last_version"] - body["trusted"]
         nodes.append(FinalNode(name, body["trusted"], pending, str(body["chain"]), *versions_held(cluster, name)))
-    verdict = check_history(history, STRONG_ONLY)
+    verdict = check_history(history, AT_LEADER)
     assert [str(violation) for violation in (*check_final(nodes, history), *verdict.violations)][:5] == []
     assert verdict.undecided == 0
     given = Counter((op.key, op.version) for op in history if op.is_write and op.ok)

@@ -179,7 +179,7 @@ class Load:
         names = self.cluster.names
         retry_s = self._retry_s if number % 2 else 10
         client = NodesClient(f"{self.name}c{number}", self.cluster, self.history, names, retry_s)
-        levels = (Level.STRONG, Level.STRONG, Level.COMMITTED)
+        levels = (Level.STRONG, Level.COMMITTED, Level.COMMITTED)
         mix = OperationMix(levels, put_share=0.45, conditional_share=0.15, pause_ms=5)
         try:
             await run_workload(

@@ -84,8 +84,7 @@ def _report(operation: Operation, error: str = "") -> None:
     os.write(sys.stdout.fileno(), msgspec.json.encode(Report(operation, error)) + b"\n")
 
 
-def _seen(found: KeyValue) -> dict:
-    level = Level.SESSION if found.answer.get("committed", True) else Level.LOCAL
+def _seen(found: KeyValue, level: Level = Level.COMMITTED) -> dict:
     return {"observed": found.value, "version": found.version, "level": level}
 
 
@@ -149,7 +148,7 @@ def start_watch(url: str, recorder: Recorder) -> None:
         with recorder.operation(WATCHES):
             for change in client.watch(KEY, since=resumed):
                 if change.version != resumed:
-                    with recorder.operation(WATCHES, **_seen(change)):
+                    with recorder.operation(WATCHES, **_seen(change, Level.SESSION)):
                         since = change.version
 
     _repeat(watch)

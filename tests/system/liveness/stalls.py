@@ -14,7 +14,7 @@ from typing import IO, NamedTuple
 
 import msgspec
 
-from retinue.checking.checks import STRONG_ONLY, check_history, check_outcome
+from retinue.checking.checks import AT_LEADER, check_history, check_outcome
 from retinue.checking.history import Operation
 from retinue.checking.replicas import Cell
 from retinue.client.locks import DEFAULT_TTL_S
@@ -197,7 +197,7 @@ class Stalls:
         final = {KEY: Cell(found["value"], found["version"])}
         news = [first, *(_with_own_version(each) for each in self.history.values() if each.key == KEY)]
         results = [
-            check_outcome(news, final, time.monotonic() * 1000, STRONG_ONLY),
+            check_outcome(news, final, time.monotonic() * 1000, AT_LEADER),
             check_history([each for each in self.history.values() if each.key != KEY and each.ok]),
         ]
         for result in results:

@@ -57,13 +57,11 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         if transaction.begun and command.queued:
             _queue(connection, command, arguments)
             return True
-        if _reads_keys(connection, command) and not (may_read_keys(connection.node) or pass_gate(connection)):
-            return False
+        is_gated = _reads_keys(connection, command) and not (may_read_keys(connection.node) or pass_gate(connection))
     except CommandError as refused:
         _refuse(connection, arguments[0], str(refused))
         return True
-    avoids_rewind = (transaction.buffered_bytes or connection.requests.is_rewound) and not transaction.begun
-    if connection.slots and (connection.has_barrier or (avoids_rewind and command.role is not WRITE)):
+    if is_gated or (connection.slots and _waits_for_replies(connection, command)):
         return False
     slots, earlier, begun_s, proxied = connection.slots, len(connection.slots), clock.node_s(), connection.proxied
     try:
@@ -107,6 +105,13 @@ def _refuse(connection: RespConnection, name: bytes, reason: str) -> None:
         reason = f"EXECABORT Transaction discarded because of: {reason.removeprefix('ERR ')}"
     connection.transaction.failed = connection.transaction.begun
     connection.send_reply(error(reason))
+
+
+def _waits_for_replies(connection: RespConnection, command: CommandSpec) -> bool:
+    """Whether a command may start only after the pending replies of its connection."""
+    transaction = connection.transaction
+    avoids_rewind = (transaction.buffered_bytes or connection.requests.is_rewound) and not transaction.begun
+    return connection.has_barrier or bool(avoids_rewind and command.role is not WRITE)
 
 
 def _queue(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:

@@ -21,7 +21,7 @@ _STALE = "This node is cut off from a leader that can write, or far behind it, s
 
 def may_read_keys(node: Node) -> bool:
     """Whether a read may be served at once."""
-    return node.may_read() and (node.replica.leadership is not None or not node.cluster.is_stale)
+    return node.may_read() and (node.cluster.leads or not node.cluster.is_stale)
 
 
 class ReadWait:
@@ -51,7 +51,7 @@ def pass_gate(connection: RespConnection) -> bool:
     node, backlog, wait = connection.node, connection.requests.backlog, connection.read_wait
     if node.exclusion.verdict or node.is_loading:
         return True  # The read itself reports these.
-    if node.replica.leadership is None and not node.replica.freshness.is_deposed:
+    if not (node.cluster.leads or node.cluster.is_deposed):
         refusal = _STALE
     elif not backlog:
         return False  # A lone request, which now goes to the backlog.
@@ -68,4 +68,4 @@ def pass_gate(connection: RespConnection) -> bool:
 
 def _is_outdated(wait: ReadWait, node: Node) -> bool:
     """Whether the node was deposed after a successful wait."""
-    return not wait.refusal and node.replica.leadership is None
+    return not wait.refusal and not node.cluster.leads
