@@ -361,6 +361,11 @@ class Cluster(Nodes):
         """The followers as the leader sees them."""
         return {follower["name"]: follower["state"] for follower in self.leader("GET", "/status").json()["followers"]}
 
+    def wait_until_trusted(self) -> None:
+        """Wait until the followers show all that the leader has committed."""
+        version = self.leader.node.cluster.trusted
+        wait_until(lambda: all(follower.node.cluster.trusted >= version for follower in self.followers))
+
     @contextlib.contextmanager
     def holding_back(self, *followers: Served) -> Iterator[None]:
         """These followers, by default all, read nothing until the block ends. Unlike a delay, no stall outlasts it.

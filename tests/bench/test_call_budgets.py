@@ -18,7 +18,7 @@ BUDGETS = {
     "SET, one client": {"leader": 162, "follower": 38},
     "SET, pipelines of 16": {"leader": 14, "follower": 2.7},
     "SET": {"leader": 7.6, "follower": 0.7},
-    "GET": {"leader": 11, "follower": 0},
+    "GET": {"leader": 12, "follower": 0},
     "SET EX": {"leader": 33.6, "follower": 3.7},
     "SET NX": {"leader": 46.9, "follower": 1.7},
     "INCR": {"leader": 16.7, "follower": 0.7},
@@ -57,4 +57,4 @@ def test_each_operation_keeps_its_budget_on_each_role(options):
 def test_the_blocking_client_keeps_its_budget():
     calls = counted("client_calls.py")
     assert 27 <= calls["Client.put"] <= 54 * TOLERANCE
-    assert 27 <= calls["Client.get"] <= 55 * TOLERANCE
+    assert 27 <= calls["Client.get"] <= 58 * TOLERANCE

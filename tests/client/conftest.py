@@ -1,11 +1,10 @@
 """A leader of the test's own, its client, and the clock of locks."""
 
-import time
-from types import SimpleNamespace
+import sys
 
 import pytest
 
-from retinue import Client
+from retinue import Client, clock
 from tests.serving import WAIT_S
 
 
@@ -27,9 +26,11 @@ def pass_time(monkeypatch):
     """Advances the clock of locks, so that a TTL can be too long for any stall of the machine."""
     skipped_s = []
 
-    def now_s(*_):
-        return time.monotonic() + sum(skipped_s)
+    def now_s():
+        return clock.now_s() + sum(skipped_s)
 
-    monkeypatch.setattr("retinue.clock.time", SimpleNamespace(monotonic=now_s, clock_gettime=now_s))
+    for name, module in list(sys.modules.items()):
+        if name.startswith("retinue.client.") and hasattr(module, "now_s"):
+            monkeypatch.setattr(module, "now_s", now_s)
     monkeypatch.setattr("retinue.client.lease.CHECK_S", 0.01)
     return skipped_s.append

@@ -39,6 +39,7 @@ from retinue.core.events import (
     SendSnapshot,
     SnapshotLeft,
     Started,
+    StrongRead,
     Tick,
     Write,
 )
@@ -93,6 +94,7 @@ class Cluster:
         self._cut: set[str] = set()
         self._refused: set[tuple[str, str]] = set()
         self._dialers: set[str] = set()
+        self._has_leased = False
         if bootstrapped:
             for name in reversed(self.names):
                 self.start(name, lead=name == L)
@@ -107,6 +109,8 @@ class Cluster:
             image = self.disks[name].load()
             self.nodes[name] = self.replica(name, self.names, image, write_quorum=self.write_quorum, limits=self.limits)
             self.step(name, Started(lead, "c", quorum))
+            if not self._has_leased:  # Then a test need not wait until the node is sure of that.
+                self.nodes[name].follower.bound_until_ms = 0.0
             for dialer in sorted(self._dialers - {name}):
                 self._link(dialer, name)
 
@@ -222,6 +226,7 @@ class Cluster:
 
     def step(self, name: str, event: Event) -> list[Effect]:
         """One event into one node; saves are durable before anything else is performed."""
+        self._has_leased |= isinstance(event, StrongRead) and event.by_lease
         effects = self.nodes[name].step(event, self.now)
         for listener in self.after_step:
             listener()

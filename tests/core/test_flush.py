@@ -50,7 +50,7 @@ def test_a_follower_hides_all_older_keys_before_it_trusts_the_flush():
     cluster.propose(flush(2), write(3, "after"))
     follower = cluster[F1]
     assert follower.log.flushes == {2}
-    assert (follower.read_local("before"), list(follower.all_rows())) == (None, ["after"])
+    assert (follower.read_local("before"), list(follower.all_rows(local=True))) == (None, ["after"])
     assert follower.read_now("before", local=True).session is None
     follower.log.drop([2, 3])
     assert follower.read_local("before") is not None

@@ -7,6 +7,7 @@ import pytest
 from retinue.core.events import CommitAwaited, LinkDown, Reason, Received, StrongRead
 from retinue.core.lease import BOUND_MS, LEASE_MS, RENEW_MS
 from retinue.core.messages import LEASE_ROUNDS, Confirm, Confirmed
+from retinue.simulator.mutants import MUTANTS
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, FOREVER, PROMOTED, L, sent, write
 
@@ -71,8 +72,9 @@ def test_a_read_is_refused_at_once_if_too_few_followers_are_linked():
     assert cluster.read(2).reason is Reason.NO_QUORUM
 
 
-def test_a_round_that_outlasts_the_lease_serves_only_the_reads_from_before_it():
-    cluster = Cluster()
+@pytest.mark.parametrize("is_mutant", [False, True])
+def test_a_round_that_outlasts_the_lease_serves_only_the_reads_from_before_it(is_mutant):
+    cluster = Cluster(replica=MUTANTS["lease-counts-from-response"].part) if is_mutant else Cluster()
     hold_confirmations(cluster)
     read(cluster, 1)
     cluster.advance(LEASE_MS + 50)
@@ -80,7 +82,7 @@ def test_a_round_that_outlasts_the_lease_serves_only_the_reads_from_before_it():
     late, cluster.held = cluster.held, []
     for sender, to, message in late:
         cluster.step(to, Received(sender, message))
-    assert (is_served(cluster, 1), is_served(cluster, 2)) == (True, False)
+    assert (is_served(cluster, 1), is_served(cluster, 2)) == (True, is_mutant)
     cluster.release()
     assert is_served(cluster, 2)
 

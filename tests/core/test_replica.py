@@ -131,7 +131,7 @@ def test_a_follower_shows_the_newest_row_and_knows_its_trusted_prefix_to_be_comm
     assert [value(node.read_local(key)) for key in "abcd"] == [None, b"new", b"v", None]
     assert [value(node.read_committed(key)) for key in "abcd"] == [b"v", b"v", None, None]
     assert (node.is_committed(2), node.is_committed(3)) == (True, False)
-    assert [(key, row.value) for key, row in in_order(node.all_rows())] == [("b", b"new"), ("c", b"v")]
+    assert [(key, row.value) for key, row in in_order(node.all_rows(local=True))] == [("b", b"new"), ("c", b"v")]
 
 
 def test_all_rows_is_a_point_in_time_view() -> None:
@@ -140,12 +140,12 @@ def test_all_rows_is_a_point_in_time_view() -> None:
     cluster.propose(write(4, "a", kind=Kind.DELETE))
     cluster.hold_appends(*FOLLOWERS)
     cluster.propose(write(5, "a", b"again"), write(6, "d"))
-    follower, leader = cluster[F1].all_rows(), cluster[L].all_rows()
+    follower, leader = cluster[F1].all_rows(local=True), cluster[L].all_rows(local=False)
     cluster.release()
     cluster.propose(write(7, "b", b"later"), write(8, "c", kind=Kind.DELETE), write(9, "e"))
     for rows in (leader, follower):
         assert [(key, row.value) for key, row in in_order(rows)] == [("b", b"v"), ("c", b"v")]
-    assert [key for key, _ in in_order(cluster[L].all_rows())] == ["a", "b", "d", "e"]
+    assert [key for key, _ in in_order(cluster[L].all_rows(local=False))] == ["a", "b", "d", "e"]
 
 
 def test_committed_reads_and_scans_show_no_pending_write() -> None:

@@ -83,7 +83,7 @@ BAD_QUERIES = {
         "min_version": ["", "1.", ".1", "1.2.3", "a", "-1", "1.-2", "9" * 19],
         "timeout_ms": ["-1"],
     },
-    ("GET", "/kv"): {"limit": ["", "0", "1001", "x"], "read": ["strong"], "prefix": ["%ff"], "after": ["%zz"]},
+    ("GET", "/kv"): {"limit": ["", "0", "1001", "x"], "read": ["dirty"], "prefix": ["%ff"], "after": ["%zz"]},
     ("GET", "/replica"): {"max_lag_ms": ["", "-1", "x", "1e999", "1&max_lag_ms=1"]},
 }
 

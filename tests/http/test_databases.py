@@ -61,7 +61,7 @@ def test_a_follower_serves_requests_from_before_the_flag_and_verify_compares_all
         follower = cluster.followers[0]
         with event_stream(follower, "/watch?db=3", {}) as events, ThreadPoolExecutor() as pool:
             events.block()
-            read = pool.submit(follower, "GET", f"/kv/a?db=3&min_version={cluster.leader.last_version + 2}")
+            read = pool.submit(follower, "GET", f"/kv/a?db=3&read=local&min_version={cluster.leader.last_version + 2}")
             wait_until(lambda: follower.http.app.metrics.in_flight == 2)
             assert cluster.followers[1]("PUT", "/kv/a?db=3", {"value": "v"}).status == 200
             assert read.result().json()["value"] == json.loads(events.block()["data"])["value"] == "v"

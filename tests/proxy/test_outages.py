@@ -69,7 +69,7 @@ def test_a_long_outage_closes_only_the_clients_that_wait_for_a_leader():
         assert (ask(producer, "RPUSH jobs 1"), read(worker, 1)) == (":1", "*2 $4 jobs $1 1")
 
 
-def test_without_a_quorum_reads_go_on_and_writes_wait():
+def test_without_followers_reads_and_writes_wait():
     with Proxied() as proxied:
         reader, writer, leaving, direct = *(proxied.connect() for _ in range(3)), proxied.direct()
         assert (writer("INCR", "n"), direct("PING")) == (b":1", b"+PONG")
@@ -81,10 +81,11 @@ def test_without_a_quorum_reads_go_on_and_writes_wait():
             send(conn, "INCR n")
         leaving.socket.shutdown(socket.SHUT_WR)
         assert leaving.rest() == b""
-        assert ask(reader, "GET n") == ask(proxied.connect(), "GET n") == "$1 1"
+        waiting = proxied.connect()
+        send(waiting, "EXISTS n")
         assert ask(reader, "SUBSCRIBE news").endswith(":1")
         followers[0].start()
-        assert (read(writer, 1), ask(writer, "GET n")) == (":2", "$1 2")
+        assert (read(waiting, 1), read(writer, 1), ask(writer, "GET n")) == (":1", ":2", "$1 2")
         ask(writer, "PUBLISH news back")
         assert read(reader, 1).endswith("back")
 

@@ -280,6 +280,7 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
             _, (_, keys) = theirs.send(Round(0, listing))
             reads = [read for _, key in keys for read in dump_of(key[1:], rounds)]
             dump.requests.extend(listing + reads)
+        cluster.wait_until_trusted()
         nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]
         expected = theirs.send(dump)
         return [found for node in nodes for found in disagreements(dump, node.send(dump), expected, [], [])]
@@ -294,7 +295,7 @@ def valkey_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 @pytest.fixture(scope="module")
 def cluster(host: Host) -> Iterator[Cluster]:
-    """Three nodes that these tests may flush. Both followers have a write before its reply."""
+    """Three nodes that these tests may flush."""
     running = Cluster(host, pop_receipt_ms=600_000)
     yield running
     running.stop()

@@ -6,11 +6,11 @@ import argparse
 import errno
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
@@ -19,10 +19,12 @@ from retinue.cli.status import member_labels, show_status
 from retinue.client.blocking import Client, call
 from retinue.client.results import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
+from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, NoLeader, NotLeader, NotServing, TooLarge, Unreachable
 from retinue.files import read_at_most
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import VALUE_BYTES_MAX, named
+
+T = TypeVar("T")
 
 PROMOTE_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5
@@ -153,9 +155,16 @@ def _delete(parsed: argparse.Namespace) -> int:
     return _show_receipt(parsed, receipt)
 
 
+def _read(parsed: argparse.Namespace, read: Callable[[Client], T]) -> T:
+    """Perform a read. It waits for the end of a failover, but reports any other error immediately."""
+    with suppress(NoLeader, NotLeader, NotServing), _client(parsed) as client:
+        return read(client)
+    with _client(parsed, retry=True) as client:
+        return read(client)
+
+
 def _get(parsed: argparse.Namespace) -> int:
-    with _client(parsed) as client:
-        found = client.get(parsed.key, read=parsed.read, min_version=parsed.min_version)
+    found = _read(parsed, lambda client: client.get(parsed.key, read=parsed.read, min_version=parsed.min_version))
     if found is None:
         raise KeyNotFound(f"Key {parsed.key!r} has no value.", key=parsed.key)
 
@@ -170,8 +179,9 @@ def _get(parsed: argparse.Namespace) -> int:
 
 
 def _scan(parsed: argparse.Namespace) -> int:
-    with _client(parsed) as client:
-        found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
+    found = _read(
+        parsed, lambda client: client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
+    )
 
     def show() -> None:
         for item in found:

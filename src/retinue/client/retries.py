@@ -43,7 +43,7 @@ from retinue.client.exchange import (
 )
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.node_choice import STALE_HEADER, NodeChoice
-from retinue.client.session import CLUSTER_HEADER, Session, SessionState
+from retinue.client.session import CLUSTER_HEADER, Session
 from retinue.clock import now_s
 from retinue.core.origin import supersedes
 from retinue.errors import (
@@ -105,6 +105,8 @@ class _Round(msgspec.Struct):
     """Names a leader that the token must not be sent to."""
     rejection: RetinueError | None = None
     """An error returned by a node of another cluster, or by one that does not know the token."""
+    no_service: RetinueError | None = None
+    """A node that runs has no leader, or cannot serve. That says more than a node that is down."""
     has_response: bool = False
     """Some node has responded."""
     stale: Response | None = None
@@ -122,6 +124,8 @@ class _Round(msgspec.Struct):
 
     def best_error(self, last: RetinueError) -> RetinueError:
         """The error that ends the round. The leader's error is more informative than the followers' redirects."""
+        if isinstance(last, Unreachable):
+            last = self.no_service or last
         return self.leader_error or self.unlisted_leader or _without_leader(last)
 
 
@@ -225,12 +229,10 @@ class Retries(NodeChoice):
         this_round, in_doubt = _Round(set()), False
         try:
             while True:
-                sent = self.seen.state
                 try:
                     response = yield from self._send(address, method, path, body, headers, waits, pause_s)
-                    if avoids_stale and STALE_HEADER in response.headers and response.status == 200:
+                    if avoids_stale and STALE_HEADER in response.headers:
                         this_round.hold_stale(response, address)
-                    self._checked(response, sent)
                     self._record_success(address, reader, at_leader=at_leader)
                     return response
                 except RetinueError as refusal:
@@ -243,7 +245,7 @@ class Retries(NodeChoice):
                 may_go_on = self._note_failure(address, error, this_round, headers.get(CLUSTER_HEADER, ""))
                 following = self._next_node(error, this_round) if may_go_on else None
                 if this_round.stale and (following is None or now_s() >= end.at_s):
-                    return self._checked(this_round.stale, sent)
+                    return this_round.stale
                 if following is None:
                     this_round.raise_if_hopeless(None if may_go_on else error, in_doubt)
                 pause_s = 0.0 if following else waits.back_off()
@@ -260,8 +262,7 @@ class Retries(NodeChoice):
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], wait_s: float
     ) -> Steps[Response]:
         """Send a request to the first node only."""
-        sent, waits = self.seen.state, _Waits(wait_s, wait_s, wait_s)
-        return self._checked((yield from self._send(self.named[0], method, path, body, headers, waits)), sent)
+        return self._send(self.named[0], method, path, body, headers, _Waits(wait_s, wait_s, wait_s))
 
     def _timeouts(self, body: bytes | None, wait_s: float | None, *, fail_fast: bool) -> tuple[_Waits, _End]:
         """The timeouts of the attempts, and the end of all attempts."""
@@ -291,6 +292,8 @@ class Retries(NodeChoice):
         if isinstance(error, Unauthorized) and self._has_token:
             this_round.rejection = this_round.rejection or error
             return True
+        if isinstance(error, (NoLeader, NotServing, NotLeader)) and not error.fields.get("leader"):
+            this_round.no_service = error
         return isinstance(error, _TRY_ANOTHER_NODE)
 
     def _send(
@@ -303,7 +306,7 @@ class Retries(NodeChoice):
         waits: _Waits,
         pause_s: float = 0.0,
     ) -> Steps[Response]:
-        """Send one request to one node. Raises the error for a transport failure, but not the node's."""
+        """Send one request to one node. Raises the node's error, or the one for a transport failure."""
         request = Request(
             address=address,
             method=method,
@@ -314,6 +317,7 @@ class Retries(NodeChoice):
             pause_s=pause_s,
             connect_timeout_s=waits.first_s,
         )
+        sent = self.seen.state
         try:
             response = yield request
             if response.is_gateway_error:
@@ -325,10 +329,6 @@ class Retries(NodeChoice):
         if self._avoided_until_s:
             self._avoided_until_s.pop(address, None)
         self._refuse_predecessor(address, method, response)
-        return response
-
-    def _checked(self, response: Response, sent: SessionState) -> Response:
-        """Return a response, or raise the error that it reports."""
         try:
             return response.checked()
         except (KeyNotFound, ConditionFailed) as error:

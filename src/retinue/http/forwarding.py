@@ -73,8 +73,8 @@ class Forwarder:
         """Whether to forward this request. If not, its handler serves or refuses it."""
         if route.role is Role.WRITE:
             return request.may_be_forwarded and upstream(self._node) is not None
-        is_read = route.one_key or (route.query is ListQuery and not request.prefers(LINES))
-        return is_read and self.takes_read(request)
+        shows_keys = route.one_key or (route.query is ListQuery and not request.prefers(LINES))
+        return route.role is Role.READ and shows_keys and self.takes_read(request)
 
     def takes_read(self, request: NodeRequest) -> bool:
         """Whether a read of keys is for the leader, and this node is not the leader."""

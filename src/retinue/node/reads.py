@@ -30,15 +30,15 @@ class Reads:
         self._replica = driver.replica
         self._renewal_due_ms = 0.0
 
-    def may_read(self) -> bool:
+    def may_read(self, *, unless_stale: bool = False) -> bool:
         """Whether a read that does not ask for this node's own copy may be served at once (`core/lease.py`).
 
         A leader needs its lease, which this call keeps alive. A node that has led must have caught up with its
-        successor, because its clients still take it for the leader.
+        successor, because its clients still take it for the leader. With `unless_stale`, a stale follower may not read.
         """
         replica = self._replica
         if (leadership := replica.leadership) is None:
-            return not replica.freshness.is_deposed
+            return not (replica.freshness.is_deposed or (unless_stale and self._cluster.is_stale))
         now_ms = clock.node_s() * 1000
         left_ms = leadership.lease.until_ms - now_ms
         if 0 < left_ms < RENEW_MS and now_ms >= self._renewal_due_ms:

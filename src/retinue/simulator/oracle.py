@@ -13,7 +13,7 @@ if an assertion in the core fails, or a node's memory breaks one of the `invaria
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from retinue.checking.checks import Violation
@@ -162,6 +162,12 @@ class Oracle:
         for other in enough[1:]:
             self._compare(other, "another epoch committed")
         return enough[0]
+
+    def history(self, log: Mapping[int, Entry], trusted: int) -> list[Entry]:
+        """The entries up to `trusted`: those in a leader's final log, and those that it has compacted."""
+        versions = range(1, trusted + 1)
+        found = (log.get(each) or self._decide(each, "the leader trusts", lambda _: True) for each in versions)
+        return [entry for entry in found if entry is not None]
 
     def _compare(self, entry: Entry, who: str) -> None:
         decided = self.decided.get(entry.version)

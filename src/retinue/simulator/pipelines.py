@@ -136,13 +136,12 @@ class Ledger:
                 if other.passes_left < 0:
                     oracle.report("no command starves", f"{other.client.name} is passed again by {operation.wanted}")
 
-    def check(self, log: Mapping[int, Entry]) -> CheckResult:
-        """Check all operations against the final log of the leader."""
-        entries = {**self.cluster.oracle.decided, **log}  # The leader may have compacted its log.
+    def check(self, entries: Sequence[Entry]) -> CheckResult:
+        """Check all operations against the committed entries."""
         events = [
-            KeyEvent(version, key, _text(row))
-            for version in range(1, max(entries, default=0) + 1)
-            for key, row in entries[version].writes()
+            KeyEvent(entry.version, key, _text(row))
+            for entry in entries
+            for key, row in entry.writes()
             if key.startswith(PREFIX)
         ]
         history = []

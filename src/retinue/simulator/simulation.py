@@ -264,7 +264,9 @@ class Simulation:
         self.circuits.check(leader)
         self.oracle.check_rosters(Configuration(self.plan.write_quorum), self.cluster.setup.members)
         verdict = check_history(history, AT_LEADER)
-        pipelined = self.ledger.check(self.nodes[leader.name].disk.log) if self.pipelines else CheckResult()
+        pipelined = CheckResult()
+        if self.pipelines:
+            pipelined = self.ledger.check(self.oracle.history(self.nodes[leader.name].disk.log, leader.log.last))
         violations = [
             *verdict.violations,
             *pipelined.violations,

@@ -143,6 +143,7 @@ def test_removing_most_of_a_large_collection_writes_the_rest(cluster: Cluster, o
     assert client.ltrim("list:large", 0, -3)
     assert client.ltrim("list:large", 7, 9)
     assert client.zremrangebyrank("zset:large", 1, -2) == MANY + 7
+    client.wait(2, 0)
     for node in client, follower:
         assert (node.lrange("list:large", 0, -1), node.ttl("list:large") > 0) == (members[7:10], True)
         assert node.zrange("zset:large", 0, -1, withscores=True) == [(b"00000", 0), (b"10008", 10008)]

@@ -88,7 +88,7 @@ def test_a_read_token_lists_keys(start_leader, tmp_path):
 
 
 def test_a_follower_lists_keys(new_cluster, open_client):
-    open_client(new_cluster.leader).set("k", 1)
+    open_client(new_cluster.leader).pipeline(transaction=False).set("k", 1).wait(2, 0).execute()
     follower = open_client(new_cluster.followers[0])
     assert follower.pipeline().keys().scan().eval_ro(LIST, 0, "*").execute() == [[b"k"], (0, [b"k"]), [b"k"]]
 

@@ -139,7 +139,7 @@ def test_no_entry_is_delivered_before_the_quorum_has_it_as_pending(three, connec
     with three.holding_back():
         reader.send(encoded(*read("a", "BLOCK", 0)))
         wait_until(lambda: leader.last_version > version)
-        assert owners(client) == []
+        assert not leader.node.cluster.is_committed(leader.last_version)
         reader.socket.setblocking(False)
         with pytest.raises(BlockingIOError):
             reader.socket.recv(1)

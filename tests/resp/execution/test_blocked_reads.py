@@ -105,9 +105,9 @@ def test_readers_keep_waiting_when_their_node_or_another_is_promoted(three, conn
 
 def test_a_leader_without_its_quorum_lets_a_reader_wait(three, connect, block):
     leader = three.leader
+    reader = block(leader)
     leader("PATCH", "/config", {"cut": ["follower1", "follower2"]}).checked()
     wait_until(lambda: not leader.node.replica.leadership.able)
-    reader = block(leader)
     leader("PATCH", "/config", {"cut": []}).checked()
     wait_until(lambda: leader.node.replica.leadership.able)
     assert add_entry(connect(leader)) == reader.reply()

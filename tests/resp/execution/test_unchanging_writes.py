@@ -53,14 +53,24 @@ def test_http_reports_an_absent_key_only_after_a_confirmation(three, method, pat
     assert three.leader(method, path).status == 404
 
 
-def test_what_counts_as_a_read_needs_no_follower(three, connect):
+def test_what_counts_as_a_read_needs_only_the_lease(host, connect):
+    """If a write needs all followers, the lease needs none."""
+    three = Cluster(host, failover_ms=0)
     conn = connect(three.leader)
+    assert [conn("SADD", "set", "a"), conn("SETNX", "text", "a"), conn("WAIT", 2, 0)] == [b":1", b":1", b":2"]
     with three.holding_back():
         assert conn("BLPOP", "none", 0.001) == b"*-1"
         assert conn("PUBLISH", "news", "a") == b":0"
         assert conn("EVAL_RO", "return redis.call('SCARD', 'set')", 0) == b":1"
         assert three.leader("PUT", "/kv/text", {"value": 1}, {"If-None-Match": "*"}).status == 412
         assert three.leader("DELETE", "/kv/none?w=0").status == 404
+    three.stop()
+
+
+def test_a_failed_condition_is_not_reported_without_a_lease(three):
+    with three.holding_back():
+        response = three.leader("PUT", "/kv/text?timeout_ms=100", {"value": 1}, {"If-None-Match": "*"})
+    assert (response.status, response.json()["outcome"]) == (503, "not_written")
 
 
 def test_a_pipeline_shares_its_rounds_and_logs_nothing(three, connect):

@@ -53,7 +53,7 @@ def test_the_running_local_cluster_is_the_default_address(
     assert cli.main(["verify"]) == 0
     cluster.kill("leader")
     capfd.readouterr()
-    assert cli.main(["get", "found"]) == 0
+    assert cli.main(["get", "found", "--read", "local"]) == 0
     assert capfd.readouterr().out == "1"
     cluster.start()
 

@@ -67,6 +67,14 @@ def test_no_interface_shows_a_key_that_the_successor_of_an_isolated_leader_has_d
     assert own_copy.get("session").value == "ada"
 
 
+def test_the_subcommands_read_through_a_failover(secured, capsys):
+    url = application_url(secured).with_token()
+    secured.client().put("color", "blue")
+    secured.leader.kill()
+    assert main(["get", "color", "--url", url]) == main(["scan", "--url", url]) == 0
+    assert capsys.readouterr().out.count("blue") == 2
+
+
 def test_a_frozen_leader_does_not_serve_the_reads_that_have_waited_for_it():
     with LocalCluster(3, failover_ms=700) as cluster, ThreadPoolExecutor() as threads:
         first = cluster.leader

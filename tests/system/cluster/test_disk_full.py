@@ -90,10 +90,10 @@ def test_a_full_disk_of_the_leader_which_is_stopped_and_comes_back(tmp_path: Pat
         wait_until(lambda: status(cluster, "leader")["disk_low"], "the leader notices")
         assert outcomes.count((504, "unknown")) <= 2
         assert put(cluster, "color", "w") == (503, "not_written")
-        for query in ("", "?read=local"):
-            assert cluster.request("leader", "GET", f"/kv/color{query}").json()["value"] == "v"
+        for path in ("/get/color", "/kv/color?read=local"):
+            assert cluster.request("leader", "GET", path).json()["value"] == "v"
         # A leader that cannot write cannot confirm its leadership either, and reports that in time.
-        assert cluster.request("leader", "GET", "/kv/color?read=strong").status == 503
+        assert {cluster.request("leader", "GET", f"/kv/color{query}").status for query in ("", "?read=strong")} == {503}
         ballast.unlink()
         wait_until(lambda: put(cluster, "color", "w") == (200, "committed"), "writes resume")
         ballast = fill(cluster, "leader", 1 << 20)

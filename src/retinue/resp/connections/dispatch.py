@@ -19,7 +19,7 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
 from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec, Work, find
 from retinue.resp.connections.large_requests import check_request
-from retinue.resp.connections.read_gate import may_read_keys, pass_gate
+from retinue.resp.connections.read_gate import pass_gate
 from retinue.resp.connections.reply_budget import returns_value
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.atomic import AtomicCommand, PipelinedRead, RepeatedCommand
@@ -57,7 +57,7 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         if transaction.begun and command.queued:
             _queue(connection, command, arguments)
             return True
-        is_gated = _reads_keys(connection, command) and not (may_read_keys(connection.node) or pass_gate(connection))
+        is_gated = command.role is not WRITE and _is_gated(connection, command)
     except CommandError as refused:
         _refuse(connection, arguments[0], str(refused))
         return True
@@ -131,11 +131,13 @@ def _queue(connection: RespConnection, command: CommandSpec, arguments: list[byt
 # --- reads ---
 
 
-def _reads_keys(connection: RespConnection, command: CommandSpec) -> bool:
-    """Whether the reply shows keys, and no entry or confirmation vouches for it."""
+def _is_gated(connection: RespConnection, command: CommandSpec) -> bool:
+    """Whether a command may show keys without a write to vouch for them, and must wait. Raises `CommandError`."""
     if command.name == "exec":
-        return connection.transaction.begun and not connection.transaction.writes
-    return command.role is not WRITE and (command.reads_keyspace or command.may_write)
+        shows_keys = connection.transaction.begun and not connection.transaction.writes
+    else:
+        shows_keys = command.reads_keyspace or command.may_write
+    return shows_keys and not (connection.node.may_read(unless_stale=True) or pass_gate(connection))
 
 
 def _may_read(connection: RespConnection) -> bool:

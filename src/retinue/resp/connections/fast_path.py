@@ -34,7 +34,6 @@ from retinue.node.writes.commands import LARGE_BYTES, Writes
 from retinue.resp.commands.arithmetic import incr
 from retinue.resp.commands.table import READ
 from retinue.resp.connections import dispatch
-from retinue.resp.connections.read_gate import may_read_keys
 from retinue.resp.connections.slots import DeferredSlot, Slot
 from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
 from retinue.resp.execution.writes import KeySteps, StepsCommand
@@ -91,7 +90,7 @@ def try_get(connection: RespConnection, raw_key: bytes) -> bool:
     """Reply to a `GET` that is the only request of its connection, if the value is a short string."""
     if connection.role < READ or connection.slowlog.closes_fast_paths or connection.node.is_syncing():
         return False
-    if not may_read_keys(connection.node):
+    if not connection.node.may_read(unless_stale=True):
         return False
     view, is_usual = connection.view, raw_key and raw_key.isascii() and raw_key[0] != MARK_BYTE
     try:
@@ -160,7 +159,7 @@ def try_gets(connection: RespConnection) -> bool:
         return False
     if connection.transaction.begun or connection.closing or (proxied is not None and proxied.circuit.unreplayed):
         return False
-    if not may_read_keys(connection.node):
+    if not connection.node.may_read(unless_stale=True):
         return False
     count, null = 0, NULLS[connection.protocol]
     while backlog and not (connection.slots or connection.write_paused):

@@ -19,11 +19,6 @@ if TYPE_CHECKING:
 _STALE = "This node is cut off from a leader that can write, or far behind it, so it may have old values: use another."
 
 
-def may_read_keys(node: Node) -> bool:
-    """Whether a read may be served at once."""
-    return node.may_read() and (node.cluster.leads or not node.cluster.is_stale)
-
-
 class ReadWait:
     """The wait of a connection's backlog until it may read."""
 
@@ -44,7 +39,7 @@ class ReadWait:
 
 
 def pass_gate(connection: RespConnection) -> bool:
-    """Whether the next read may be served although `may_read_keys` is false. If not, it gets another turn.
+    """Whether the next read may be served although `Node.may_read` is false. If not, it gets another turn.
 
     Raises `CommandError` if the read is refused. A circuit is cut instead, so that the proxy tries the next leader.
     """
