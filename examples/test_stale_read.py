@@ -17,10 +17,10 @@ def test_a_replica_shows_the_old_name(retinue_cluster):
         assert reader.get("name") == b"new"
 
 
-def test_a_session_reads_its_own_write(retinue_cluster):
+def test_a_client_reads_the_newest_value(retinue_cluster):
     replica = retinue_cluster.followers[0]
     replica.hold_back()
-    with retinue.Client([replica.url, *retinue_cluster.urls]) as client:  # It prefers the replica for reads.
+    with retinue.Client([replica.url, *retinue_cluster.urls]) as client:  # The replica is its first address.
         client.put("name", "new")
         assert client.get("name", read="local") is None
-        assert client.get("name").value == "new"  # from a node that has this client's writes
+        assert client.get("name").value == "new"  # from the leader
