@@ -82,7 +82,7 @@ def test_the_files_shrink_in_bounded_steps(tmp_path: Path) -> None:
     assert (image.slices, image.entries) == ([state(160, k=b"kept")], puts(160, 1, VALUE))
 
 
-def test_free_space_is_kept_for_later_writes_until_a_start_finds_mostly_that(tmp_path: Path) -> None:
+def test_free_space_is_kept_for_later_writes_until_a_start(tmp_path: Path) -> None:
     with closing(filled(tmp_path)) as store:
         empty(store, shrink=False)
         assert max(reclaim(store, tmp_path)) == 0
@@ -99,6 +99,22 @@ def test_a_snapshot_leaves_no_write_ahead_log_and_no_old_space(tmp_path: Path) -
         assert not store.is_behind
         assert size(tmp_path, "*-wal") == 0
         assert size(tmp_path) < SMALL_BYTES
+
+
+@pytest.mark.parametrize("event", ["snapshot", "start"])
+def test_a_few_free_pages_with_deleted_values_leave_the_files(tmp_path: Path, event: str) -> None:
+    with closing(filled(tmp_path, 5)) as store:
+        kept, hard = state(6, k=b"kept"), SaveState(HardState("n", trusted=6, floor=6))
+        if event == "snapshot":
+            store.commit([Install(6, [kept]), hard])
+        else:
+            store.commit([SaveEntries(puts(6, 1, b"kept")), SaveSlice(6, kept, True), DropLog(6, shrink=False), hard])
+        reclaim(store, tmp_path)
+        assert (size(tmp_path, "retinue.db") < len(VALUE)) == (event == "snapshot")
+    with closing(Store(tmp_path, synchronous="OFF")) as store:
+        store.load()
+        reclaim(store, tmp_path)
+        assert not any(VALUE[:50] in path.read_bytes() for path in tmp_path.glob("retinue.db*"))
 
 
 def test_a_snapshot_is_installed_beside_an_open_reader(tmp_path: Path) -> None:

@@ -5,6 +5,9 @@ shrunk or the log has aged, the store returns them in bounded steps with `PRAGMA
 from the end of the file into the gaps. SQLite searches its list of free pages for each of them: with 2 GB free, one
 page takes a millisecond. So the pages are returned as fast as they are freed, and the list stays short.
 
+Free pages still hold deleted values. So they are also returned after a snapshot, and after a start, because a stop may
+have interrupted the steps.
+
 A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start. A start
 and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and steps would be slow.
 """
