@@ -57,8 +57,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     watch = add_subcommand(subcommands, "watch", _watch, "print changes of keys as they happen, until Ctrl-C")
     watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
     begin = watch.add_mutually_exclusive_group()
-    begin.add_argument("--since", metavar="N", type=int, help="the changes after this version (default: from now on)")
-    begin.add_argument("--all", action="store_true", help="print the current keys first")
+    begin.add_argument("--since", metavar="N", type=int, help="resume from this printed version (default: from now on)")
+    begin.add_argument("--all", action="store_true", help="print the current keys first, and then the event `listed`")
     status = add_subcommand(subcommands, "status", _status, "show the cluster as a node sees it")
     config = add_subcommand(subcommands, "config", _config, "show or change the runtime configuration of a node")
     config.add_argument(
@@ -192,17 +192,23 @@ def _scan(parsed: argparse.Namespace) -> int:
 
 
 def _watch(parsed: argparse.Namespace) -> int:
+    def show(event: str, fields: Mapping[str, Any], columns: str) -> None:
+        if parsed.json:
+            print(output.safe_json({"event": event, **fields}, indent=None))
+        else:
+            output.print_line(f"{fields['version']}\t{event}\t{columns}")
+        sys.stdout.flush()
+
+    def show_listed(version: int) -> None:
+        show("listed", {"version": version}, "\t")
+
     with _client(parsed, retry=True) as client:
-        since = parsed.since
+        since, present = parsed.since, None
         if since is None and not parsed.all:
-            since = client.scan(limit=1, read="session").version
-        for change in client.watch(parsed.prefix, since=since):
-            event = "delete" if change.deleted else "put"
-            if parsed.json:
-                print(output.safe_json({"event": event, **change.answer}, indent=None), flush=True)
-            else:
-                output.print_line(f"{change.version}\t{event}\t{_format_item(change)}")
-                sys.stdout.flush()
+            since = present = client.scan(limit=1, read="session").version
+        for change in client.watch(parsed.prefix, since=since, on_listed=show_listed):
+            if change.version != present:  # A watch may repeat the version that it begins at.
+                show("delete" if change.deleted else "put", change.answer, _format_item(change))
     return EXIT_DONE
 
 
