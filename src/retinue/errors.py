@@ -191,7 +191,7 @@ class CollectionTooLarge(Conflict):
 
 
 class Compacted(RetinueError):
-    """Changes that a watch needs were compacted. The log has only the versions after `fields["floor"]`."""
+    """Changes that a watch needs were compacted. The node has only those after `fields["floor"]`."""
 
     status = 410
     title = "History gone"

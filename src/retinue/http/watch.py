@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 async def watch(request: NodeRequest) -> Response:
     """Watch keys: stream their changes as server-sent events."""
     query = request.query(WatchQuery)
-    node = request.node
+    node, prefix = request.node, query.get("prefix", "")
     if "cluster" in query:
         check_cluster(node.cluster, query["cluster"])
     if (since := _last_event(request, query.get("since"))) is not None:
-        node.watches.check_in_history(since)
+        since = node.watches.position_in_history(prefix, since)
     since = await node.watches.begin(since)
-    events = _events(request, query.get("prefix", ""), since, node.cluster.cluster_id)
+    events = _events(request, prefix, since, node.cluster.cluster_id)
     return EventStreamResponse(request, events, node.watches.watcher())
 
 

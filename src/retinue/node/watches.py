@@ -138,14 +138,21 @@ class Watches:
                 self._read(since, durable)  # Damage is refused before the response begins.
         return durable if since is None else since
 
-    def check_in_history(self, since: int) -> None:
-        """Raise `Compacted` if the history has ended after `since`, even while the log still has those entries.
+    def position_in_history(self, prefix: str, since: int) -> int:
+        """Return `since`, or the start of the history if no key with `prefix` has changed in between.
 
-        The changes of the horizon itself are served, because a client that resumes from a version asks for them again.
+        Raises `Compacted` if one may have, even while the log still has those entries. The changes of the horizon
+        itself are served, because a client that resumes from a version asks for them again.
         """
-        replica = self._driver.replica
-        if since < (horizon := replica.compaction.horizon) - 1:
-            raise _compacted(since, max(horizon, replica.log.floor))
+        replica, past = self._driver.replica, self._driver.history.past
+        horizon, floor = replica.compaction.horizon, replica.log.floor
+        if since >= (start := max(horizon - 1, floor)):
+            return since
+        if past.ends < start:
+            raise _compacted(since, max(horizon, floor))
+        if since < (changed := past.unchanged_after(prefix)):
+            raise _compacted(since, changed)
+        return start
 
     @contextmanager
     def watcher(self) -> Iterator[None]:

@@ -12,12 +12,16 @@ from typing import NamedTuple
 import msgspec
 
 from retinue.core.replica import Replica
-from retinue.errors import DiskFull
+from retinue.errors import DiskFull, StorageError
 from retinue.node import ttl
+from retinue.node.driver.past import Past
 from retinue.storage.memory import AnyStore
 
 NOTES_PER_PERIOD = 60
 """A node that is written to takes this many notes in `history_s`. An idle node takes none."""
+
+READ_BYTES = 256 << 10
+"""The versions that age together are read for the `Past` only up to this size, which bounds the pause."""
 
 _META = "history"
 
@@ -29,14 +33,20 @@ class _Note(NamedTuple):
     version: int
 
 
+class _Saved(msgspec.Struct):
+    notes: list[_Note] = []
+    past: Past = msgspec.field(default_factory=Past)
+
+
 class History:
-    """Tells the compaction which versions are older than `history_s`."""
+    """Tells the compaction which versions are older than `history_s`, and records them in `past` before they go."""
 
     def __init__(self, replica: Replica, store: AnyStore, history_s: float) -> None:
         self._replica, self._store = replica, store
         self._period_ms = history_s * 1000
         self._interval_ms = self._period_ms / NOTES_PER_PERIOD
-        self._notes = msgspec.json.decode(store.get_meta(_META) or "[]", type=list[_Note])
+        saved = msgspec.json.decode(store.get_meta(_META) or "{}", type=_Saved)
+        self._notes, self.past = saved.notes, saved.past
         self._is_saved = True
         self.note()
         self.poll()
@@ -66,10 +76,24 @@ class History:
         overdue = [note for note in unsaved if note.wall_ms <= now_ms - periods * self._period_ms]
         compaction.aged = min(log.trusted, old[-1].version if old else 0)
         compaction.overdue = min(log.trusted, overdue[0].version if overdue else 0)
+        if compaction.aged == compaction.horizon and max(self.past.ends, log.floor) < compaction.aged - 1:
+            self._record_past(compaction.aged - 1)
+
+    def _record_past(self, upto: int) -> None:
+        past, entries = self.past, []
+        if past.ends < (floor := self._replica.log.floor):
+            past.skip_to(floor, may_delete=False)
+        with suppress(StorageError):  # The scrub reports damage.
+            entries = self._store.read_range(past.ends, upto, READ_BYTES)
+        if len(entries) == upto - past.ends and sum(len(entry.value) for entry in entries) <= READ_BYTES:
+            past.extend(entries)
+        else:
+            past.skip_to(upto)
+        self._is_saved = False
 
     def save(self) -> None:
         """Write new notes to the store, between two of its transactions. Raises `StorageError`."""
         if not self._is_saved:
             with suppress(DiskFull):
-                self._store.set_meta(_META, msgspec.json.encode(self._notes).decode())
+                self._store.set_meta(_META, msgspec.json.encode(_Saved(self._notes, self.past)).decode())
                 self._is_saved = True
