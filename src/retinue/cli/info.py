@@ -89,7 +89,10 @@ When the disk is full or a quota is exhausted, the node keeps running, but takes
 `min_free_bytes` applies to the free space of the disk, and not to a user's quota. Any error during a sync to disk stops
 the node.
 
-The file shrinks after at least half of the data is deleted, unless the disk has less than `min_free_bytes` free.
+The file shrinks within seconds after at least half of the data, and at least 32 MiB, is deleted. Other deleted and
+overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`. A node with more
+than 64 MiB of data may keep them for one `history_s` for each 64 MiB, because it must write all its data to drop them.
+Both wait while the disk has less than `min_free_bytes` free.
 """
 
 
