@@ -89,6 +89,7 @@ def test_replication_snapshots_and_restarts_keep_the_type(nodes):
 
         wait_until(is_compacted, "node 2 needs a snapshot")
     nodes.start(2)
+    wait_until(lambda: nodes.status(2)["floor"] >= version and nodes[2]("GET", "/dump").status == 200)
     wait_until(lambda: own_copy(nodes.ports[1]) == own_copy(nodes.ports[2]) == expected)
     nodes.stop()
     nodes.start(2, 1, 0)
