@@ -37,14 +37,16 @@ def watch(leader):
 
 
 @pytest.mark.parametrize("initial", [[], ["a/2", "a/1"]])
-def test_a_line_marks_the_end_of_the_initial_keys(client, watch, initial):
+def test_a_line_marks_the_end_of_the_initial_keys(leader, client, watch, initial):
     lines = [f"{client.put(key, 'v').version}\tput\t{key}\tv" for key in initial]
     version = client.put("other", 1).version
-    as_text, as_json = watch("--all"), watch("--all", "--json")
+    as_text, as_json, unmarked = watch("--listed"), watch("--listed", "--json"), watch("--all")
     assert as_text(len(lines) + 1) == [*lines, f"{version}\tlisted\t\t"]
     assert json.loads(as_json(len(lines) + 1)[-1]) == {"event": "listed", "version": version}
+    wait_until(lambda: leader.node.watches.count == 3)
     later = [f"{client.put('a/3', 'v').version}\tput\ta/3\tv"]
     assert as_text(1) == watch("--since", version)(1) == later
+    assert unmarked(len(lines) + 1) == lines + later
 
 
 def test_the_version_of_the_last_printed_line_resumes_without_a_gap(client, watch):

@@ -58,7 +58,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     watch.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
     begin = watch.add_mutually_exclusive_group()
     begin.add_argument("--since", metavar="N", type=int, help="resume from this printed version (default: from now on)")
-    begin.add_argument("--all", action="store_true", help="print the current keys first, and then the event `listed`")
+    begin.add_argument("--all", action="store_true", help="print the current keys first")
+    begin.add_argument("--listed", action="store_true", help="like --all, with the event listed where those keys end")
     status = add_subcommand(subcommands, "status", _status, "show the cluster as a node sees it")
     config = add_subcommand(subcommands, "config", _config, "show or change the runtime configuration of a node")
     config.add_argument(
@@ -204,9 +205,9 @@ def _watch(parsed: argparse.Namespace) -> int:
 
     with _client(parsed, retry=True) as client:
         since, present = parsed.since, None
-        if since is None and not parsed.all:
+        if since is None and not (parsed.all or parsed.listed):
             since = present = client.scan(limit=1, read="session").version
-        for change in client.watch(parsed.prefix, since=since, on_listed=show_listed):
+        for change in client.watch(parsed.prefix, since=since, on_listed=show_listed if parsed.listed else None):
             if change.version != present:  # A watch may repeat the version that it begins at.
                 show("delete" if change.deleted else "put", change.answer, _format_item(change))
     return EXIT_DONE
