@@ -288,3 +288,14 @@ def test_reads_of_keys_are_forwarded_unless_they_ask_for_the_copy():
             assert follower("GET", "/kv/a%20b/0001", None, {"Retinue-Forward": "no"}).status == 404
         cluster.stop(0)
         assert {follower("GET", path).status for path in ("/kv/a%20b/0001", "/kv")} == {503}
+
+
+def test_more_reads_than_may_be_in_flight_wait_for_their_turn():
+    async def read_at_once(url):
+        async with AsyncClient(url, retry=False) as client:
+            return await asyncio.gather(*(client.get("k") for _ in range(24)))
+
+    with forwarding(max_connections=32) as cluster:
+        cluster.leader("PUT", "/kv/k", b"v")
+        found = asyncio.run(read_at_once(cluster.followers[0].http.url))
+    assert {(each.value, each.answer["node"]) for each in found} == {("v", "leader")}

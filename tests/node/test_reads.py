@@ -75,6 +75,15 @@ def test_a_leader_without_followers_shows_only_its_own_copy(cluster):
         wait_until(lambda: redis("GET", "color") == b"$4\r\nblue")
 
 
+def test_a_restarted_leader_does_not_pass_its_own_copy_for_the_newest(cluster):
+    cluster.stop(2, 1, 0)
+    cluster.start(0, write_timeout_ms=200)
+    assert {cluster[0]("GET", path).status for path in ("/kv/color", "/kv")} == {503}
+    assert cluster[0]("GET", "/kv/color?read=local").json()["value"] == "blue"
+    cluster.start(1, 2)
+    wait_until(lambda: cluster[0]("GET", "/kv/color").status == 200)
+
+
 def test_a_leader_that_needs_all_followers_for_a_write_needs_none_for_a_read(host):
     cluster = Cluster(host, **QUIET)
     cluster.put("blue")

@@ -6,11 +6,11 @@ import argparse
 import errno
 import json
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
@@ -19,12 +19,10 @@ from retinue.cli.status import member_labels, show_status
 from retinue.client.blocking import Client, call
 from retinue.client.results import KeyValue, WriteReceipt
 from retinue.client.watching import KeyChange
-from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, NoLeader, NotLeader, NotServing, TooLarge, Unreachable
+from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
 from retinue.files import read_at_most
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import VALUE_BYTES_MAX, named
-
-T = TypeVar("T")
 
 PROMOTE_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5
@@ -108,10 +106,16 @@ def _client(parsed: argparse.Namespace, *, retry: bool = False, any_node: bool =
 def _responsive_first(urls: tuple[str, ...], ca: str | None = None) -> tuple[str, ...]:
     """Move leading nodes that do not respond to the end: a write sent to one would time out with an unknown outcome."""
     for index, url in enumerate(urls[:-1]):
-        with suppress(Unreachable):
-            call(url, "GET", "/livez", ca=ca, timeout_s=PROBE_TIMEOUT_S)
+        if _responds(url, ca):
             return urls[index:] + urls[:index]
     return urls[-1:] + urls[:-1]
+
+
+def _responds(url: str, ca: str | None) -> bool:
+    with suppress(Unreachable):
+        call(url, "GET", "/livez", ca=ca, timeout_s=PROBE_TIMEOUT_S)
+        return True
+    return False
 
 
 def _put(parsed: argparse.Namespace) -> int:
@@ -156,16 +160,16 @@ def _delete(parsed: argparse.Namespace) -> int:
     return _show_receipt(parsed, receipt)
 
 
-def _read(parsed: argparse.Namespace, read: Callable[[Client], T]) -> T:
-    """Perform a read. It waits for the end of a failover, but reports any other error immediately."""
-    with suppress(NoLeader, NotLeader, NotServing), _client(parsed) as client:
-        return read(client)
-    with _client(parsed, retry=True) as client:
-        return read(client)
+def _reader(parsed: argparse.Namespace) -> Client:
+    """Create a client that waits for the end of a failover, unless no node responds at all."""
+    to = destination.resolve(parsed)
+    first = next((url for url in to.urls if _responds(url, to.ca)), None)
+    return to.client(sorted(to.urls, key=lambda url: url != first), retry=first is not None, db=parsed.db)
 
 
 def _get(parsed: argparse.Namespace) -> int:
-    found = _read(parsed, lambda client: client.get(parsed.key, read=parsed.read, min_version=parsed.min_version))
+    with _reader(parsed) as client:
+        found = client.get(parsed.key, read=parsed.read, min_version=parsed.min_version)
     if found is None:
         raise KeyNotFound(f"Key {parsed.key!r} has no value.", key=parsed.key)
 
@@ -180,9 +184,8 @@ def _get(parsed: argparse.Namespace) -> int:
 
 
 def _scan(parsed: argparse.Namespace) -> int:
-    found = _read(
-        parsed, lambda client: client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
-    )
+    with _reader(parsed) as client:
+        found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
 
     def show() -> None:
         for item in found:

@@ -308,7 +308,7 @@ def _request_id() -> str:
 
 
 def _conditional(write: Steps[WriteReceipt]) -> Steps[WriteReceipt]:
-    """Raise `ConditionFailed` even after an attempt with an unknown outcome.
+    """Raise `ConditionFailed` after an unknown outcome even if it is not final, as on a leader of release 0.26.
 
     Had that attempt been applied, the retry would have got its receipt. If a put is applied later, the next one gets
     its receipt, or the key expires.

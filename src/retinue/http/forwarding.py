@@ -7,7 +7,7 @@ never retried, and never forwarded a second time. A write is `not_written` only 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
@@ -35,6 +35,9 @@ if TYPE_CHECKING:
 GRACE_S = 2.0
 """How much longer than the write's deadline the leader may take: its own 504 tells the caller more than ours."""
 
+CONNECTIONS_PER_READ = 16
+"""A follower has one read in flight for so many of `max_connections`. Further reads wait for their turn."""
+
 SLOWEST_BYTES_PER_S = 256 << 10
 """A large body adds the time that it takes at this rate."""
 
@@ -60,12 +63,24 @@ _Send = Callable[[float], Awaitable[exchange.Response]]
 """Sends a request with this timeout."""
 
 
+def _start(
+    work: Coroutine[Any, Any, exchange.Response], tasks: set[asyncio.Task[exchange.Response]]
+) -> asyncio.Task[exchange.Response]:
+    """Run an exchange in a task, which is in `tasks` until it ends."""
+    task = asyncio.create_task(work)
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)
+    return task
+
+
 class Forwarder:
     """The forwarded requests of one node, and its connections to the leader."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._in_flight: set[asyncio.Task[exchange.Response]] = set()
+        self._writes: set[asyncio.Task[exchange.Response]] = set()
+        self._reads: set[asyncio.Task[exchange.Response]] = set()
+        self._read_slots = asyncio.Semaphore(max(node.settings.max_connections // CONNECTIONS_PER_READ, 1))
         self._pool: Pool | None = None
         self._pool_key = ("", "")
 
@@ -94,7 +109,9 @@ class Forwarder:
             timeout_ms = request.query(route.query).get("timeout_ms")
             value_bytes = settings.value_limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES
             body = await request.read_body(settings.batch_limit_bytes if route.body is BatchBody else value_bytes)
-            received = await self._exchange(request, request.method, f"?{query}" if query else "", body, timeout_ms)
+            leader, parameters = self._admit_write(), f"?{query}" if query else ""
+            send = self._exchange(leader, request, request.method, parameters, body, timeout_ms)
+            received = await _start(send, self._writes)
         else:
             received = await self.read(request, request.method, request.query(route.query))
         headers = {name: text for name, text in received.headers.items() if name not in _NOT_IN_RESPONSE}
@@ -103,11 +120,15 @@ class Forwarder:
         return Response(received.body, received.status, headers)
 
     async def read(self, request: NodeRequest, method: str, query: dict[str, Any]) -> exchange.Response:
-        """Send a read with these parameters to the leader. Raises `NotServing` and `Overloaded`."""
+        """Send a read with these parameters to the leader. Raises `NotServing`."""
+        return await _start(self._read_in_turn(request, method, query), self._reads)
+
+    async def _read_in_turn(self, request: NodeRequest, method: str, query: dict[str, Any]) -> exchange.Response:
         # With a level, a node that no longer leads refuses the read, and does not serve its own copy.
         parameters = "?" + urlencode({"read": "committed"} | query, quote_via=quote)
         try:
-            return await self._exchange(request, method, parameters, b"", query.get("timeout_ms"))
+            async with self._read_slots:
+                return await self._exchange(self._leader(), request, method, parameters, b"", query.get("timeout_ms"))
         except (NoLeader, Unreachable, QuorumTimeout) as error:
             raise NotServing(
                 "This node forwards reads, and no leader responds: retry shortly, use another node, or ask for this "
@@ -116,29 +137,25 @@ class Forwarder:
             ) from None
 
     async def _exchange(
-        self, request: NodeRequest, method: str, query: str, body: bytes, timeout_ms: float | None
+        self, leader: Upstream, request: NodeRequest, method: str, query: str, body: bytes, timeout_ms: float | None
     ) -> exchange.Response:
-        leader = self._admit()
         timeout_s = (timeout_ms or request.settings.write_timeout_ms) / 1000 + GRACE_S
         target = request.path_prefix + request.tail + query
-        task = asyncio.create_task(self._send(leader, method, target, self._headers_of(request), body, timeout_s))
-        self._in_flight.add(task)
-        task.add_done_callback(self._in_flight.discard)
-        received = await task
+        received = await self._send(leader, method, target, self._headers_of(request), body, timeout_s)
         return msgspec.structs.replace(received, headers={**received.headers, "retinue-leader": leader.url})
 
     async def close(self) -> None:
         """Abandon the requests in flight, and close all connections."""
         if self._pool is not None:
             self._pool.close()
-        for task in self._in_flight:
+        tasks = self._writes | self._reads
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._in_flight, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _admit(self) -> Upstream:
-        """The leader to send a request to now. Raises `NoLeader`, `Unreachable` and `Overloaded`."""
-        node = self._node
-        leader = upstream(node)
+    def _leader(self) -> Upstream:
+        """The leader to send a request to now. Raises `NoLeader` and `Unreachable`."""
+        leader = upstream(self._node)
         if leader is None:
             raise NoLeader("The leader changed while this request arrived: nothing was written, retry shortly.")
         if not leader.is_linked:
@@ -146,11 +163,16 @@ class Forwarder:
                 f"This node has no link to {leader}: nothing was written. Retry shortly, or send the write there.",
                 leader=leader.url,
             )
-        # All followers together leave half of the leader's connections to its own clients.
+        return leader
+
+    def _admit_write(self) -> Upstream:
+        """The leader to send a write to now. Raises as `_leader`, and `Overloaded`."""
+        node, leader = self._node, self._leader()
+        # The writes of all followers together take at most half of the leader's connections.
         limit = max(node.settings.max_connections // (2 * max(len(node.members) - 1, 1)), 1)
-        if len(self._in_flight) >= limit:
+        if len(self._writes) >= limit:
             raise Overloaded(
-                f"This node has reached its limit of forwarded requests in flight ({limit}, from max_connections): "
+                f"This node has reached its limit of forwarded writes in flight ({limit}, from max_connections): "
                 f"nothing was written. Retry shortly, or use {leader}.",
                 leader=leader.url,
             )

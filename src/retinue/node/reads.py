@@ -46,9 +46,10 @@ class Reads:
             self._driver.read(StrongRead(0, "", now_ms + RENEW_MS, by_lease=True))
         return left_ms > 0 and not replica.disputed
 
-    async def wait_until_readable(self) -> None:
+    async def wait_until_readable(self, timeout_ms: float | None = None) -> None:
         """Wait until the reads that have arrived by now may be served; see `may_read`. Raises `NotServing`."""
-        driver, replica, timeout_ms = self._driver, self._replica, self._driver.settings.write_timeout_ms
+        driver, replica = self._driver, self._replica
+        timeout_ms = timeout_ms or driver.settings.write_timeout_ms
         deadline_ms = driver.now_ms + timeout_ms
         while not self.may_read():
             leadership = replica.leadership
@@ -60,7 +61,7 @@ class Reads:
                     raise unconfirmed(result.reason)
                 return  # The lease itself may be over, if the round has taken longer.
             if driver.due_ms >= min(deadline_ms, replica.freshness.deposed_ms + timeout_ms):
-                raise NotServing("This node has lost the leadership, and may have old values: use another node.")
+                raise NotServing("This node no longer leads, and may have old values: retry, or use another node.")
             await asyncio.sleep(POLL_S)
 
     async def wait_until_trusted(self, version: int) -> None:

@@ -67,10 +67,11 @@ def test_no_interface_shows_a_key_that_the_successor_of_an_isolated_leader_has_d
     assert own_copy.get("session").value == "ada"
 
 
-def test_the_subcommands_read_through_a_failover(secured, capsys):
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_the_subcommands_read_through_a_failover(secured, capsys, fault):
     url = application_url(secured).with_token()
     secured.client().put("color", "blue")
-    secured.leader.kill()
+    getattr(secured.leader, fault)()
     assert main(["get", "color", "--url", url]) == main(["scan", "--url", url]) == 0
     assert capsys.readouterr().out.count("blue") == 2
 
