@@ -179,6 +179,35 @@ def test_a_transfer_lets_the_lease_run_out_and_holds_no_write_meanwhile():
     assert cluster[F1].serving
 
 
+def test_a_transfer_holds_no_write_while_followers_that_confirmed_late_are_bound():
+    cluster = Cluster()
+    cluster.advance(100)
+    cluster.hold(lambda _, __, message: isinstance(message, Confirm))
+    read(cluster, 1)
+    cluster.advance(20)
+    cluster.release()
+    cluster.promote(F1)
+    cluster.advance(BOUND_MS - 1)
+    cluster.propose(write(2))
+    cluster.assert_committed(2)
+    cluster.advance(1)
+    assert cluster[F1].serving
+
+
+def test_a_transfer_does_not_wait_for_a_slow_follower_that_confirms_old_rounds():
+    cluster = Cluster()
+    cluster.advance(100)
+    cluster.hold(lambda _, to, message: isinstance(message, Confirm) and to == F5)
+    read(cluster, 1)
+    cluster.advance(RENEW_MS)
+    ((_, latest), *_) = read(cluster, 2)
+    cluster.promote(F1)
+    cluster.advance(BOUND_MS - 1)
+    cluster.step(L, Received(F5, Confirmed(latest.epoch, latest.round - 1)))
+    cluster.advance(1)
+    assert cluster[F1].serving
+
+
 def test_a_lease_ends_with_the_quorum_that_has_granted_it():
     cluster = Cluster(write_quorum=5)
     assert not read(cluster, 1)

@@ -23,7 +23,7 @@ from collections.abc import Container, Iterable
 from typing import TYPE_CHECKING
 
 from retinue.core.events import ReadResult, Reason, StrongRead
-from retinue.core.messages import LEASE_ROUNDS
+from retinue.core.messages import LEASE_ROUNDS, Confirmed
 from retinue.core.waits import StrongReads
 
 if TYPE_CHECKING:
@@ -86,6 +86,15 @@ class Lease(StrongReads):
     def _send_confirms(self) -> None:
         super()._send_confirms()
         self.bound_until_ms = self.sent_ms + BOUND_MS
+
+    def confirmed(self, sender: str, message: Confirmed) -> None:
+        """Count a confirmation. Its sender is bound from when it got the request, which may have been just now.
+
+        Earlier rounds do not count: behind a slow link, they would delay a transfer for as long as they keep arriving.
+        """
+        if message.round == self.round:
+            self.bound_until_ms = self.leadership.replica.now + BOUND_MS
+        super().confirmed(sender, message)
 
     def _end_round(self) -> None:
         """Extend the lease. If it holds now, the reads that have arrived during the round need no further one."""
