@@ -84,6 +84,15 @@ def test_a_restarted_leader_does_not_pass_its_own_copy_for_the_newest(cluster):
     wait_until(lambda: cluster[0]("GET", "/kv/color").status == 200)
 
 
+def test_a_read_at_a_follower_that_has_just_started_waits_for_its_leader(cluster):
+    cluster.stop(0, 1, 2)
+    cluster.start(1, write_timeout_ms=60_000)
+    with closing(Raw(cluster[1].resp.port)) as redis:
+        redis.send(encoded("GET", "color"))
+        cluster.start(2, 0)
+        assert redis.reply() == b"$4\r\nblue\r\n"
+
+
 def test_a_leader_that_needs_all_followers_for_a_write_needs_none_for_a_read(host):
     cluster = Cluster(host, **QUIET)
     cluster.put("blue")

@@ -19,6 +19,7 @@ from retinue.node.view import ClusterView
 POLL_S = 0.02
 MAX_SNAPSHOTS = 4
 """A dump of a large table waits while this many snapshots are read, because each of them slows every write."""
+_STALE = "This node is cut off from a leader that can write, or far behind it, so it may have old values: use another."
 
 
 class Reads:
@@ -46,12 +47,15 @@ class Reads:
             self._driver.read(StrongRead(0, "", now_ms + RENEW_MS, by_lease=True))
         return left_ms > 0 and not replica.disputed
 
-    async def wait_until_readable(self, timeout_ms: float | None = None) -> None:
-        """Wait until the reads that have arrived by now may be served; see `may_read`. Raises `NotServing`."""
+    async def wait_until_readable(self, timeout_ms: float | None = None, *, unless_stale: bool = False) -> None:
+        """Wait until the reads that have arrived by now may be served; see `may_read`. Raises `NotServing`.
+
+        A follower waits only if it has just started or ceased to lead, because it is then about to catch up.
+        """
         driver, replica = self._driver, self._replica
         timeout_ms = timeout_ms or driver.settings.write_timeout_ms
         deadline_ms = driver.now_ms + timeout_ms
-        while not self.may_read():
+        while not self.may_read(unless_stale=unless_stale):
             leadership = replica.leadership
             if leadership is not None:
                 result = await driver.read(StrongRead(0, "", deadline_ms, by_lease=True))
@@ -60,8 +64,8 @@ class Reads:
                 if result.reason is not Reason.OK:
                     raise unconfirmed(result.reason)
                 return  # The lease itself may be over, if the round has taken longer.
-            if driver.due_ms >= min(deadline_ms, replica.freshness.deposed_ms + timeout_ms):
-                raise NotServing("This node no longer leads, and may have old values: retry, or use another node.")
+            if driver.due_ms >= min(deadline_ms, replica.freshness.follows_since_ms + timeout_ms):
+                raise NotServing(_STALE)
             await asyncio.sleep(POLL_S)
 
     async def wait_until_trusted(self, version: int) -> None:

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.resp.connections.connection import RespConnection
 
-_STALE = "This node is cut off from a leader that can write, or far behind it, so it may have old values: use another."
-
 
 class ReadWait:
     """The wait of a connection's backlog until it may read."""
@@ -31,7 +29,7 @@ class ReadWait:
 
     async def _wait(self, connection: RespConnection) -> None:
         try:
-            await connection.node.wait_until_readable()
+            await connection.node.wait_until_readable(unless_stale=True)
         except NotServing as error:
             self.refusal = error.detail
         self.is_over = True
@@ -46,21 +44,19 @@ def pass_gate(connection: RespConnection) -> bool:
     node, backlog, wait = connection.node, connection.requests.backlog, connection.read_wait
     if node.exclusion.verdict or node.is_loading:
         return True  # The read itself reports these.
-    if not (node.cluster.leads or node.cluster.is_deposed):
-        refusal = _STALE
-    elif not backlog:
+    if not backlog:
         return False  # A lone request, which now goes to the backlog.
-    elif wait is None or wait.last_request is not backlog[-1] or (wait.is_over and _is_outdated(wait, node)):
+    if wait is None or wait.last_request is not backlog[-1] or (wait.is_over and _is_outdated(wait, node)):
         connection.read_wait = ReadWait(connection)
         return False
-    elif not (refusal := wait.refusal):
+    if not wait.refusal:
         return wait.is_over
     if connection.proxied is None:
-        raise CommandError(f"MASTERDOWN {refusal}")
+        raise CommandError(f"MASTERDOWN {wait.refusal}")
     connection.proxied.circuit.cut()
     return False
 
 
 def _is_outdated(wait: ReadWait, node: Node) -> bool:
-    """Whether the node was deposed after a successful wait."""
+    """Whether the node was deposed, or has become stale, after a successful wait."""
     return not wait.refusal and not node.cluster.leads
