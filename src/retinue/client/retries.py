@@ -82,7 +82,7 @@ DEFAULT_TIMEOUT_S, LONG_STEP_TIMEOUT_S = 10.0, 180.0
 MAX_DEADLINE_MS = 3_600_000.0
 
 RETRY_HEADER = "Retinue-Retry"
-"""It says that an earlier attempt of a write has an unknown outcome."""
+"""The header that marks a write whose earlier attempt has an unknown outcome."""
 
 _LEADER_ERRORS = (NoQuorum, QuorumTimeout, Overloaded, DiskLowError)
 """Errors that only a current or recent leader returns."""
@@ -106,7 +106,7 @@ class _Round(msgspec.Struct):
     rejection: RetinueError | None = None
     """An error returned by a node of another cluster, or by one that does not know the token."""
     no_service: RetinueError | None = None
-    """A node that runs has no leader, or cannot serve. That says more than a node that is down."""
+    """The error of a running node that has no leader, or cannot serve. It is more informative than `Unreachable`."""
     has_response: bool = False
     """Some node has responded."""
     stale: Response | None = None

@@ -39,7 +39,7 @@ class _Saved(msgspec.Struct):
 
 
 class History:
-    """Tells the compaction which versions are older than `history_s`, and records them in `past` before they go."""
+    """Marks the versions older than `history_s` for the compaction, and records them in `past` before they go."""
 
     def __init__(self, replica: Replica, store: AnyStore, history_s: float) -> None:
         self._replica, self._store = replica, store

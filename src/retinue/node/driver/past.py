@@ -21,7 +21,7 @@ from retinue.core.names import PREFIX_LENGTH, is_internal, seems_marked
 
 DEPTH = 3
 SLOTS = 512
-"""This many levels of folders are told apart, each with this many slots."""
+"""The number of levels of folders that are recorded, and the number of slots for each level."""
 
 _separators = re.compile(r"[/:]").finditer
 
@@ -33,7 +33,7 @@ def _slots(key: str) -> list[int]:
 
 
 def _slots_of_name(name: str) -> set[int]:
-    """Databases are not told apart. A name that seems marked may also be a key itself."""
+    """The slots of a name, which all databases share. A name that seems marked may also be a key itself."""
     return {*_slots(name), *(_slots(name[PREFIX_LENGTH:]) if seems_marked(name) else ())}
 
 

@@ -1,7 +1,7 @@
 """Final failures: a write whose condition has failed for a retry can no longer commit through an earlier attempt.
 
 An attempt that has got no response may still be in another leader's log, or on its way. And a condition such as
-"absent" can come true again. So if the condition of a retry fails, the leader commits a noop before it says so:
+"absent" can come true again. So if the condition of a retry fails, the leader commits a noop before it responds:
 
 * Once that entry is committed, every entry that the take-over has missed is a ghost (`core/takeover.py`).
 * Its request id names the write's call. An attempt of that call that arrives later finds it, and fails too.
