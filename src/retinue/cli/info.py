@@ -90,9 +90,9 @@ When the disk is full or a quota is exhausted, the node keeps running, but takes
 the node.
 
 The file shrinks within seconds after at least half of the data, and at least 32 MiB, is deleted. Other deleted and
-overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`. A node with more
-than 64 MiB of data may keep them for one `history_s` for each 64 MiB, because it must write all its data to drop them.
-Both wait while the disk has less than `min_free_bytes` free.
+overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`. To drop them, a node
+must write all its data. So above 64 MiB it waits longer in proportion: with 640 MiB of data, ten times `history_s`.
+The file does not shrink while the disk has less than `min_free_bytes` free.
 """
 
 
