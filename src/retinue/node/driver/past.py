@@ -49,8 +49,9 @@ class Past(msgspec.Struct):
         return min(self.changed.get(slot, self.begins) for slot in _slots(prefix))
 
     def skip_to(self, version: int, *, may_delete: bool = True) -> None:
-        """Assume that all keys have changed in this version."""
-        self.begins, self.ends, self.changed = version + may_delete, version, {}
+        """Assume that all keys have changed in this version. With deletions it counts as the next; see `extend`."""
+        self.begins = version + 1 if may_delete else version
+        self.ends, self.changed = version, {}
 
     def extend(self, entries: Iterable[Entry]) -> None:
         """Record the entries that follow `ends`.
@@ -65,5 +66,6 @@ class Past(msgspec.Struct):
                 writes = [(_slots_of_name(name), row.deleted) for name, row in entry.writes() if not is_internal(name)]
                 deleted = {slot for slots, is_deletion in writes if is_deletion for slot in slots}
                 for slot, count in Counter(slot for slots, _ in writes for slot in slots).items():
-                    self.changed[slot] = entry.version + (count > 1 and slot in deleted)
+                    hides_deletion = count > 1 and slot in deleted
+                    self.changed[slot] = entry.version + 1 if hides_deletion else entry.version
             self.ends = entry.version
