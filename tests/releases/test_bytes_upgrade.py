@@ -8,13 +8,11 @@ import sys
 import pytest
 
 from retinue import Client, cli
-from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import RETINUE
 from retinue.links.handshake import BYTES_PROTOCOL, UPGRADE_STEP
 from retinue.storage.rows import BYTES_FORMAT, FORMAT
 from tests.releases.record_groups import observe_groups
-from tests.releases.recorded import PREVIOUS, running, serving, unpack
+from tests.releases.recorded import PREVIOUS, previous_cluster, running, serving, unpack
 from tests.releases.workload import own_copy, request
 from tests.system.cluster.verification import status, wait_for_agreement
 from tests.waiting import wait_until
@@ -24,14 +22,8 @@ NEW_LEADER = "follower1"
 
 @pytest.fixture
 def cluster(tmp_path):
-    """Three nodes of the previous release."""
-    started = Cluster(tmp_path / "cluster", free_ports(3), {"write_quorum": "1", "failover_ms": "0"})
-    try:
-        with running(PREVIOUS):
-            started.start()
+    with previous_cluster(tmp_path / "cluster", failover_ms="0") as started:
         yield started
-    finally:
-        started.stop()
 
 
 def write_bytes(cluster, leader, name):
