@@ -365,6 +365,41 @@ def test_watch_sees_a_change_of_one_element(served: Served, client: redis.Redis,
         assert [conn("MULTI"), conn("EXEC")] == [b"+OK", reply]
 
 
+@pytest.mark.parametrize(("trim", "kept"), [("MINID 501", 500), ("MAXLEN 50", 50), ("MAXLEN ~ 300 LIMIT 0", 300)])
+def test_a_trim_beyond_one_step_is_done_whole(start_leader: StartLeader, open_client: Open, trim, kept) -> None:
+    client = open_client(start_leader(batch_limit_bytes=4000))
+    pipeline = client.pipeline(transaction=False)
+    for id_ in range(1, 1001):
+        pipeline.xadd("stream", {"f": bytes(100)}, id=id_)
+    pipeline.execute()
+    assert pipeline.execute_command("XTRIM", "stream", *trim.split()).xlen("stream").execute() == [1000 - kept, kept]
+    assert client.xrange("stream", count=1)[0][0] == b"%d-0" % (1001 - kept)
+    assert 0 < client.xtrim("stream", 1, limit=kept - 2) <= kept - 2
+
+
+def test_a_large_trim_works_in_a_full_store(start_leader: StartLeader, open_client: Open) -> None:
+    served = start_leader(entry_limit_bytes="1MiB", max_data_bytes="16MiB")
+    client = open_client(served)
+    script = "for _ = 1, 1000 do redis.call('XADD', KEYS[1], '*', 'f', 'v') end"
+    with pytest.raises(redis.OutOfMemoryError):  # noqa: PT012
+        while True:
+            client.eval(script, 1, "stream")
+    half = client.xlen("stream") // 2
+    with pytest.raises(redis.ResponseError, match="or with an XTRIM outside any transaction or script"):
+        client.xadd("stream", {"f": "v"}, maxlen=half, approximate=False)
+    assert client.xtrim("stream", half, approximate=False) == half
+    assert client.xadd("stream", {"f": "v"})
+    version = served.last_version
+    assert (client.xtrim("stream", 1, approximate=False), served.last_version) == (half, version + 1)
+
+
+def test_an_approximate_trim_removes_as_much_as_valkeys(client: redis.Redis) -> None:
+    client.eval("for _ = 1, 20010 do redis.call('XADD', KEYS[1], '*', 'f', 'v') end", 1, "stream")
+    assert client.xtrim("stream", 1) == 10_000
+    client.xadd("stream", {"f": "v"}, maxlen=1)
+    assert client.xlen("stream") == 11
+
+
 def test_an_approximate_trim_is_bounded(client: redis.Redis, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams, "APPROXIMATE_TRIM", 3)
     ids = [client.xadd("stream", {"f": "v"}) for _ in range(9)]

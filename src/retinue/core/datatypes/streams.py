@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from retinue.core.collection import STREAM, Changes
+from retinue.core.collection import STREAM, Changes, own_bytes_of
 from retinue.core.containers import Elements, Series
 from retinue.core.datatypes.datatype import Budget, Ranked
 from retinue.core.streams import (
@@ -118,6 +118,10 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
         if self.has_counters and field > (head := self.head).max_deleted_id:
             self.put(LAST_ID, head._replace(max_deleted_id=field).encode())
         return True
+
+    def bytes_without_oldest(self, count: int) -> int:
+        """The length of the fields and values that remain without the first `count` entries. This passes over them."""
+        return own_bytes_of(STREAM, self._fields_outside([range(1, 1 + count)]))
 
     def remove_oldest(self, count: int, budget: Budget) -> None:
         """Remove the first `count` entries."""

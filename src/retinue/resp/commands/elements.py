@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from retinue import clock
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
+from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
 from retinue.resp.client_state import ClientState
@@ -39,6 +40,12 @@ NO_KEYS = "ERR numkeys should be greater than 0"
 
 STEP_BYTES = 16 << 10
 """A task adds about so much to a reply in one step."""
+
+ENCODING_BYTES = 6
+"""What a removed element takes in the log, beside its field."""
+
+_REMOVALS_PER_S = 50_000
+"""The elements that a slow machine removes in a second."""
 
 
 # --- declaring ---
@@ -130,6 +137,19 @@ def _begun(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
     reply = begun if isinstance(begun, bytes) else (yield from begun)
     yield from pauses
     return reply
+
+
+# --- removing in several steps ---
+
+
+def removable_bytes(limits: StepLimits) -> float:
+    """The length of the fields that one step surely removes."""
+    return min(limits.entry_bytes / 2, limits.step_bytes / 2, limits.batch_bytes)
+
+
+def removable_elements(limits: StepLimits) -> int:
+    """The number of short elements that one step surely removes."""
+    return min(limits.step_bytes // (3 * ITEM_BYTES), int(limits.cpu_s * _REMOVALS_PER_S))
 
 
 # --- arguments ---

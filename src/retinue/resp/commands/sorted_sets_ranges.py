@@ -9,11 +9,19 @@ from itertools import accumulate
 from typing import NamedTuple
 
 from retinue.core.datatypes import SortedSet
-from retinue.node.limits import ITEM_BYTES, StepLimits
+from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.jobs.workers import jobs_in_range
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
-from retinue.resp.commands.elements import editing, reading, run_editor, slice_of
+from retinue.resp.commands.elements import (
+    ENCODING_BYTES,
+    editing,
+    reading,
+    removable_bytes,
+    removable_elements,
+    run_editor,
+    slice_of,
+)
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import ONE_KEY, TWO_KEYS, WRITE, command
 from retinue.resp.execution.draft import Atomic, Draft, Repeated
@@ -24,10 +32,6 @@ from retinue.resp.protocol.replies import CommandError, integer
 
 Finder = Callable[[SortedSet], range]
 """Finds the ranks of the members within a range."""
-
-_ENCODING_BYTES = 6
-_REMOVALS_PER_S = 50_000
-"""The members that a slow machine removes in a second."""
 
 
 def _by_rank(low: bytes, high: bytes) -> Finder:
@@ -141,24 +145,15 @@ def zremrange(edits: Edits, arguments: list[bytes]) -> bytes:
     return integer(len(ranks))
 
 
-def _room_bytes(limits: StepLimits) -> float:
-    """The length of the members that one step surely removes."""
-    return min(limits.entry_bytes / 2, limits.step_bytes / 2, limits.batch_bytes)
-
-
-def _room_members(limits: StepLimits) -> int:
-    return min(limits.step_bytes // (3 * ITEM_BYTES), int(limits.cpu_s * _REMOVALS_PER_S))
-
-
 def _remove_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
     """Like `zremrange`, but leave for the next step what exceeds this one."""
     draft, found = edits.draft, edits.sorted_set(arguments[1])
     ranks = _finder_of(arguments)(found)
     if len(ranks) < found.count:
-        most = ranks[: _room_members(draft.limits)]
+        most = ranks[: removable_elements(draft.limits)]
         draft.expect(len(most))
-        totals = list(accumulate(len(member) + _ENCODING_BYTES for member in found.members_at(most)))
-        count = bisect_right(totals, _room_bytes(draft.limits)) or 1
+        totals = list(accumulate(len(member) + ENCODING_BYTES for member in found.members_at(most)))
+        count = bisect_right(totals, removable_bytes(draft.limits)) or 1
         ranks, draft.is_unfinished = ranks[:count], count < len(ranks)
     found.remove_ranks([ranks], edits)
     return integer(len(ranks))
@@ -169,7 +164,8 @@ def zremrangebyscore(client: ClientState, arguments: list[bytes]) -> Atomic:
     """ZREMRANGEBYSCORE key min max: removes the members with these scores. ZREMRANGEBYLEX: those in this range."""
     keys = [client.view.name_of(arguments[1])]
     row = None if isinstance(client.view, Draft) else client.view.find(keys[0])
+    room_bytes = min(removable_bytes(client.limits), ITEM_BYTES * removable_elements(client.limits))
     # Queues clear their registries with this command, so no size may refuse it.
-    if row is not None and row.size_bytes > min(_room_bytes(client.limits), ITEM_BYTES * _room_members(client.limits)):
+    if row is not None and row.size_bytes > room_bytes:
         return Repeated(keys, partial(run_editor, _remove_what_fits, arguments))
     return Atomic(keys, partial(run_editor, zremrange, arguments))

@@ -4,20 +4,38 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
+from retinue.core.collection import CONTAINER_BYTES
 from retinue.core.datatypes import Stream
-from retinue.core.streams import MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
+from retinue.core.entries import CollectionRow
+from retinue.core.streams import ID_BYTES, MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
+from retinue.node.limits import StepLimits
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
-from retinue.resp.commands.elements import EMPTY, array_head, editing, listing, reading, slice_of, wrong_arity
+from retinue.resp.commands.elements import (
+    EMPTY,
+    ENCODING_BYTES,
+    array_head,
+    editing,
+    listing,
+    reading,
+    removable_bytes,
+    removable_elements,
+    run_editor,
+    slice_of,
+    wrong_arity,
+)
+from retinue.resp.commands.table import ONE_KEY, WRITE, command
+from retinue.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.resp.execution.edits import Edits
 from retinue.resp.keys import ReplyTask, View
-from retinue.resp.protocol.replies import NO_LIST, NULLS, ZERO, CommandError, bulk, integer
+from retinue.resp.protocol.replies import NO_LIST, NULLS, ZERO, CommandError, StepTooLarge, bulk, integer
 
-APPROXIMATE_TRIM = 1000
-"""With `~` and without `LIMIT`, a command removes at most so many entries."""
+APPROXIMATE_TRIM = 10_000
+"""With `~` and without `LIMIT`, a command removes at most so many entries, as in Valkey."""
 
 _ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
 _ID_BYTES = 127
@@ -62,6 +80,11 @@ class Trim(NamedTuple):
     creates: bool
     rest: list[bytes]
     """For XADD, the id and the words."""
+
+    @property
+    def is_bounded(self) -> bool:
+        """Whether the command has a `LIMIT`, given or implied, and so may leave entries for a later command."""
+        return self.most < INTEGER_MAX
 
 
 def _trim_of(words: list[bytes], *, is_add: bool) -> Trim:
@@ -108,11 +131,43 @@ def _new_ids(raw: bytes) -> tuple[int, int] | None:
     return None if raw == b"*" else (id_of(raw),) * 2
 
 
-def _trim(edits: Edits, raw_key: bytes, trim: Trim) -> int:
-    """Remove the oldest entries, and return how many."""
-    stream = edits.stream(raw_key)
+def _excess(stream: Stream, trim: Trim) -> int:
+    """The number of entries that a trim is to remove."""
     kept = trim.threshold if trim.strategy == "MAXLEN" else len(stream.ranks_of_ids(trim.threshold))
-    stream.remove_oldest(count := min(max(stream.length - kept, 0), trim.most), edits)
+    return min(max(stream.length - kept, 0), trim.most)
+
+
+def _removable_entries(limits: StepLimits) -> int:
+    """The number of entries that one step surely removes."""
+    return max(min(removable_elements(limits), int(removable_bytes(limits)) // (ID_BYTES + ENCODING_BYTES)), 1)
+
+
+def _fitting(stream: Stream, count: int, limits: StepLimits) -> int:
+    """How many of the `count` oldest entries one step removes. It removes all if it can write the rest again."""
+    most = _removable_entries(limits)
+    if count <= most:
+        return count
+    if stream.count - count > most:
+        return most
+    rest_bytes = CONTAINER_BYTES + stream.bytes_without_oldest(count) + ENCODING_BYTES * (stream.count - count)
+    return count if rest_bytes <= removable_bytes(limits) else most
+
+
+def _trim(edits: Edits, stream: Stream, trim: Trim) -> int:
+    """Remove the oldest entries in this step, and return how many. Raises `StepTooLarge`."""
+    if not (count := _excess(stream, trim)):
+        return 0
+    if trim.is_bounded:
+        count = _fitting(stream, count, edits.draft.limits)
+    changed = min(count, stream.count - count)
+    try:
+        edits.draft.expect(changed, ID_BYTES * changed)
+        stream.remove_oldest(count, edits)
+    except StepTooLarge:
+        raise StepTooLarge(
+            f"ERR trimming {count} entries needs more memory than a step may take. Nothing was written: trim with ~, "
+            "or with an XTRIM outside any transaction or script, which removes any number of entries."
+        ) from None
     return count
 
 
@@ -136,14 +191,35 @@ def xadd(edits: Edits, arguments: list[bytes]) -> bytes:
         stream.start_counting()
     new_id = stream.add(max(low, last + 1), trim.rest[1:])
     if trim.strategy:
-        _trim(edits, arguments[1], trim)
+        _trim(edits, stream, trim)
     return bulk(new_id)
 
 
-@editing("xtrim", -4)
-def xtrim(edits: Edits, arguments: list[bytes]) -> bytes:
+def _trim_at_once(edits: Edits, arguments: list[bytes]) -> bytes:
+    trim = _trim_of(arguments[2:], is_add=False)
+    return integer(_trim(edits, edits.stream(arguments[1]), trim))
+
+
+def _trim_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
+    """Like `_trim_at_once`, but leave for the next step what exceeds this one. A bounded trim has no next step."""
+    trim = _trim_of(arguments[2:], is_add=False)
+    stream = edits.stream(arguments[1])
+    excess = _excess(stream, trim)
+    count = _fitting(stream, excess, edits.draft.limits)
+    stream.remove_oldest(count, edits)
+    edits.draft.is_unfinished = count < excess and not trim.is_bounded
+    return integer(count)
+
+
+@command("xtrim", -4, WRITE, ONE_KEY)
+def xtrim(client: ClientState, arguments: list[bytes]) -> Atomic:
     """XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count]: removes the oldest entries of a stream."""
-    return integer(_trim(edits, arguments[1], _trim_of(arguments[2:], is_add=False)))
+    keys = [client.view.name_of(arguments[1])]
+    row = None if isinstance(client.view, Draft) else client.view.find(keys[0])
+    # This command makes room in a full store, so no size may refuse it.
+    if isinstance(row, CollectionRow) and row.collection.count > _removable_entries(client.limits):
+        return Repeated(keys, partial(run_editor, _trim_what_fits, arguments))
+    return Atomic(keys, partial(run_editor, _trim_at_once, arguments))
 
 
 @editing("xdel", -3)
