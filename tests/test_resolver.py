@@ -8,12 +8,15 @@ import ssl
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
 
 import pytest
 
 from retinue import AsyncClient, Client, resolver
+from retinue.client.dialing import dial
 from retinue.core.events import LinkUp
 from retinue.core.messages import LongStep
 from retinue.errors import Unreachable
@@ -130,16 +133,16 @@ def test_a_changed_address_is_followed_at_once(names, addresses, patient):
     assert addresses(name) == [IpAddress("127.0.0.2")]
 
 
-def test_an_address_outlasts_its_name_servers_but_not_its_name(names, addresses, patient):
+def test_an_address_outlasts_every_failed_lookup(names, addresses, patient):
     name = names.new()
     assert addresses(name) == LOOPBACK
-    for failure in socket.EAI_AGAIN, socket.EAI_MEMORY:
+    for failure in socket.EAI_AGAIN, socket.EAI_MEMORY, socket.EAI_NONAME:
         names.records[name] = failure
         assert addresses(name) == LOOPBACK
-    names.records[name] = socket.EAI_NONAME
+    unknown = names.new()
+    names.records[unknown] = socket.EAI_NONAME
     with pytest.raises(socket.gaierror, match="no address"):
-        addresses(name)
-    assert not resolver.known_addresses(name)
+        addresses(unknown)
 
 
 def test_an_ip_address_needs_no_lookup_and_a_malformed_name_fails(names, addresses):
@@ -263,6 +266,57 @@ def test_a_client_looks_up_all_its_nodes_when_it_connects(names, alone, kind):
     wait_until(lambda: resolver.known_addresses(other))
 
 
+@contextmanager
+def dropping(host, port):
+    """Make a second loopback address drop all packets for this port, as a firewall does."""
+    if sys.platform != "linux":
+        pytest.skip("needs a second loopback address")
+    with socket.create_server((host, port), backlog=0) as server, socket.create_connection((host, port)):
+        yield server  # The connection has filled the backlog.
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_a_client_passes_over_addresses_that_are_silent_or_refuse(names, host, tmp_path, kind):
+    name = names.new("127.0.0.2", "127.0.0.3", "127.0.0.1")
+    node = wait_for_leader(host.start(settings_in(tmp_path, allowed_hosts=(name,))))
+    try:
+        with dropping("127.0.0.2", node.http.port):
+            assert put(kind, f"https://{name}:{node.http.port}", ca=ca_hash(CA), retry=False).committed
+    finally:
+        host.stop(node)
+
+
+@pytest.fixture(params=["blocking", "async"])
+def connect(request):
+    """Connect to a name and a port, and return the IP address that was reached."""
+
+    def blocking(name, port):
+        with dial(name, port, WAIT_S) as sock:
+            return sock.getpeername()[0]
+
+    async def in_a_loop(name, port):
+        transport, _ = await resolver.connect(asyncio.Protocol, name, port)
+        with closing(transport):
+            return transport.get_extra_info("peername")[0]
+
+    return blocking if request.param == "blocking" else lambda name, port: asyncio.run(in_a_loop(name, port))
+
+
+def test_a_slow_address_keeps_its_chance_while_the_next_ones_are_tried(names, connect):
+    with socket.create_server(("127.0.0.1", 0)) as unused, ThreadPoolExecutor() as pool:
+        port = unused.getsockname()[1]
+        with dropping("127.0.0.2", port) as slow, dropping("127.0.0.3", port):
+            reached = pool.submit(connect, names.new("127.0.0.2", "127.0.0.3"), port)
+            time.sleep(2 * resolver.NEXT_ADDRESS_S)
+            slow.accept()[0].close()  # The kernel repeats the dropped packet.
+            assert reached.result(WAIT_S) == "127.0.0.2"
+
+
+def test_a_name_whose_addresses_all_refuse_is_refused(names, connect):
+    with pytest.raises(ConnectionRefusedError):
+        connect(names.new("127.0.0.1", "127.0.0.1"), 1)
+
+
 def named(node, name):
     return Member(node.name, f"{name}:{node.peers.port}", node.member.http_url)
 
@@ -279,13 +333,11 @@ async def test_a_node_links_with_members_whose_name_servers_have_failed_since_it
         await until(lambda: candidate.events_of(LinkUp))
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
 @in_loop
 async def test_a_node_passes_over_an_address_of_a_member_that_drops_all_packets(names, monkeypatch):
     monkeypatch.setattr("retinue.links.peers.CONNECT_TIMEOUT_S", 0.2)
     async with listening(LinkedNode("follower1"), LinkedNode("follower2")) as (candidate, voter):
-        silent = "127.0.0.2", voter.peers.port
-        with socket.create_server(silent, backlog=0), socket.create_connection(silent):  # That fills the backlog.
+        with dropping("127.0.0.2", voter.peers.port):
             candidate.peers.set_members((candidate.member, named(voter, names.new("127.0.0.2", "127.0.0.1"))))
             candidate.peers.open_links()
             await until(lambda: candidate.events_of(LinkUp))

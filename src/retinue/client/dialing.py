@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import selectors
 import socket
 from collections.abc import Iterable
+from contextlib import ExitStack
 
 from retinue import resolver
 from retinue.client.exchange import Address, parse_address
-from retinue.client.interruptions import suppress_own
+from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.clock import now_s
 from retinue.errors import SettingsError
 
@@ -37,24 +40,48 @@ def wait_for_names(urls: Iterable[str]) -> None:
 
 
 def dial(host: str, port: int, timeout_s: float) -> socket.socket:
-    """Like `socket.create_connection`, which would drop an `OSError` of the application and try the next address."""
+    """Connect to the first address of a host that responds, as `resolver.connect` does in an event loop."""
     ends_s = now_s() + timeout_s
-    *others, last = resolver.addresses(host, timeout_s)
-    if (left_s := ends_s - now_s()) <= 0:
+    untried = list(resolver.addresses(host, timeout_s))
+    if now_s() >= ends_s:
         raise TimeoutError(resolver.TIMED_OUT)
-    for address in others:
-        with suppress_own(OSError):
-            return _connected(address, port, left_s)
-    return _connected(last, port, left_s)
-
-
-def _connected(address: resolver.IpAddress, port: int, timeout_s: float) -> socket.socket:
-    sock = socket.socket(address.family, socket.SOCK_STREAM)
+    attempts = selectors.DefaultSelector()
     try:
+        while now_s() < ends_s:
+            try:
+                if untried:
+                    _begin(attempts, untried.pop(0), port)
+                left_s = ends_s - now_s()
+                for key, _ in attempts.select(min(left_s, resolver.NEXT_ADDRESS_S) if untried else left_s):
+                    return _finish(attempts, key.data, timeout_s)
+            except OSError as error:
+                reraise_interruption(error)
+                if not (untried or attempts.get_map()):
+                    raise
+        raise TimeoutError("timed out")
+    finally:
+        for key in attempts.get_map().values():
+            key.data.close()
+        attempts.close()
+
+
+def _begin(attempts: selectors.BaseSelector, address: resolver.IpAddress, port: int) -> None:
+    with ExitStack() as on_failure:
+        sock = on_failure.enter_context(address.new_socket())
+        with suppress_own(BlockingIOError):
+            sock.connect(address.at(port))
+        attempts.register(sock, selectors.EVENT_WRITE, sock)
+        on_failure.pop_all()
+
+
+def _finish(attempts: selectors.BaseSelector, sock: socket.socket, timeout_s: float) -> socket.socket:
+    """Take a socket whose attempt has ended. Raises `OSError` if it has failed."""
+    with ExitStack() as on_failure:
+        on_failure.enter_context(sock)
+        attempts.unregister(sock)
+        if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
         sock.settimeout(timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.connect(address.at(port))
-    except BaseException:
-        sock.close()
-        raise
+        on_failure.pop_all()
     return sock
