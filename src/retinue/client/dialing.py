@@ -51,8 +51,7 @@ def dial(host: str, port: int, timeout_s: float) -> socket.socket:
             try:
                 if untried:
                     _begin(attempts, untried.pop(0), port)
-                left_s = ends_s - now_s()
-                for key, _ in attempts.select(min(left_s, resolver.NEXT_ADDRESS_S) if untried else left_s):
+                for key, _ in attempts.select(min(ends_s - now_s(), resolver.NEXT_ADDRESS_S)):
                     return _finish(attempts, key.data, timeout_s)
             except OSError as error:
                 reraise_interruption(error)
