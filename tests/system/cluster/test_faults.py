@@ -187,6 +187,23 @@ def test_a_promotion_with_too_few_nodes_is_refused_and_changes_nothing(cluster: 
     )
 
 
+@pytest.mark.slow
+def test_a_forced_promotion_works_after_a_follower_has_missed_a_lower_quorum(start_cluster) -> None:
+    cluster = start_cluster(5, write_quorum=3, leader_returns=False)
+    cluster.request("leader", "PUT", "/kv/color?w=all", {"value": "green"}).checked()
+    cluster.kill("follower1")
+    cluster.request("leader", "PATCH", "/config", {"write_quorum": 1}).checked()
+    cluster.request("leader", "PUT", "/kv/color?w=4", {"value": "blue"}).checked()
+    epoch = status(cluster, "follower2")["epoch"]
+    cluster.kill("follower5")
+    cluster.kill("leader")
+    cluster.start(["follower1"])
+    wait_until(lambda: status(cluster, "follower2")["epoch"] > epoch, "follower1 begins a take-over")
+    assert cluster.promote("follower2", accept_loss=True)["node"] == "follower2"
+    assert cluster.request("follower2", "GET", "/kv/color").json_object["value"] == "blue"
+    cluster.request("follower2", "PUT", "/kv/color?w=3", {"value": "red"}, timeout_s=10).checked()
+
+
 @pytest.mark.main
 @in_loop
 async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: RecordedCluster) -> None:
