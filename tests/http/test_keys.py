@@ -339,7 +339,7 @@ def test_meaningless_conditions_are_refused(alone: Served) -> None:
 
 
 def test_w_and_timeout_parameters(alone: Served) -> None:
-    for query in ("w=0", "w=all", "w=majority", "timeout_ms=60000", "unknown=1"):
+    for query in ("w=0", "w=all", "w=majority", "timeout_ms=60000"):
         assert alone("PUT", f"/kv/{fresh()}?{query}", {"value": 1}).json()["committed"] is True
     assert alone("PUT", f"/kv/{fresh()}?w=1", {"value": 1}).status == 400
 
@@ -400,3 +400,20 @@ def test_pages_end_early_where_values_are_large(alone: Served) -> None:
         assert alone("HEAD", path).status == 200
     for key in keys:
         alone("DELETE", f"/kv/{key}")
+
+
+@pytest.mark.parametrize("parameter", ["if_absent=true", "if_version=9", "ex=60", "nx", "TTL=5"])
+def test_a_write_refuses_unknown_parameters(alone, parameter):
+    key = fresh()
+    version = alone("PUT", f"/kv/{key}?&", {"value": "mine"}).json()["version"]
+    for method, path, body in (
+        ("PUT", f"/kv/{key}?", {"value": "theirs"}),
+        ("DELETE", f"/kv/{key}?", None),
+        ("PATCH", f"/kv/{key}?ttl=1&", None),
+        ("POST", "/batch?", {"writes": [{"key": key, "delete": True}]}),
+    ):
+        problem = alone(method, path + parameter, body).json()
+        assert problem["outcome"] == "not_written"
+        assert f"Unknown parameter {parameter.partition('=')[0]!r}" in problem["detail"]
+    assert alone("GET", f"/kv/{key}?{parameter}").json()["version"] == version
+    assert alone("POST", f"/set?{parameter}", {"key": key, "value": 1}).status == 200

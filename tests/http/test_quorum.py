@@ -21,6 +21,45 @@ def test_receipts_count_acknowledgements(cluster: Cluster) -> None:
     assert "delays_ms" not in receipt
 
 
+WRITES = {
+    "PUT /kv/named": {"value": 1},
+    "POST /set": {"key": "named", "value": 1},
+    "POST /write": {"key": "named", "value": 1},
+    "POST /batch": {"writes": [{"key": "named", "value": 1}]},
+}
+
+
+@pytest.mark.parametrize("name", ["w", "quorum", "write_quorum"])
+def test_a_write_may_name_its_quorum_in_the_query_or_the_body(own_cluster: Cluster, name: str) -> None:
+    leader = own_cluster.leader
+    with own_cluster.holding_back():
+        for route, body in WRITES.items():
+            method, path = route.split()
+            for query, field in (f"?{name}=0", {}), ("", {name: 0}), ("?w=0", {name: "0"}), ("?w=0", {name: None}):
+                receipt = leader(method, path + query, body | field).json()
+                assert (receipt["outcome"], receipt["required_quorum"]) == ("accepted", 0), (route, query, field)
+
+
+@pytest.mark.parametrize(
+    ("query", "field", "message"),
+    [
+        ("?w=1&quorum=2", {}, "different quorums"),
+        ("?w=1", {"write_quorum": 2}, "different quorums"),
+        ("", {"quorum": 3}, "from 0 to 2"),
+        ("", {"quorum": True}, "a number of followers"),
+        ("", {"quorum": [1]}, "a number of followers"),
+        ("?write_quorum=-1", {}, "a number of followers"),
+    ],
+)
+def test_a_quorum_that_cannot_be_honoured_is_refused(cluster: Cluster, query, field, message) -> None:
+    before = cluster.leader.last_version
+    for route, body in WRITES.items():
+        method, path = route.split()
+        response = cluster.leader(method, path + query, body | field)
+        assert (response.status, message in response.json()["detail"]) == (400, True), response.json()
+    assert cluster.leader.last_version == before
+
+
 def test_fewer_acknowledgements_than_the_quorum(own_cluster: Cluster) -> None:
     leader = own_cluster.leader
     with own_cluster.holding_back():

@@ -306,8 +306,10 @@ async def batch(request: NodeRequest) -> Response:
         raise BadRequest(
             "A batch cannot be conditional: omit If-Match and If-None-Match, or write the keys one by one."
         )
-    settings, query = request.settings, request.query(PutQuery)
-    writes = validate(await request.read_object(settings.batch_limit_bytes), BatchBody).writes
+    settings = request.settings
+    document = await request.read_object(settings.batch_limit_bytes)
+    request.take_quorum(document)
+    query, writes = request.query(PutQuery), validate(document, BatchBody).writes
     if not 1 <= len(writes) <= settings.batch_limit:
         raise InvalidValue(f"A batch must have 1 to {settings.batch_limit} writes: split it.")
     # Only the last write of each key is applied.
