@@ -141,10 +141,11 @@ def test_without_a_quorum_only_a_stale_backup_works(cluster: Cluster, run) -> No
     assert cluster.request("leader", "GET", "/kv/k?min_version=34.1163").status == 409, "a session of another cluster"
     cluster.kill("follower1")
     cluster.kill("follower2")
-    file.write_text("the earlier backup")
+    earlier = Encoder().header(cluster.request("leader", "GET", "/status").json_object["cluster_id"], 1, 1, "leader")
+    file.write_bytes(earlier)
     with Client(cluster.url("leader"), retry=False) as client, pytest.raises((NotServing, NoQuorum)):
         save(client, file)
-    assert file.read_text() == "the earlier backup"
+    assert file.read_bytes() == earlier
     saved = run("backup", "--stale", file.name)
     assert saved["keys"] == 1
     assert sorted(each.name for each in Path().iterdir()) == [file.name, "data"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import gzip
 import io
 import json
 import os
@@ -55,6 +56,22 @@ def test_the_file_of_another_cluster_is_kept(url, capsys) -> None:
         assert Path(kept).read_bytes() == foreign
     assert main(["backup", str(file), "--url", url]) == 0
     assert len([*Path().glob("shop*")]) == 3
+
+
+@pytest.mark.parametrize(
+    "content", [b"SQLite format 3\0", b"my notes\n", b'{"key": 1}\n', gzip.compress(b"sql", mtime=0)]
+)
+@pytest.mark.parametrize("name", ["precious", "link"])
+def test_only_a_backup_or_an_empty_file_is_replaced(url, capsys, content, name) -> None:
+    file = Path("precious")
+    file.write_bytes(content)
+    Path("link").symlink_to(file)
+    assert main(["backup", name, "--url", url]) != 0
+    assert "choose another name, or delete it first" in capsys.readouterr().err
+    assert file.read_bytes() == content
+    file.write_bytes(b"")
+    assert [main(["backup", name, "--url", url]) for _ in range(2)] == [0, 0]
+    assert reading.check(file).keys
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])

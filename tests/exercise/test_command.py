@@ -106,6 +106,22 @@ def test_bad_options(words, message, capsys):
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("option", ["--json", "--junit", "--csv"])
+def test_an_output_replaces_only_an_earlier_one(option, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    file = tmp_path / "grades"
+    file.write_text("project,result,grade\nann,pass,10\n")
+    assert main(["check", str(tmp_path), f"{option}={file}"]) == EXIT_USAGE
+    assert "name another file, or delete it first" in capsys.readouterr().err
+    assert file.read_text().endswith("ann,pass,10\n")
+
+    as_text = {"--json": graders.as_json, "--junit": graders.as_junit, "--csv": graders.as_csv}[option]
+    for earlier in "", as_text([]), as_text([Checked(name="ann")]):
+        file.write_bytes(earlier.encode())
+        main(["check", str(tmp_path), f"{option}={file}"])
+        assert "needs Docker" in capsys.readouterr().err
+
+
 @pytest.mark.slow
 def test_plot_draws_both_analyses(tmp_path):
     variant = variants.draw(7)

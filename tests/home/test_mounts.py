@@ -2,6 +2,7 @@
 
 import json
 import os
+import ssl
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
@@ -90,6 +91,15 @@ def test_a_new_peer_secret_gets_its_ca(directory, create):
     (directory / "peer-secret").unlink()
     assert create("app=write") == ["peer-secret", "ca.pem"]
     assert (directory / "ca.pem").read_text() == Authority(tokens.read_secret(directory / "peer-secret")).pem
+
+
+def test_the_certificate_of_another_ca_is_not_replaced(directory, create, capsys):
+    create()
+    foreign = ssl.DER_cert_to_PEM_cert(b"of a company")
+    (directory / "ca.pem").write_text(foreign)
+    assert cli.main(["secrets", str(directory)]) == EXIT_USAGE
+    assert "another CA" in capsys.readouterr().err
+    assert (directory / "ca.pem").read_text() == foreign
 
 
 @pytest.mark.parametrize("change", ["revoked", "another role"])

@@ -102,8 +102,8 @@ def _run(arguments: argparse.Namespace) -> int:
         )
     grading = grading_of(arguments.fail, arguments.ignore, arguments.strict)
     for option, name in (("--json", arguments.json_file), ("--junit", arguments.junit), ("--csv", arguments.csv)):
-        if name not in (None, STDOUT) and (Path(name).is_dir() or not Path(name).parent.is_dir()):
-            raise SettingsError(f"{option}={name} cannot be written: name a file in a folder that exists.")
+        if name not in (None, STDOUT):
+            _check_output(option, Path(name))
     if arguments.out is not None:
         folders.create(arguments.out, "check").rmdir()
     results = _check_projects(arguments, grading) if server is None else _check_server(arguments, server, grading)
@@ -113,6 +113,26 @@ def _run(arguments: argparse.Namespace) -> int:
     if errors := codes - {EXIT_DONE, EXIT_UNDECIDED}:
         return EXIT_FAILED if results[1:] else errors.pop()
     return max(codes)
+
+
+def _check_output(option: str, file: Path) -> None:
+    """Refuse a file that cannot be written, or that has other content than an earlier result."""
+    from retinue.exercise.graders import BEGINNINGS
+
+    if file.is_dir() or not file.parent.is_dir():
+        raise SettingsError(f"{option}={file} cannot be written: name a file in a folder that exists.")
+    if not file.is_file():
+        return
+    try:
+        with file.open("rb") as opened:
+            beginning = opened.read(len(BEGINNINGS[option]))
+    except OSError as error:
+        raise SettingsError(f"{option}={file} cannot be read ({error.strerror}): name another file.") from None
+    if beginning not in (b"", BEGINNINGS[option]):
+        raise SettingsError(
+            f"{option}={file} exists, and is not as `retinue check {option}` writes it: name another file, or delete "
+            "it first."
+        )
 
 
 def _running(arguments: argparse.Namespace) -> Running | None:

@@ -19,6 +19,13 @@ from retinue.lab.reports.text import safe
 
 FORMAT = 1
 
+BEGINNINGS = {
+    "--json": f'{{\n  "format": {FORMAT},\n  "projects":'.encode(),
+    "--junit": b'<testsuites name="retinue check"',
+    "--csv": '\ufeff"project","result",'.encode(),
+}
+"""How the file of each option begins. A check replaces no file that begins otherwise."""
+
 # Where the list separator is a semicolon, a spreadsheet may also begin a cell after one.
 _FORMULA = re.compile(r"""(^|;)(?=[\s"]*[=+@\uff1d\uff0b\uff20\uff0d-])""")
 

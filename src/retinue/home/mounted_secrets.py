@@ -19,7 +19,7 @@ from retinue.errors import SettingsError
 from retinue.files import PRIVATE_DIRECTORY, make_directory, replace_file
 from retinue.home.files import locked
 from retinue.tls.certificates import Authority
-from retinue.tls.secret_files import CA_FILE
+from retinue.tls.secret_files import CA_FILE, has_only_cluster_cas
 
 SECRET_FILE, HASHES_FILE = "peer-secret", "tokens"
 READABLE = 0o644
@@ -91,6 +91,8 @@ def _create_for_nodes(directory: Path) -> Iterator[str]:
             yield name
     ca_file, pem = directory / CA_FILE, Authority(tokens.read_secret(directory / SECRET_FILE)).pem.encode()
     if not ca_file.exists() or pem not in ca_file.read_bytes():  # A new peer secret has a new CA.
+        if ca_file.exists() and not has_only_cluster_cas(ca_file):
+            raise SettingsError(f"{ca_file} has the certificate of another CA: move it away, or give a new directory.")
         replace_file(ca_file, pem, READABLE)
         yield CA_FILE
 

@@ -67,12 +67,17 @@ def save_ca(secret_file: Path, trusted: tuple[bytes, ...]) -> None:
     from retinue.tls.certificates import Authority
 
     file = secret_file.with_name(CA_FILE)
+    if has_only_cluster_cas(file):
+        _replace(file, "".join(Authority(secret).pem for secret in trusted).encode())
+
+
+def has_only_cluster_cas(file: Path) -> bool:
+    """Whether a file can be read, and has no certificate but those of clusters' CAs."""
     try:
         present = [ssl.PEM_cert_to_DER_cert(pem) for pem in split_certificates(file.read_text("latin-1"))]
     except (OSError, ValueError):
-        return
-    if all(CA_ORGANIZATION.encode() in certificate for certificate in present):
-        _replace(file, "".join(Authority(secret).pem for secret in trusted).encode())
+        return False
+    return all(CA_ORGANIZATION.encode() in certificate for certificate in present)
 
 
 def rotation_file(secret_file: Path) -> Path:
