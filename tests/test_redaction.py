@@ -6,7 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue import tokens
+from retinue import Client, tokens
+from retinue.cli import main
+from retinue.client.exchange import parse_address
 from retinue.errors import SettingsError
 from retinue.redaction import RedactingParser, redact, redact_arguments, redact_command, redacted_errors
 
@@ -114,3 +116,41 @@ def test_a_token_from_a_file_is_hidden_like_one_from_the_environment(tmp_path, m
     (tmp_path / "token").write_text("m0unted\n")
     monkeypatch.setenv(tokens.CLIENT_FILE_VARIABLE, str(tmp_path / "token"))
     assert redact(f"unknown: Bearer {tokens.from_environment()}") == "unknown: Bearer ***"
+
+
+@pytest.mark.parametrize(
+    "mistyped",
+    [
+        "http:/{}@localhost:1",
+        "http:/:{}@localhost:1",
+        "https//{}@localhost:1",
+        "retinue:/{}@localhost:1",
+        "redis:/:{}@localhost:1/0",
+        "http://localhost:1,http:/{}@localhost:2",
+        "http://:{}localhost:1",
+        "http://localhost:1/{}",
+        "retinue://{}",
+        "retinue://{}localhost",
+        "retinue://localhost@{}",
+        "{}",
+    ],
+)
+@pytest.mark.parametrize("token", [tokens.operator_token(b"secret"), "0aZ_-" * 8 + "end"])
+def test_a_mistyped_url_is_refused_without_its_token(mistyped, token, monkeypatch, capsys):
+    url = mistyped.format(token)
+    with pytest.raises(SettingsError) as refused:
+        Client(url)
+    monkeypatch.setenv("RETINUE_URL", url)
+    for words in ["doctor"], ["doctor", "--json"], ["status"], ["ca", f"--url={url}"], ["verify", f"--url={url}"]:
+        assert main(words) == refused.value.exit_code
+    assert token.lower() not in f"{refused.value} {capsys.readouterr()}".lower()
+
+
+@pytest.mark.parametrize("url", ["http:/:hunter2@localhost", "http//hunter2@localhost"])
+def test_a_password_of_any_form_stays_hidden_if_the_scheme_is_mistyped(url):
+    with pytest.raises(SettingsError, match=r"^'\*\*\*@localhost' is not a valid"):
+        Client(url)
+
+
+def test_an_address_may_have_a_path_with_an_at_sign():
+    assert parse_address("https://hub/user/ann@example.org/proxy/8000").prefix == "/user/ann@example.org/proxy/8000"

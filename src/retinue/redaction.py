@@ -2,7 +2,7 @@
 
 Secrets are recognised by their position (in a URL, after `password=`), not by their value: replacing every occurrence
 of a password such as "postgres" would garble the text and reveal the password. If the end of a secret is unclear, as in
-a malformed URL, more is hidden rather than less.
+a malformed URL, more is hidden rather than less. In a URL, our own tokens are also recognised by their form.
 """
 
 from __future__ import annotations
@@ -30,6 +30,9 @@ _ASSIGNMENT = rf"({_SENSITIVE}\s*=\s*)"
 _SCHEME = r"[a-z][a-z0-9+.-]{0,30}://"
 _HOST = r"(?:\[[0-9a-f:.%]*\]|[^:]*)(?::\d*)?"
 
+_RANDOM_WORD = re.compile(r"(?<![\w-])(?=[\w-]*[a-z])(?=[\w-]*[A-Z])[\w-]{43,}|[0-9a-f]{64,}", re.ASCII)
+"""A word with the form of one of our tokens, possibly with the text that a missing separator has joined to it."""
+
 _URL_IN_TEXT = re.compile(rf"{_SCHEME}\S*[^\s.,;:'\"`)]", re.IGNORECASE)
 _ASSIGNMENT_IN_TEXT = re.compile(rf"{_ASSIGNMENT}\S*[^\s.,;:'\"`)]", re.IGNORECASE)
 _ASSIGNMENT_TO_END = re.compile(rf"{_ASSIGNMENT}.+", re.IGNORECASE | re.DOTALL)
@@ -37,8 +40,14 @@ _SECRET_OPTION = re.compile(rf"--[\w-]*{_SENSITIVE}|--re(?:s|st|sta|star|start)?
 """Options whose whole value is hidden. That of `--restart` is a shell command, where anything may be a secret."""
 
 
+def has_misplaced_token(url: str) -> bool:
+    """Whether a URL seems to have a token outside its credentials, from where it would get into messages."""
+    return _RANDOM_WORD.search(re.sub(r"^([^/]*//)?[^/]*@", "", url)) is not None
+
+
 def redact_url(url: str) -> str:
-    """A URL, however malformed, without its credentials, query and fragment."""
+    """A URL, however malformed, without its credentials, query, fragment and tokens."""
+    url = _RANDOM_WORD.sub(MASK, url)
     scheme = re.match(rf"\s*(?:jdbc:)?{_SCHEME}", url, re.IGNORECASE)
     start = scheme[0] if scheme else ""
     credentials, at, rest = url.removeprefix(start).rpartition("@")
