@@ -21,8 +21,8 @@ x-node: &node
 
 x-environment: &environment
   # In a container a node must listen on all addresses, or its published port is unreachable. Without tokens that
-  # requires RETINUE_INSECURE. It is safe here: the ports below are published on loopback only, and only the containers
-  # and the host are on their network.
+  # requires RETINUE_INSECURE. The ports below are published on loopback only, but any user of the host can connect.
+  # Some Docker engines also let other machines of the local network reach such ports.
   RETINUE_HOST: 0.0.0.0
   RETINUE_INSECURE: "true"
   RETINUE_RESP: "true" # for the proxy; the nodes' Redis ports are not published
@@ -34,6 +34,7 @@ x-environment: &environment
   RETINUE_IN_ORDER_DELIVERY: ${RETINUE_IN_ORDER_DELIVERY:-}
   DATA_DIR: /data
 
+# A tool depends on no node: Compose would recreate the node with the variables of the tool's command.
 x-tool: &tool
   profiles: [tools] # `up` neither builds nor starts a tool
   build: {context: ., dockerfile: tools.Dockerfile, args: {LOCK: lab}}
@@ -41,14 +42,6 @@ x-tool: &tool
   stop_grace_period: 1m # for restoring the cluster
   # SELinux would otherwise keep the container out of the checkout.
   security_opt: [no-new-privileges:true, label:disable]
-
-x-healthy-nodes: &healthy-nodes
-  leader: &healthy {condition: service_healthy}
-  follower1: *healthy
-  follower2: *healthy
-  follower3: *healthy
-  follower4: *healthy
-  follower5: *healthy
 
 # Each node has two addresses: RETINUE_PEER_HOST, which the other nodes connect to and which is also allowed in the Host
 # header, and RETINUE_ADVERTISE_URL, which clients on the host are redirected to.
@@ -159,20 +152,17 @@ services:
   test:
     <<: *tool
     build: {context: ., dockerfile: tools.Dockerfile, args: {LOCK: integration}}
-    depends_on: *healthy-nodes
     entrypoint: >-
       as-owner python -m tests.test_integration
       --url=http://leader:8000,http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
 
   perf:
     <<: *tool
-    depends_on: *healthy-nodes
     environment: [MIN_DELAY, MAX_DELAY, DISTANCES, RETINUE_DELAY_DISTRIBUTION]
     entrypoint: >-
       as-owner python -Pm retinue lab quorum --preset=classic --clean-up --url=http://leader:8000
       --followers=http://follower1:8001,http://follower2:8002,http://follower3:8003,http://follower4:8004,http://follower5:8005
 
-  # It starts no node, so that it can show a cluster with a fault.
   retinue:
     <<: *tool
     environment:

@@ -59,6 +59,11 @@ def promote(cluster, number):
     cluster.send("POST", "/promote", {}, number=number).checked()
 
 
+def test_no_tool_starts_a_node_which_would_reset_its_settings():
+    tools = {name: service.get("depends_on") for name, service in SERVICES.items() if "profiles" in service}
+    assert tools == dict.fromkeys(["test", "perf", "retinue"])
+
+
 def test_all_three_work_while_a_follower_leads(cluster, tmp_path, monkeypatch, capsys):
     before = keys_and_settings(cluster, 0)
     promote(cluster, 2)

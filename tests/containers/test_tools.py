@@ -49,17 +49,23 @@ def settled_state(project):
     return keys_and_settings(project)
 
 
-def test_each_tool_starts_the_cluster_and_the_report_belongs_to_the_user(student):
-    terminal, _ = student
+def test_the_tools_keep_the_settings_from_the_shell_and_the_report_belongs_to_the_user(student):
+    terminal, project = student
+    terminal.run("docker compose down --volumes")
+    assert "docker compose up" in terminal.run(f"{RUN} test || true")
+    terminal.run("WRITE_QUORUM=1 docker compose up -d --build --wait")
+    containers = project.run("ps", "--quiet")
     assert terminal.run(f"{RUN} test").count(" PASSED") == 8
     for _ in range(2):
-        terminal.run("docker compose down")
         (terminal.directory / ".env").write_text("MAX_DELAY=30\n")
         printed = terminal.run(f"{RUN} perf --writes 10")
         report = terminal.directory / printed.rpartition("Report: ")[2].strip()
         assert json.loads(report.with_name("results.json").read_text())["settings"]["max_delay_ms"] == 30
         assert {file.stat().st_uid for file in report.parents[1].rglob("*")} == {terminal.directory.stat().st_uid}
         terminal.run("rm -r results .env")
+    assert project.run("ps", "--quiet") == containers
+    assert project.request("leader", "/config").json()["write_quorum"] == 1
+    terminal.run("docker compose down --volumes")
 
 
 def test_the_column_of_the_readme(student):
@@ -81,6 +87,7 @@ def test_after_a_failover_the_tools_work_and_change_nothing(running, fault):
         else:
             terminal.run(f"docker compose {fault}")
             until(lambda: project.request("follower1", "/status").json()["leader"] != "leader", "the leader is gone")
+            terminal.run("docker compose up -d --wait")
         terminal.run(f"{RUN} {tool}")
         assert "All 6 nodes agree on 2 keys" in terminal.run(f"{RUN} retinue verify")
         assert keys_and_settings(project) == before
