@@ -152,5 +152,13 @@ def test_a_password_of_any_form_stays_hidden_if_the_scheme_is_mistyped(url):
         Client(url)
 
 
+@pytest.mark.parametrize("words", ["restore redis://{}localhost", "restore {}@localhost:1", "serve --followers=x://{}"])
+def test_other_addresses_do_not_show_a_misplaced_token(words, capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    token = tokens.new_secret().decode().replace("-", "_")
+    assert main(words.format(token).split()) == SettingsError.exit_code
+    assert token.lower() not in str(capsys.readouterr()).lower()
+
+
 def test_an_address_may_have_a_path_with_an_at_sign():
     assert parse_address("https://hub/user/ann@example.org/proxy/8000").prefix == "/user/ann@example.org/proxy/8000"

@@ -748,7 +748,7 @@ def _common_value(definition: Setting, given: Sequence[tuple[str, object]]) -> t
 def _display(raw: object) -> str:
     """A value as the user gave it, without the password of a URL."""
     text = str(raw).strip()
-    return redact_url(text) if "@" in text else text
+    return redact_url(text) if "@" in text or "://" in text else text
 
 
 def _toml_float(text: str) -> object:

@@ -6,7 +6,7 @@ import re
 from urllib.parse import SplitResult, urlsplit
 
 from retinue.errors import SettingsError
-from retinue.redaction import redact_arguments
+from retinue.redaction import has_misplaced_token, redact_arguments
 
 
 def refusal(option: str, url: str, remedy: str) -> SettingsError:
@@ -59,6 +59,8 @@ def database_url(option: str, url: str) -> SplitResult:
     scheme, credentials, rest = _split_credentials(option, location)
     if not url.isprintable():
         raise _ambiguous(option, url)
+    if has_misplaced_token(rest.partition("/")[0]):
+        raise refusal(option, url, "put an @ between the token and the host.")
     try:
         parts = urlsplit(scheme + rest + query, allow_fragments=False)
     except ValueError:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
 from retinue.errors import SettingsError
+from retinue.redaction import has_misplaced_token
 
 DEFAULT_PORT = 6379
 PASSWORD_VARIABLES = ("REDISCLI_AUTH", "VALKEYCLI_AUTH")
@@ -38,7 +39,7 @@ class SourceUrl:
 
 def is_url(text: str) -> bool:
     """Whether an argument was meant as a URL rather than as a file."""
-    return bool(re.search(r":/|:.*@", text)) and not os.path.exists(text)  # noqa: PTH110 - never raises
+    return bool(re.search(r":/|:.*@|@.*:", text)) and not os.path.exists(text)  # noqa: PTH110 - never raises
 
 
 def parse_url(text: str, environ: Mapping[str, str]) -> SourceUrl:
@@ -51,7 +52,7 @@ def parse_url(text: str, environ: Mapping[str, str]) -> SourceUrl:
         raise SettingsError(_MALFORMED) from None
     if url.scheme not in _USES_TLS or not host or not re.fullmatch(r"/?\d*/?", url.path):
         raise SettingsError(_MALFORMED)
-    if "@" in url.query or url.fragment:
+    if "@" in url.query or url.fragment or has_misplaced_token(url.netloc):
         raise SettingsError(_MALFORMED)
     options = dict(parse_qsl(url.query))
     other_password = next(filter(None, [options.get("password"), *map(environ.get, PASSWORD_VARIABLES)]), "")
