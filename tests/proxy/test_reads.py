@@ -150,6 +150,18 @@ def test_a_watch_outlasts_reads(leader, client, between, wanted, is_link_lost):
     assert client.ask("MULTI; INCR n; EXEC") == f"+OK +QUEUED {wanted}"
 
 
+@pytest.mark.parametrize("is_link_lost", [False, True])
+@pytest.mark.parametrize(("between", "wanted"), [("PING", "*1 :1"), ("XADD s 2 f v", "*-1")])
+def test_a_watch_of_a_stream_outlasts_its_link(leader, client, between, wanted, is_link_lost):
+    ask(leader.connect(), "XADD s 1 f v")
+    assert client.ask("WATCH s") == "+OK"
+    ask(leader.connect(), between)
+    if is_link_lost:
+        client.lose_link()
+        client.connect()
+    assert client.ask("MULTI; INCR n; EXEC") == f"+OK +QUEUED {wanted}"
+
+
 def test_a_reply_raises_the_cursor_past_the_write_that_it_shows(leader, client):
     assert ask(leader.connect(), "INCR n") == ":1"
     assert read_without_position(client, "GET n") == "$1 1"

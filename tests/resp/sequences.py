@@ -563,8 +563,7 @@ class Sequence:
         elif self._chance(0.1):
             yield self._meanwhile()
         else:
-            # For Valkey's WATCH, a change of a group is no change of its stream.
-            if not (self._commands.has_expired_keys or self._commands.has_groups) and self._chance(0.8):
+            if not self._commands.has_expired_keys and self._chance(0.8):
                 yield from self._watch(connection)
             yield from self._transaction(connection)
 

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.fast_forward import is_silent
 from tests.serving import WAIT_S
+
+OPTION_NAME = re.compile(rb", retinue has no option '[A-Z -]+' for this command")
+"""What retinue adds to Valkey's error for an unknown option."""
 
 
 def encoded(*arguments: bytes | str | int) -> bytes:

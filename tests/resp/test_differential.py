@@ -34,7 +34,7 @@ from tests.resp.sequences import (
     command_of,
     waiting_and_pipeline,
 )
-from tests.resp.serving import Raw, encoded
+from tests.resp.serving import OPTION_NAME, Raw, encoded
 from tests.selection import campaign_seeds
 from tests.serving import Cluster, Host
 from tests.waiting import wait_until
@@ -70,7 +70,7 @@ DIFFERENCES = {
     "`XADD`, `XTRIM`": ["XADD k 1 f v; XADD k 2 f v; XTRIM k MAXLEN ~ 1"],
     "`XREAD`": ["XADD k 1 f v; XADD k 2 f v; XDEL k 2; XREAD STREAMS k +"],
     "consumer groups": [
-        "XGROUP CREATE k g $ MKSTREAM; WATCH k; XGROUP DESTROY k g; MULTI; EXEC",
+        "XADD k 1 f v; XADD k 2 f v; XADD k 3 f v; XGROUP CREATE k g 0; XDEL k 2; XINFO GROUPS k",
         "XADD k 1 f v; XINFO STREAM k",
     ],
     "scripts": ["EVAL 'return redis.call([[info]])' 0", "EVAL 'return struct.size([[b]])' 0"],
@@ -87,8 +87,9 @@ DIFFERENCES = {
     "`REPLCONF`": ["REPLCONF rdb-filter-only functions"],
 }
 
-# retinue words its errors as Redis 7 does, names an unknown command, and escapes a key that is not text.
+# retinue words its errors as Redis 7 does, names an unknown command or option, and escapes a key that is not text.
 REWORDED = {
+    OPTION_NAME.pattern: b"",
     rb"script: \w{40}, on": b"script: on",
     rb"No matching script\. Please use EVAL\.": b"No matching script.",
     rb"This Redis (command is not allowed from script) \('[A-Z ]+'\)": rb"This Valkey \1",
@@ -181,7 +182,36 @@ def without_times(reply: Reply, times: list[int], *, is_pending: bool = False) -
     return kind, items
 
 
+def id_of(reply: Reply) -> tuple[int, ...]:
+    return tuple(map(int, reply[1][1:].split(b"-")))
+
+
+def all_ids(reply: Reply) -> list[tuple[int, ...]] | None:
+    """The ids of a stream, if this is a reply to XINFO STREAM FULL that lists them all."""
+    content = reply[1]
+    if (b"$", b"=entries") not in content:
+        return None
+    entries = content[content.index((b"$", b"=entries")) + 1][1]
+    return [id_of(entry[0]) for _, entry in entries] if len(entries) == int(content[1][1]) else None
+
+
+def with_true_lags(reply: Reply, ids: list[tuple[int, ...]] | None) -> Reply:
+    """A reply to XINFO in which each lag is the number of `ids` behind its group's cursor. Without `ids`, it is 0."""
+    kind, content = reply
+    if not isinstance(content, list):
+        return reply
+    items = [with_true_lags(item, ids) for item in content]
+    if (b"$", b"=last-delivered-id") in items:
+        cursor = id_of(items[items.index((b"$", b"=last-delivered-id")) + 1])
+        items[items.index((b"$", b"=lag")) + 1] = b":", b"%d" % sum(id_ > cursor for id_ in ids or ())
+    return kind, items
+
+
 def agree_on_groups(name: bytes, ours: Reply, theirs: Reply) -> bool:
+    """Valkey estimates a lag from its counters. So ours is compared with Valkey's entries, if the reply has them."""
+    if name == b"xinfo" and isinstance(theirs[1], list):
+        ids = all_ids(theirs)
+        ours, theirs = with_true_lags(ours, None) if ids is None else ours, with_true_lags(theirs, ids)
     times = [], []
     our_rest, their_rest = (
         without_times(reply, found, is_pending=name == b"xpending")
@@ -236,11 +266,10 @@ CLEAR = Round(0, [[b"FLUSHALL"], [b"SCRIPT", b"FLUSH"]])
 DUMP = [b"GET", b"PEXPIRETIME", b"HGETALL", b"SMEMBERS", b"ZRANGE 0 -1 WITHSCORES", b"LRANGE 0 -1", b"XRANGE - +"]
 
 
-def dump_of(key: bytes, rounds: list[Round]) -> list[Request]:
-    """The reads of all that a key has after these rounds. Streams have their counters only beside groups."""
-    has_groups = any(request[0].lower() == b"xgroup" for turn in rounds for request in turn.requests)
-    groups = [[b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]] if has_groups else []
-    return [[name, key, *rest] for name, *rest in map(bytes.split, DUMP)] + groups
+def dump_of(key: bytes) -> list[Request]:
+    """The reads of all that a key has."""
+    stream = [b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"]
+    return [*[[name, key, *rest] for name, *rest in map(bytes.split, DUMP)], stream]
 
 
 def disagreements(
@@ -278,7 +307,7 @@ def compare(cluster: Cluster, valkey_port: int, rounds: list[Round], protocols: 
         dump = Round(0, [])
         for listing in ([[b"SELECT", db], [b"KEYS", b"*"]] for db in DATABASES):
             _, (_, keys) = theirs.send(Round(0, listing))
-            reads = [read for _, key in keys for read in dump_of(key[1:], rounds)]
+            reads = [read for _, key in keys for read in dump_of(key[1:])]
             dump.requests.extend(listing + reads)
         cluster.wait_until_trusted()
         nodes = [ours, *[Server(stack, follower.resp.port, protocols[:1]) for follower in cluster.followers]]

@@ -6,6 +6,7 @@
    follow once more by their consumer, as an index.
 
 Only a stream whose head has counters can have groups, and only a cluster with the groups flag has such streams.
+A stream from an earlier release may lack counters, and gets them with its next entry or group.
 """
 
 from __future__ import annotations
@@ -27,6 +28,9 @@ CURSORS, CONSUMERS, PENDING, OWNED = (b"\xff" * ID_BYTES + bytes([kind, 0]) for 
 
 UNKNOWN = -1
 """Stands for a counter or a time that a group does not have, as in Redis."""
+
+MAX_DELIVERIES = (1 << 63) - 1
+"""The delivery count of an entry stops here, because clients reject a larger integer in a reply."""
 
 DELIVERY_BYTES = 8 << 20
 """One command delivers entries until they take so much, together with what makes them pending."""

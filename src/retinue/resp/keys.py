@@ -173,11 +173,6 @@ class View:
         return self.find(key) is not None
 
     @property
-    def allows_groups(self) -> bool:
-        """Whether the cluster has the groups flag."""
-        return self._replica.trusted_configuration.allows_groups
-
-    @property
     def long_reads(self) -> TaskQueue:
         """The queue of the node's long reads, each of which copies what it reads in its first step."""
         return self._node.tasks.long_reads

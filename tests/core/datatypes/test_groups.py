@@ -114,16 +114,16 @@ def test_a_stream_keeps_its_old_form_until_it_starts_counting():
     assert [Configuration(1, metadata=each).allows_groups for each in ({}, GROUPS_FLAG)] == [False, True]
 
 
-# The entries, those that XDEL removes, the group's cursor, and what Valkey reports: the lag, and then the entries read
-# after each further delivery.
+# The entries, those that XDEL removes, the group's cursor, its lag, and the entries read that Valkey reports after
+# each further delivery.
 @pytest.mark.parametrize(
     ("ids", "deleted", "after", "lag", "entries_read"),
     [
         ([], [], 0, 0, []),
         ([1, 2, 3], [], 0, 3, [1, 2, 3]),
-        ([1, 2, 3], [], 2, None, [3]),
+        ([1, 2, 3], [], 2, 1, [3]),
         ([1, 2, 3], [1], 0, 2, [2, 3]),
-        ([1, 2, 3, 4], [2], 0, None, [UNKNOWN, UNKNOWN, 4]),
+        ([1, 2, 3, 4], [2], 0, 3, [UNKNOWN, UNKNOWN, 4]),
         ([1, 2], [1, 2], 1, 0, []),
     ],
 )
@@ -131,8 +131,8 @@ def test_the_counters_follow_those_of_valkey(ids, deleted, after, lag, entries_r
     group, counted = group_of(stream := stream_of(ids), after=after), []
     for id_ in deleted:
         stream.remove(id_)
-    assert group.lag() == lag
+    assert len(group.unread()) == lag
     for id_, _ in stream.encoded_at(group.unread()):
         group.advance([id_])
         counted.append(group.cursor.entries_read)
-    assert (counted, group.lag()) == (entries_read, 0)
+    assert (counted, len(group.unread())) == (entries_read, 0)

@@ -11,7 +11,7 @@ import pytest
 from retinue.resp.commands import COMMANDS, SUBCOMMANDS, CommandSpec
 from retinue.resp.server import NO_TOKENS
 from tests.resp.psync import VALKEY, external_server, port_of
-from tests.resp.serving import Connect, Raw
+from tests.resp.serving import OPTION_NAME, Connect, Raw
 from tests.serving import Served, StartLeader
 
 pytestmark = pytest.mark.main
@@ -208,7 +208,7 @@ def converse(conn: Raw) -> list[bytes]:
     replies, began_s = [], time.monotonic()
     for sent, expected in CONVERSATION:
         previous_began_s, began_s = began_s, time.monotonic()
-        reply = conn(*sent.split())
+        reply = OPTION_NAME.sub(b"", conn(*sent.split()))
         if sent.startswith("TTL") and expected == ":100":
             lost_s = round(time.monotonic() - previous_began_s + 0.002)  # Servers count whole milliseconds.
             reply = b":100" if 100 - lost_s <= int(reply[1:]) <= 100 else reply

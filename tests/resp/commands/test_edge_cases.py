@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.resp.psync import VALKEY, external_server, port_of
-from tests.resp.serving import Connect, Raw
+from tests.resp.serving import OPTION_NAME, Connect, Raw
 from tests.serving import StartLeader
 
 SYNTAX = "-ERR syntax error"
@@ -112,12 +112,12 @@ DELIBERATE_CASES = [
 
 
 def last_replies(port: int, cases: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    """The cases with the replies of the server on `port`."""
+    """The cases with the replies of the server on `port`, without the name of an unknown option."""
     found = []
     for script, _ in cases:
         with closing(Raw(port)) as client:
             replies = [client(*line.split(" ")) for line in ["DEL edge", *script.split("; ")]]
-        found.append((script, replies[-1].decode().replace("\r\n", " ")))
+        found.append((script, OPTION_NAME.sub(b"", replies[-1]).decode().replace("\r\n", " ")))
     return found
 
 
@@ -175,3 +175,25 @@ def test_client_list_filters(start_leader: StartLeader, connect: Connect) -> Non
 )
 def test_only_commands_that_read_keys_are_flagged_readonly(conn: Raw, name: str, start: str) -> None:
     assert conn("COMMAND", "INFO", name).decode().replace("\r\n", " ").startswith(f"*1 *10 {start}")
+
+
+@pytest.mark.parametrize(
+    ("request_", "error", "option"),
+    [
+        ("XREADGROUP GROUP g c CLAIM 5 STREAMS k >", SYNTAX, "CLAIM"),
+        ("XADD k acked * f v", "-ERR Invalid stream ID specified as stream command argument", "ACKED"),
+        ("XTRIM k MAXLEN 1 DELREF", SYNTAX, "DELREF"),
+        ("SET k v IFNE old", SYNTAX, "IFNE"),
+        ("ZUNION 1 k AGGREGATE COUNT", SYNTAX, "AGGREGATE COUNT"),
+        ("ZRANGE k 0 1 NEWER", SYNTAX, "NEWER"),
+        ("CLIENT KILL MAXAGE 5", SYNTAX, "MAXAGE"),
+        ("CLIENT LIST USER default", SYNTAX, "USER"),
+        ("COMMAND LIST FILTERBY ACLCAT string", SYNTAX, "FILTERBY ACLCAT"),
+        ("SET k v EX", SYNTAX, ""),
+        ("SET k v s3cr3t", SYNTAX, ""),
+        ("XREAD COUNT 1 STREAMS", SYNTAX, ""),
+    ],
+)
+def test_an_option_that_retinue_lacks_is_named(start_leader, connect, request_: str, error: str, option: str) -> None:
+    named = f", retinue has no option '{option}' for this command" if option else ""
+    assert connect(start_leader())(*request_.split()).decode() == error + named

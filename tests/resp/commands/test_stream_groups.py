@@ -5,7 +5,7 @@ import time
 import pytest
 import redis
 
-from retinue.core.streams import DELIVERY_BYTES
+from retinue.core.streams import DELIVERY_BYTES, MAX_DELIVERIES
 from retinue.settings import MIB
 from tests.resp.execution.test_blocking import block, fail_over, three  # noqa: F401
 from tests.resp.serving import encoded
@@ -181,19 +181,107 @@ def test_a_read_without_a_count_fits_into_a_lowered_limit(start_leader, open_cli
     assert client.xautoclaim("s", "g", "d" * 1000, 0, count=1000)[1]
 
 
-def test_a_stream_counts_its_entries_from_the_first_group_of_the_cluster(start_leader, open_client):
+# --- figures ---
+
+
+def test_a_stream_counts_its_entries_in_a_cluster_without_groups(start_leader, open_client):
     client = open_client(start_leader())
+    for id_ in range(1, 6):
+        client.xadd("s", {"f": "v"}, id=id_, maxlen=3, approximate=False)
+    client.xdel("s", 4)
+    info = client.xinfo_stream("s")
+    assert (info["length"], info["entries-added"], info["max-deleted-entry-id"]) == (2, 5, b"4-0")
 
-    def counters_after_a_deletion(id_):
+
+def test_the_lag_is_what_a_group_can_still_read(client):
+    for id_ in range(1, 21):
         client.xadd("s", {"f": "v"}, id=id_)
-        client.xadd("s", {"f": "v"}, id=id_ + 1)
-        client.xdel("s", id_)
-        info = client.xinfo_stream("s")
-        return info["entries-added"], info["max-deleted-entry-id"]
+    for request, lag in [
+        ("XREADGROUP GROUP g a COUNT 5 STREAMS s >", 15),
+        ("XDEL s 2 12", 14),
+        ("XTRIM s MAXLEN 10", 10),
+        ("XGROUP SETID s g 17 ENTRIESREAD 1", 3),
+        ("XTRIM s MAXLEN 0", 0),
+    ]:
+        client.execute_command(*request.split())
+        assert client.xinfo_groups("s")[0]["lag"] == lag, request
 
-    assert counters_after_a_deletion(1) == (1, b"0-0")
-    client.xgroup_create("other", "g", 0, mkstream=True)
-    assert counters_after_a_deletion(3) == (3, b"3-0")
+
+@pytest.mark.parametrize("request_", [read("a", "NOACK"), read("a", after=0)])
+def test_a_copy_keeps_when_a_consumer_got_an_entry(client, request_):
+    def times_of(key):
+        [consumer] = client.xinfo_stream(key, full=True)["groups"][0]["consumers"]
+        return consumer["seen-time"], consumer["active-time"]
+
+    client.xadd("s", {"f": "v"}), client.xadd("s", {"f": "v"})
+    client.execute_command(*read("a", "COUNT", 1))
+    seen_ms, active_ms = times_of("s")
+    wait_until(lambda: time.time_ns() // 1_000_000 > seen_ms)
+    client.execute_command(*request_)
+    client.copy("s", "copy")
+    assert times_of("copy") == times_of("s")
+    assert times_of("copy")[0] > times_of("copy")[1] == active_ms
+
+
+def test_the_delivery_count_stops_at_the_largest_integer_of_a_reply(client):
+    client.xadd("s", {"f": "v"}, id=1)
+    client.xclaim("s", "g", "a", 0, [1], retrycount=MAX_DELIVERIES, force=True)
+    client.xautoclaim("s", "g", "b", 0)
+    assert owners(client) == [(b"1-0", b"b", MAX_DELIVERIES)]
+
+
+# --- WATCH ---
+
+
+def watched_append(conn, meanwhile):
+    """Whether an entry can be added under a WATCH of the stream."""
+    assert conn("WATCH", "s") == b"+OK"
+    meanwhile()
+    conn("MULTI"), conn("XADD", "s", "*", "f", "v")
+    return conn("EXEC") != b"*-1"
+
+
+@pytest.mark.parametrize(
+    ("requests", "is_change"),
+    [
+        ("XREADGROUP GROUP g b STREAMS s >", False),
+        ("XACK s g 1", False),
+        ("XCLAIM s g b 0 1; XAUTOCLAIM s g c 0 0; XGROUP DELCONSUMER s g a", False),
+        ("XADD s 3 f v; XDEL s 3", True),
+        ("XDEL s 1; XACK s g 1", True),
+        ("XTRIM s MAXLEN 1", True),
+        ("MULTI; XACK s g 1; EXPIRE s 1000; EXEC", True),
+        ("DEL s", True),
+        ("DEL s; XADD s 1 f other; XADD s 2 f other", True),
+        ("FLUSHALL; XADD s 1 f other; XADD s 2 f other", True),
+        ("XADD t 1 f other; XADD t 2 f other; RENAME t s", True),
+    ],
+)
+def test_a_watch_notices_all_but_the_work_of_a_group(served, client, connect, requests, is_change):
+    client.xadd("s", {"f": "v"}, id=1), client.xadd("s", {"f": "v"}, id=2)
+    client.execute_command(*read("a", "COUNT", 1))
+    other = connect(served)
+
+    def send():
+        for request in requests.split(";"):
+            other.send(encoded(*request.split()))
+            assert not other.reply().startswith(b"-")
+
+    assert watched_append(connect(served), send) != is_change
+
+
+@pytest.mark.parametrize(("request_", "is_change"), [(read("a"), False), (("XADD", "s", 2, "f", "v"), True)])
+def test_a_watch_judges_a_write_that_was_in_flight_alike(three, connect, open_client, request_, is_change):  # noqa: F811
+    leader, client = three.leader, open_client(three.leader)
+    client.xgroup_create("s", "g", 0, mkstream=True)
+    client.xadd("s", {"f": "v"}, id=1)
+    writer, version = connect(leader), leader.last_version
+    with three.holding_back():
+        connect(leader).send(encoded(*request_))
+        wait_until(lambda: leader.last_version > version)
+        assert [writer("WATCH", "s"), writer("MULTI"), writer("XADD", "s", 3, "f", "v")][-1] == b"+QUEUED"
+        writer.send(encoded("EXEC"))
+    assert (writer.reply() == b"*-1\r\n") == is_change
 
 
 def test_an_error_names_the_key_and_the_group(client):

@@ -155,7 +155,7 @@ class KeyReader:
 
     def _stream_pages(self, key: Key, first: Page, info: groups.Info, found: list[groups.Info]) -> Iterator[Changes]:
         """The head, the entries up to its last id, and the groups that were `found`."""
-        head = groups.head_of(info, has_groups=bool(found))
+        head = groups.head_of(info)
         yield {LAST_ID: head.encode()}
         for entries in self._pages(key, first):
             yield {id_: words for id_, words in entries.items() if id_ <= head.last_id}

@@ -85,14 +85,6 @@ class Group:
             last_id, entries_read = id_, entries_read + 1 if is_exact else count.up_to(id_)
         self.put(Cursor(self.name, last_id, entries_read))
 
-    def lag(self) -> int | None:
-        """The entries that were added and not read, by the counters; `None` if they cannot tell."""
-        _, last_id, entries_read = self.cursor
-        count = _Count(self.stream)
-        if entries_read == UNKNOWN or count.has_gaps_from(last_id) or not count.head.entries_added:
-            entries_read = count.up_to(last_id)
-        return None if entries_read == UNKNOWN else count.head.entries_added - entries_read
-
     def destroy(self, budget: Budget) -> None:
         """Remove the group with its consumers and pending entries."""
         spans = [_ranks_under(self.stream, prefix_of(kind, self.name)) for kind in (CONSUMERS, PENDING, OWNED)]

@@ -18,6 +18,9 @@ TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
+_OPTION = re.compile(r"[A-Z][A-Z -]{1,30}")
+"""The form of an option. Any other word is a misplaced value, which an error does not repeat."""
+
 
 def printable(raw: bytes) -> str:
     """An argument as an error message quotes it."""
@@ -45,6 +48,13 @@ def word_of(raw: bytes) -> str:
     return raw.decode("latin-1").upper()
 
 
+def unknown_option(word: str, error: str = SYNTAX_ERROR) -> CommandError:
+    """Redis's error for a word that is no option of its command, with that word: a newer Redis may have the option."""
+    if not _OPTION.fullmatch(word):
+        return CommandError(error)
+    return CommandError(f"{error}, retinue has no option '{word}' for this command")
+
+
 def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> list[tuple[str, bytes]]:
     """Parse options, in order: `flags` have an empty value, `valued` take one. Raises `CommandError`.
 
@@ -58,7 +68,9 @@ def each_option(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[st
     words = iter(arguments)
     for raw in words:
         word = word_of(raw)
-        value = b"" if word in flags else next(words, None) if word in valued else None
+        if word not in flags and word not in valued:
+            raise unknown_option(word)
+        value = b"" if word in flags else next(words, None)
         if value is None:
             raise CommandError(SYNTAX_ERROR)
         yield word, value

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from retinue.resp import info
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, integer_of, options_of, printable, word_of
+from retinue.resp.commands.arguments import (
+    SYNTAX_ERROR,
+    database_of,
+    integer_of,
+    options_of,
+    printable,
+    unknown_option,
+    word_of,
+)
 from retinue.resp.commands.table import PUBLIC, READ, WRITE, command, container
 from retinue.resp.execution.draft import Draft
 from retinue.resp.protocol.replies import NULLS, OK, CommandError, array, bulk, integer, mapping, page, text
@@ -132,8 +140,10 @@ def client_list(client: ClientState, arguments: list[bytes]) -> bytes:
     elif word == "ID" and given:
         ids = dict.fromkeys([integer_of(raw, "ERR Invalid client ID") for raw in given])
         listed = [connections[number] for number in ids if number in connections]
-    else:
+    elif word in ("TYPE", "ID"):
         raise CommandError(SYNTAX_ERROR)
+    else:
+        raise unknown_option(word)
     return page(client.protocol, "".join([each.describe() for each in listed]))
 
 
@@ -176,8 +186,10 @@ def _filtered(client: ClientState, filters: list[bytes]) -> list[ClientState]:
                 found = [each for each in found if each.local_address.encode() == value]
             case "SKIPME" if word_of(value) in ("YES", "NO"):
                 skips_self = word_of(value) == "YES"
-            case _:
+            case "SKIPME":
                 raise CommandError(SYNTAX_ERROR)
+            case _:
+                raise unknown_option(option)
     return [each for each in found if not (skips_self and each is client)]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from retinue.resp import info
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, printable, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, printable, unknown_option, word_of
 from retinue.resp.commands.table import (
     COMMANDS,
     NO_KEY,
@@ -126,6 +126,8 @@ def command_list(client: ClientState, arguments: list[bytes]) -> bytes:
             return strings([name for name in names if pattern.matches(name.encode())])
         case ["FILTERBY", "MODULE", _]:
             return array([])
+        case ["FILTERBY", kind, _]:
+            raise unknown_option(f"FILTERBY {kind}")
     raise CommandError(SYNTAX_ERROR)
 
 

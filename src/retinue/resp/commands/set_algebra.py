@@ -9,7 +9,7 @@ from retinue.core.collection import ZSET
 from retinue.core.datatypes import Set, SortedSet, algebra
 from retinue.core.datatypes.algebra import Aggregate, Operand, Scores, add_scores
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, unknown_option, word_of
 from retinue.resp.commands.elements import NO_KEYS, at_least, editing, listing, reading, set_head
 from retinue.resp.commands.sorted_sets import member_listing
 from retinue.resp.commands.table import ALL_KEYS, NO_KEY, counted_keys
@@ -109,14 +109,18 @@ def _combination_of(view: View, command: bytes, words: list[bytes]) -> Combinati
         if word == "WEIGHTS" and is_weighted and len(options) >= count:
             weights = [parse_score(options.pop(), "ERR weight value is not a float") for _ in operands]
             operands = [Operand(each.members, weight) for each, weight in zip(operands, weights, strict=True)]
-        elif word == "AGGREGATE" and is_weighted and options and word_of(options[-1]) in _AGGREGATES:
-            aggregate = _AGGREGATES[word_of(options.pop())]
+        elif word == "AGGREGATE" and is_weighted and options:
+            if (function := word_of(options.pop())) not in _AGGREGATES:
+                raise unknown_option(f"{word} {function}")
+            aggregate = _AGGREGATES[function]
         elif word == "WITHSCORES" and not name.endswith(("STORE", "CARD")):
             has_scores = True
         elif word == "LIMIT" and name == "ZINTERCARD" and options:
             limit = at_least(options.pop(), 0, "ERR LIMIT can't be negative")
-        else:
+        elif word in ("WEIGHTS", "AGGREGATE", "LIMIT"):
             raise CommandError(SYNTAX_ERROR)
+        else:
+            raise unknown_option(word)
     return Combination(operands, aggregate, has_scores, limit)
 
 

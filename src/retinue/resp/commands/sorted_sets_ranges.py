@@ -12,7 +12,7 @@ from retinue.core.datatypes import SortedSet
 from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.jobs.workers import jobs_in_range
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, unknown_option, word_of
 from retinue.resp.commands.elements import (
     ENCODING_BYTES,
     editing,
@@ -85,8 +85,10 @@ def _query_of(name: str, words: list[bytes]) -> Query:
             is_reversed = True
         elif word in ("BYSCORE", "BYLEX") and is_general and kind == "RANK":
             kind = word[2:]
-        else:
+        elif word in ("LIMIT", "REV", "BYSCORE", "BYLEX"):
             raise CommandError(SYNTAX_ERROR)
+        else:
+            raise unknown_option(word)
     if most != -1 and kind == "RANK":
         raise CommandError(f"{SYNTAX_ERROR}, LIMIT is only supported in combination with either BYSCORE or BYLEX")
     if has_scores and kind == "LEX":

@@ -8,6 +8,7 @@ from retinue.core.collection import ELEMENT_BYTES, STREAM
 from retinue.core.datatypes import Group, Stream
 from retinue.core.streams import (
     DELIVERY_BYTES,
+    MAX_DELIVERIES,
     MAX_ID,
     UNKNOWN,
     Consumer,
@@ -177,12 +178,16 @@ class _Delivery:
     def give(self, id_: bytes, words: bytes, deliveries: int, delivered_ms: int) -> None:
         """Add an entry to the reply, and make it pending."""
         self.entries.append((id_, words))
-        self.group.deliver(Pending(self.group.name, id_, self.consumer, delivered_ms, deliveries))
+        self.group.deliver(Pending(self.group.name, id_, self.consumer, delivered_ms, min(deliveries, MAX_DELIVERIES)))
 
-    def note_activity(self) -> None:
-        """Record in the store that the consumer has got entries, if it has."""
-        if self.entries:
+    def note_consumer(self, *, is_active: bool) -> None:
+        """Record in the store that the consumer was seen, if it has got entries. `is_active`: they became its own."""
+        if all(words is None for _, words in self.entries):
+            return
+        if is_active:
             self.group.put(Consumer(self.group.name, self.consumer, self.now_ms, self.now_ms))
+        elif (consumer := self.group.consumer(self.consumer)) is not None:
+            self.group.put(consumer._replace(seen_ms=self.now_ms))
 
     def is_idle(self, pending: Pending, min_idle_ms: int) -> bool:
         """Whether the entry may be claimed."""
@@ -245,8 +250,7 @@ def _read_new(delivery: _Delivery, wanted: ReadOptions) -> None:
             delivery.entries.append((id_, words))
     if delivery.entries:
         group.advance([id_ for id_, _ in delivery.entries])
-    if wanted.needs_acks:
-        delivery.note_activity()
+    delivery.note_consumer(is_active=wanted.needs_acks)
 
 
 def _read_again(delivery: _Delivery, after: int, most: int) -> None:
@@ -258,6 +262,7 @@ def _read_again(delivery: _Delivery, after: int, most: int) -> None:
             delivery.entries.append((pending.id, None))
         else:
             delivery.give(pending.id, words, pending.deliveries + 1, delivery.now_ms)
+    delivery.note_consumer(is_active=False)
 
 
 # --- claiming ---
@@ -322,7 +327,7 @@ def xclaim(edits: Edits, arguments: list[bytes]) -> bytes:
             delivery.give(id_, words, options.deliveries_after(1), options.delivered_ms)
         elif pending is not None and delivery.is_idle(pending, min_idle_ms):
             delivery.give(id_, words, options.deliveries_after(pending.deliveries), options.delivered_ms)
-    delivery.note_activity()
+    delivery.note_consumer(is_active=True)
     return delivery.reply(has_words=options.has_words)
 
 
@@ -359,5 +364,5 @@ def xautoclaim(edits: Edits, arguments: list[bytes]) -> bytes:
             removed.append(bulk(id_text(pending.id)))
         elif is_idle:
             delivery.give(pending.id, words, pending.deliveries + (1 if has_words else 0), delivery.now_ms)
-    delivery.note_activity()
+    delivery.note_consumer(is_active=True)
     return array([bulk(id_text(following)), delivery.reply(has_words=has_words), array(removed)])

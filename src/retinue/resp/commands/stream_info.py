@@ -96,11 +96,11 @@ def _stream_of(client: ClientState, arguments: list[bytes]) -> Stream:
 
 
 def _progress(protocol: int, group: Group) -> dict[str, bytes]:
-    (_, last_delivered_id, entries_read), lag = group.cursor, group.lag()
+    _, last_delivered_id, entries_read = group.cursor
     return {
         "last-delivered-id": _id(last_delivered_id),
         "entries-read": NULLS[protocol] if entries_read == UNKNOWN else integer(entries_read),
-        "lag": NULLS[protocol] if lag is None else integer(lag),
+        "lag": integer(len(group.unread())),
     }
 
 

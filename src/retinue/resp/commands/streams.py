@@ -14,7 +14,7 @@ from retinue.core.entries import CollectionRow
 from retinue.core.streams import ID_BYTES, MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
 from retinue.node.limits import StepLimits
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, word_of
+from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, unknown_option, word_of
 from retinue.resp.commands.elements import (
     EMPTY,
     ENCODING_BYTES,
@@ -100,10 +100,14 @@ def _trim_of(words: list[bytes], *, is_add: bool) -> Trim:
             strategy, threshold = word, id_of(rest.pop()) if word == "MINID" else _not_negative(word, rest.pop())
         elif word == "LIMIT" and rest:
             limit = _not_negative(word, rest.pop())
+        elif word in ("MAXLEN", "MINID", "LIMIT"):
+            raise CommandError(_INVALID_ID if is_add else SYNTAX_ERROR)
         elif not is_add:
-            raise CommandError(SYNTAX_ERROR)
+            raise unknown_option(word)
         elif word == "NOMKSTREAM":
             creates = False
+        elif raw.isalpha():
+            raise unknown_option(word, _INVALID_ID)
         else:
             _new_ids(raw)
             rest.append(raw)
@@ -187,8 +191,7 @@ def xadd(edits: Edits, arguments: list[bytes]) -> bytes:
         raise CommandError("ERR The stream has exhausted the last possible ID, unable to add more items")
     if last >= high:
         raise CommandError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
-    if edits.draft.allows_groups:
-        stream.start_counting()
+    stream.start_counting()
     new_id = stream.add(max(low, last + 1), trim.rest[1:])
     if trim.strategy:
         _trim(edits, stream, trim)
@@ -309,7 +312,9 @@ def read_options_of(view: View, arguments: list[bytes]) -> ReadOptions:
         word = word_of(arguments[at]) if words_left else ""
         if word == "STREAMS" and words_left > 1:
             break
-        if word not in _OPTION_WORDS or words_left < _OPTION_WORDS[word]:
+        if word not in _OPTION_WORDS and word != "STREAMS":
+            raise unknown_option(word)
+        if word == "STREAMS" or words_left < _OPTION_WORDS[word]:
             raise CommandError(SYNTAX_ERROR)
         if word == "COUNT":
             most = max(integer_of(arguments[at + 1]), 0)

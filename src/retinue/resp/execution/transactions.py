@@ -10,7 +10,7 @@ import msgspec
 
 from retinue.core.events import Outcome, Result
 from retinue.core.names import Database
-from retinue.node.writes.watched_keys import WatchedKeys
+from retinue.node.writes.watched_keys import WatchedKeys, WatchedStream, stream_state
 from retinue.resp.execution.atomic import AtomicCommand
 from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.keys import View
@@ -78,24 +78,29 @@ class TransactionState:
     def watch(self, raw_key: bytes, view: View, limit_bytes: int) -> None:
         """Watch a key. Raises `CommandError`."""
         key = view.name_of(raw_key)
-        if key not in self._watched.versions:
+        if key not in self._watched.versions and key not in self._watched.streams:
             self._hold([raw_key], limit_bytes)
             if not self._mark and key.startswith(view.database.mark):
                 self._mark = view.database.mark
-            self._node.watch_key(self._watched, key, view.row(raw_key))
+            row = view.row(raw_key)
+            if row is not None and (state := stream_state(row)) is not None:
+                self._watched.streams[key] = WatchedStream(row.version, state)
+            else:
+                self._node.watch_key(self._watched, key, row)
 
     @property
     def is_watching(self) -> bool:
         """Whether any key is watched."""
-        return bool(self._watched.versions)
+        return bool(self._watched.versions or self._watched.streams)
 
     @property
     def portable_watch(self) -> PortableWatch | None:
-        """`None` if no key is watched, or too many, or one has been written."""
-        watched, versions = self._watched, self._watched.versions
+        """`None` if no key is watched, or too many, or one has been written. Streams are given by their versions."""
+        watched = self._watched
+        versions = watched.versions | {key: stream.version for key, stream in watched.streams.items()}
         if watched.is_dirty or not 0 < len(versions) <= PORTABLE_KEYS or sum(map(len, versions)) > PORTABLE_LENGTH:
             return None
-        return PortableWatch(dict(versions), watched.since, self._mark)
+        return PortableWatch(versions, watched.since, self._mark)
 
     def restore_watch(self, watch: PortableWatch) -> asyncio.Task[None]:
         """Watch the keys of another link. No EXEC may run before the task is done."""
@@ -127,6 +132,7 @@ class TransactionState:
 
     def unwatch(self) -> None:
         """Unwatch all keys."""
+        self._watched.streams.clear()
         if self._watched.versions:
             self._node.unwatch_keys(self._watched)
 
@@ -150,13 +156,13 @@ class TransactionState:
     def keys(self, view: View) -> list[str]:
         """The keys that are watched, or named by a command. Those after a `SELECT` are found by running it."""
         named = {raw_key: None for command, arguments in self.commands for raw_key in command.keys_in(arguments)}
-        return [*self._watched.versions, *map(view.name_of, named)]
+        return [*self._watched.versions, *self._watched.streams, *map(view.name_of, named)]
 
     def run(self, draft: Draft) -> bytes:
         """Run the commands unless a watched key has changed, and return the reply of EXEC."""
         self._selected, self._errors = None, []
         is_renamed = self._mark not in ("", draft.database.mark)
-        if is_renamed or (self._watched.versions and self._watched.is_broken(self._node.cluster.epoch, draft.find)):
+        if is_renamed or (self.is_watching and self._watched.is_broken(self._node.cluster.epoch, draft.find)):
             return NO_LIST[draft.client.protocol]
         replies, size_bytes = [], 0
         for command, arguments in self.commands:
