@@ -53,19 +53,28 @@ def url_of(source: redis.Redis, credentials: str = "") -> str:
 
 
 def imported(
-    url: str, folder: Path, between: Callable[[], object] = lambda: None, *, ignores_changes=False, **settings
+    url: str,
+    folder: Path,
+    between: Callable[[], object] = lambda: None,
+    *,
+    ignores_changes=False,
+    is_late=False,
+    **settings,
 ) -> RedisSource:
-    """Import without starting a node. `between` runs once, when the survey has read its first pipeline."""
+    """Import without starting a node. `between` runs once, when the survey has read its first pipeline.
+
+    If it `is_late`, it runs when the copy has read its first.
+    """
     pending = [between]
+
+    def progress(*_) -> None:
+        if pending:
+            pending.pop()()
+
     with connect(parse_url(url, {})) as connection:
-        rows = RedisSource(
-            connection,
-            Settings(**settings),
-            1,
-            lambda _: lambda *_: pending and pending.pop()(),
-            ignores_changes=ignores_changes,
-        )
-        restore_into(folder, rows, nodes=1, write_quorum=0)
+        stages = {} if is_late else {"checking": progress}
+        rows = RedisSource(connection, Settings(**settings), 1, stages.get, ignores_changes=ignores_changes)
+        restore_into(folder, rows, nodes=1, write_quorum=0, progress=progress)
     return rows
 
 
@@ -155,6 +164,45 @@ def test_a_change_during_the_import_is_refused_unless_it_is_ignored(source, tmp_
         run()
     assert not has_data(tmp_path)
     assert f'"{change.split()[1]}" (database 0). They may be outdated' in run(ignores_changes=True).warnings[-1]
+
+
+@pytest.mark.parametrize("changes", [["SET a 2"], ["SAVE", "SET a 2"]])
+def test_a_write_behind_the_copy_is_refused_unless_it_is_ignored(source, tmp_path, changes) -> None:
+    def write() -> None:
+        for change in changes:
+            source.execute_command(*change.split())
+
+    for _ in range(5):
+        source.set("a", 1)
+    with pytest.raises(BackupError, match=r"took writes during the import.*--ignore-changes"):
+        imported(url_of(source), tmp_path, write, is_late=True)
+    assert not has_data(tmp_path)
+    (warning,) = imported(url_of(source), tmp_path, write, is_late=True, ignores_changes=True).warnings
+    assert "took writes during the import" in warning
+
+
+def test_a_save_during_the_import_is_no_change(source, tmp_path) -> None:
+    source.set("a", 1)
+    assert imported(url_of(source), tmp_path, source.save, is_late=True).warnings == []
+
+
+def test_a_replica_may_see_keys_expire_but_needs_its_primary(source, tmp_path) -> None:
+    source.set("stays", 1), source.config_set("repl-diskless-sync-delay", 0)
+    with external_server(VALKEY, tmp_path) as replica:
+        replica.replicaof("127.0.0.1", port_of(source))
+        wait_until(lambda: replica.exists("stays"))
+        source.set("goes", 1, px=1000)
+        wait_until(lambda: replica.dbsize() == 2 or not source.exists("goes"))
+        done = imported(
+            url_of(replica), tmp_path / "a", lambda: wait_until(lambda: replica.dbsize() == 1), is_late=True
+        )
+        assert done.warnings == []
+        source.shutdown(nosave=True)
+        wait_until(lambda: replica.info()["master_link_status"] == "down")
+        with pytest.raises(BackupError, match=r"without a link to its primary.*--ignore-changes"):
+            imported(url_of(replica), tmp_path / "b")
+        (warning,) = imported(url_of(replica), tmp_path / "b", ignores_changes=True).warnings
+        assert "without a link to its primary" in warning
 
 
 @pytest.mark.parametrize("source", [VALKEY, pytest.param(REDIS, marks=pytest.mark.slow)], indirect=True)

@@ -30,10 +30,24 @@ class Server:
         """The number of keys in each database that has some."""
         counts = re.findall(r"(?:subexpiry|keys_with_volatile_items)=(\d+)", text)
         self.may_have_field_ttls = not counts or any(map(int, counts))
-        self.changes = int(info.get("rdb_changes_since_last_save", 0))
+        self._changes = int(info.get("rdb_changes_since_last_save", 0))
+        self._last_save = info.get("rdb_last_save_time"), info.get("rdb_saves")
+        self._expiring_keys = sum(map(int, re.findall(r"(?m)^db\d+:keys=\d+,expires=(\d+)", text)))
         statistics = self._read_info(b"commandstats") if text else ""
         self.served = set(re.findall(r"(?m)^cmdstat_([\w.|-]+):calls=[1-9]", statistics.lower()))
         """The full names of the commands that it has run since its start, such as `get` and `client|id`."""
+
+    @property
+    def lacks_primary(self) -> bool:
+        """Whether it is a replica that gets no writes from its primary."""
+        return self.info.get("master_link_status") == "down"
+
+    def has_written_since(self, earlier: Server) -> bool:
+        """Whether its count of changes shows a write. A save resets that count, and so hides the writes before it."""
+        changes = self._changes - (earlier._changes if self._last_save == earlier._last_save else 0)
+        # Only a replica counts an expiry as a change, because its primary sends it as a delete.
+        expiries = max(earlier._expiring_keys - self._expiring_keys, 0) if self.info.get("role") == "slave" else 0
+        return changes > expiries
 
     def check_has_all_keys(self) -> None:
         """In cluster mode, look up a key of each slot. Unlike `CLUSTER INFO`, that needs no further permission."""
