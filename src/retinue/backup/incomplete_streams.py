@@ -1,4 +1,4 @@
-"""Making a stream consistent that may have lost a patch or a chunk, so that the commands can use it."""
+"""Making a stream consistent that may have lost a patch or a chunk, so that the commands can use it and skip no job."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import msgspec
 
 from retinue.core.collection import STREAM, Changes
 from retinue.core.datatypes import Stream
+from retinue.core.datatypes.groups import groups_of
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.streams import (
     CONSUMERS,
@@ -37,6 +38,21 @@ def made_consistent(row: Row) -> Row:
         wanted = _consistent(stored)
         stream.update({field: wanted.get(field) for field in stored | wanted if stored.get(field) != wanted.get(field)})
     return msgspec.structs.replace(row, collection=stream.collection)
+
+
+def rewound(row: Row) -> tuple[Row, list[Cursor]]:
+    """The row with each group at the start of its stream, and the earlier cursors of the groups that have moved.
+
+    A lost patch may have made entries pending that are behind a later cursor, so that no worker would get them.
+    """
+    if not isinstance(row, CollectionRow) or row.encoding != STREAM:
+        return row, []
+    stream, moved = Stream(row.collection), []
+    for group in groups_of(stream):
+        if (cursor := group.cursor).last_delivered_id != id_field(0):
+            moved.append(cursor)
+            group.put(Cursor(group.name, id_field(0), UNKNOWN))
+    return msgspec.structs.replace(row, collection=stream.collection), moved
 
 
 def _consistent(stored: dict[bytes, bytes]) -> Changes:

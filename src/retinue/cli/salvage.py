@@ -67,7 +67,7 @@ def _salvage(parsed: argparse.Namespace) -> int:
         "To go on with this backup, as a new cluster:",
         *(f"  {number}. {step}" for number, step in enumerate(steps, 1)),
     ]
-    document = {"file": str(file), "data_dir": str(store), **msgspec.structs.asdict(report), "next_steps": steps}
+    document = {"file": str(file), "data_dir": str(store), **msgspec.to_builtins(report), "next_steps": steps}
     return output.result(parsed, document, lambda: output.print_line("\n".join(lines)))
 
 
@@ -121,6 +121,11 @@ def _findings(report: Salvaged) -> Iterator[str]:
         yield "No key in the backup is in doubt."
     if report.may_lack_keys:
         yield "Keys whose names are lost may be missing."
+    if report.rewound_groups:
+        groups = [
+            f"{each.group!r} of {each.key!r} (it was at {each.last_delivered_id})" for each in report.rewound_groups
+        ]
+        yield f"So that no job is skipped, these consumer groups will read their whole stream again: {_listed(groups)}."
 
 
 def _alternatives(report: Salvaged, store: Path, *, has_guessed: bool) -> Iterator[str]:

@@ -13,6 +13,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
+import redis
 
 from retinue import Client
 from retinue.cli import main
@@ -20,6 +21,7 @@ from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import RETINUE
 from retinue.errors import Unreachable
+from retinue.settings import RESP_PORT_OFFSET
 from retinue.storage.store import Store
 from tests.backup.salvage.stores import DATABASE, WAL, files_in, overwritten, stored
 from tests.backup.salvage.test_damage import MANY
@@ -87,6 +89,26 @@ def test_the_steps_bring_a_plain_node_back(capsys, monkeypatch) -> None:
     with serving(port, *serve[1:]) as client:
         client.put("new", "value")
         assert (client.get("before").value, client.get("hit"), client.get("after").value) == ("kept", None, "kept")
+
+
+def test_a_job_whose_delivery_is_lost_is_delivered_again(capsys, monkeypatch) -> None:
+    monkeypatch.setenv("DATA_DIR", "node")
+    (port,) = free_ports(1)
+    with serving(port, "serve"), redis.Redis(port=port - RESP_PORT_OFFSET) as old:
+        old.xgroup_create("jobs", "workers", 0, mkstream=True)
+        ids = [old.xadd("jobs", {"n": number}, id=number) for number in (1, 2, 3)]
+        old.xreadgroup("workers", "victim", {"jobs": ">"}, count=1)
+        old.xreadgroup("workers", "other", {"jobs": ">"}, count=1)
+        old.xadd("certain", {"n": 1}), old.xgroup_create("certain", "workers", "$")
+    damage(Path("node"))
+    text = run(capsys, "salvage", "keys.jsonl")
+    run(capsys, "restore", "keys.jsonl", "--for-serve", "--data-dir", "new")
+    with serving(port, "serve", "--data-dir", "new"), redis.Redis(port=port - RESP_PORT_OFFSET) as new:
+        [(key, entries)] = new.xreadgroup("workers", "next", {"jobs": ">", "certain": ">"})
+        assert (key, [id_ for id_, _ in entries]) == (b"jobs", ids)
+    assert "'workers' of 'jobs' (it was at 2-0)." in text
+    report = json.loads(run(capsys, "salvage", "again.jsonl", "--json"))
+    assert report["rewound_groups"] == [{"key": "jobs", "group": "workers", "last_delivered_id": "2-0"}]
 
 
 def test_the_steps_bring_a_home_back(machines, capsys) -> None:

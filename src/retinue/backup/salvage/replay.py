@@ -12,12 +12,12 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from retinue.backup.incomplete_streams import made_consistent
+from retinue.backup.incomplete_streams import made_consistent, rewound
 from retinue.backup.salvage.history import Checkpoint, History
 from retinue.core.collection import HASH, STREAM, decode_patch
 from retinue.core.entries import FLUSH_KINDS, CollectionRow, Entry, Row, patched_row
 from retinue.core.names import is_internal
-from retinue.core.streams import LAST_ID
+from retinue.core.streams import LAST_ID, Cursor
 from retinue.storage.rows import slices_of
 
 
@@ -44,6 +44,8 @@ class Replay:
         """The keys that may be wrong, including missing ones whose names are known."""
         self.may_lack_keys = False
         """Whether further keys may be missing."""
+        self.rewound: list[tuple[str, Cursor]] = []
+        """The groups that were set back to the start of their stream, each with its key and its earlier cursor."""
         self._with_guesses = with_guesses
         losses = [_Loss(min(last, history.version)) for first, last in history.lost if first <= history.version]
         # The last loss casts all the doubt of the earlier ones.
@@ -57,7 +59,9 @@ class Replay:
                 self.may_lack_keys = True
         for key in [key for key in self.in_doubt if _is_remnant(self.rows.get(key))]:
             del self.rows[key]
-        self.rows |= {key: made_consistent(self.rows[key]) for key in self.in_doubt & self.rows.keys()}
+        for key in sorted(self.in_doubt & self.rows.keys()):
+            self.rows[key], cursors = rewound(made_consistent(self.rows[key]))
+            self.rewound += [(key, cursor) for cursor in cursors]
         for name in [*filter(is_internal, self.rows)]:
             del self.rows[name]
         self.in_doubt -= {*filter(is_internal, self.in_doubt)}
