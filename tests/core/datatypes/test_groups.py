@@ -136,3 +136,10 @@ def test_the_counters_follow_those_of_valkey(ids, deleted, after, lag, entries_r
         group.advance([id_])
         counted.append(group.cursor.entries_read)
     assert (counted, len(group.unread())) == (entries_read, 0)
+
+
+def test_the_size_of_what_a_trim_would_leave_includes_the_groups():
+    group_of(stream := stream_of([1, 2, 3]), after=0)
+    expected = stream.bytes_without_oldest(2)
+    stream.remove(1), stream.remove(2)
+    assert stream.collection.own_bytes == expected
