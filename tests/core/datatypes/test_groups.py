@@ -138,6 +138,13 @@ def test_the_counters_follow_those_of_valkey(ids, deleted, after, lag, entries_r
     assert (counted, len(group.unread())) == (entries_read, 0)
 
 
+def test_no_negative_count_follows_from_a_head_that_has_counted_nothing():
+    group = group_of(stream := stream_of([1, 2, 3]), after=0)
+    stream.put(b"", Head(id_field(3), id_field(0), 0).encode())
+    group.advance([id_field(1)])
+    assert group.cursor.entries_read == 0
+
+
 def test_the_size_of_what_a_trim_would_leave_includes_the_groups():
     group_of(stream := stream_of([1, 2, 3]), after=0)
     expected = stream.bytes_without_oldest(2)

@@ -151,20 +151,20 @@ class Group:
 
 
 class _Count:
-    """What the counters of a stream tell about its ids. The rules are Valkey's, so that `XINFO` shows its figures."""
+    """What the counters of a stream with entries tell about its ids. The rules are Valkey's, for `entries-read`."""
 
     def __init__(self, stream: Stream) -> None:
         self.head, self.first_id, self._length = stream.head, stream.first_id, stream.length
 
     def has_gaps_from(self, id_: bytes) -> bool:
         """Whether `XDEL` may have removed an entry from this id on."""
-        return self._length > 0 and NO_ID < self.head.max_deleted_id >= id_
+        return NO_ID < self.head.max_deleted_id >= id_
 
     def up_to(self, id_: bytes) -> int:
         """How many entries were ever added up to this id; `UNKNOWN` if the counters cannot tell."""
         last_id, max_deleted_id, added = self.head
-        if not added or (not self._length and id_ <= last_id):
-            return added
+        if not added:
+            return 0
         if NO_ID < id_ < max_deleted_id:
             return UNKNOWN
         if id_ == last_id:
