@@ -13,6 +13,10 @@ from tests.core.cluster import Cluster
 from tests.core.parts import L
 from tests.node.writes.test_executor import TIMEOUT_MS, Harness, one_element, put
 from tests.node.writes.test_pop_receipts import keys_of_entries
+from tests.resp.conftest import connect  # noqa: F401 - fixture
+from tests.resp.execution.test_blocking import three  # noqa: F401 - fixture
+from tests.resp.serving import encoded
+from tests.waiting import wait_until
 
 
 @pytest.fixture
@@ -45,3 +49,25 @@ def test_a_pipeline_does_not_pass_the_waiter_that_it_has_woken(harness):
     harness.submit(put("other"))
     harness.submit(put("jobs", one_element()), put("marker"))
     assert [keys_of_entries(harness) for _ in range(3)] == [[{"other"}, {"jobs"}], [{"jobs"}], [{"marker"}]]
+
+
+@pytest.mark.parametrize("is_added_during_commit", [False, True])
+def test_a_new_consumer_keeps_its_place_while_it_is_committed(three, connect, is_added_during_commit):  # noqa: F811
+    leader = three.leader
+    first, second, producer = [connect(leader) for _ in range(3)]
+    assert producer("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM") == b"+OK"
+    assert producer("XGROUP", "CREATECONSUMER", "s", "g", "second") == b":1"
+    with three.holding_back():
+        version = leader.last_version
+        first.send(encoded("XREADGROUP", "GROUP", "g", "first", "BLOCK", 0, "STREAMS", "s", ">"))
+        wait_until(lambda: leader.last_version > version)
+        second.send(encoded("XREADGROUP", "GROUP", "g", "second", "BLOCK", 0, "STREAMS", "s", ">"))
+        wait_until(lambda: leader.resp.calls["xreadgroup"] == 2)
+        if is_added_during_commit:
+            producer.send(encoded("XADD", "s", 1, "f", "v"))
+            wait_until(lambda: leader.resp.calls["xadd"] == 1)
+    if not is_added_during_commit:
+        wait_until(lambda: len(leader.node.executor.waiters.get("s", ())) == 2)
+        producer.send(encoded("XADD", "s", 1, "f", "v"))
+    assert producer.reply() == b"$3\r\n1-0\r\n"
+    assert b"first" in producer("XPENDING", "s", "g")

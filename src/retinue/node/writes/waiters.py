@@ -39,7 +39,7 @@ class Found(NamedTuple):
     popped: Popped | None = None
     """What the command has removed from the store, and needs a pop receipt."""
     keeps_waiting: bool = False
-    """The command has only created its consumer. It runs again once that is committed."""
+    """The command has only created its consumer. It joins the waiters at once, so that no reader passes it."""
 
 
 class Blocking(Protocol):
@@ -78,6 +78,8 @@ class Waiter:
         """Set while the command is about to run, or has found something; else it waits."""
         self.is_pop = False
         """The command takes elements out of the store, so no patch wakes it while pop receipts are being drained."""
+        self.is_creating = False
+        """The command waits, but must not time out before its new consumer is committed."""
         self.has_given_up = self.is_overdue = self._has_ended = False
 
     def may_find(self, row: Row) -> bool:
@@ -103,7 +105,7 @@ class Waiter:
     def time_out(self) -> None:
         """Wait no longer for new elements. An attempt in flight decides the reply."""
         self.is_overdue = True
-        if self.attempt is None and not self.waiters.holds_back(self):
+        if self.attempt is None and not (self.is_creating or self.waiters.holds_back(self)):
             self.end(None)
 
     def give_up(self) -> None:
@@ -130,12 +132,11 @@ class _Attempt:
         self.keys = waiter.keys
         self._waiter = waiter
         self._pop_receipt = b""
-        self._keeps_waiting = False
 
     @property
     def commit_reply(self) -> bytes | None:
         """What a circuit records. A pop with a pop receipt needs no record."""
-        has_reply = self._waiter.attempt is self and not (self._pop_receipt or self._keeps_waiting)
+        has_reply = self._waiter.attempt is self and not self._pop_receipt
         return self._waiter.command.commit_reply if has_reply else None
 
     def run(self, state: State) -> Writes:
@@ -148,7 +149,10 @@ class _Attempt:
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
-        keys, writes, self._keeps_waiting = found.keys, found.writes, found.keeps_waiting
+        keys, writes = found.keys, found.writes
+        if found.keeps_waiting:
+            waiter.attempt, waiter.is_creating = None, True
+            waiter.waiters.join(waiter)
         if found.popped is not None and pop_receipts.hold_ms:
             self._pop_receipt, write = pop_receipts.issue(state, found.popped, waiter.circuit)
             keys, writes = [*keys, write[0]], [*writes, write]
@@ -158,9 +162,8 @@ class _Attempt:
     def finish(self, result: Result) -> None:
         waiter, pop_receipts = self._waiter, self._waiter.waiters.pop_receipts
         is_committed = result.outcome is Outcome.COMMITTED
-        if waiter.attempt is self and self._keeps_waiting and is_committed:
-            waiter.waiters.submit(waiter)
-        elif waiter.attempt is self:
+        waiter.is_creating = False
+        if waiter.attempt is self:
             if self._pop_receipt and waiter.waiters.is_delivered(waiter, result):
                 if waiter.circuit is None:
                     pop_receipts.hold(waiter.client, self._pop_receipt)
