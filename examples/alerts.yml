@@ -75,11 +75,18 @@ groups:
         annotations:
           summary: "{{ $labels.job }} refuses writes at max_data_bytes: delete keys, or raise it on every node."
 
+      - alert: RetinueJobsPaused
+        expr: max by (job) (retinue_jobs_paused) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no room for results, so its jobs wait: delete keys, or raise max_data_bytes."
+
       - alert: RetinueWorkerRefused
         expr: max by (job) (increase(retinue_worker_refusals_total[5m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} is full and may be losing jobs: stop the workers, and run retinue doctor."
+          summary: "{{ $labels.job }} is full and may have lost a job or a result: run retinue doctor."
 
       # The first two terms have the thresholds of retinue doctor. The third finds a follower that makes progress, but
       # lacks the writes of 5 s. The second factor adds the operator's name for the follower.

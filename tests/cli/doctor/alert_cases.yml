@@ -194,8 +194,22 @@ tests:
         exp_alerts:
           - exp_labels: {job: retinue, severity: critical}
             exp_annotations:
-              summary: "retinue is full and may be losing jobs: stop the workers, and run retinue doctor."
+              summary: "retinue is full and may have lost a job or a result: run retinue doctor."
       - {alertname: RetinueWorkerRefused, eval_time: 9m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'retinue_jobs_paused{job="retinue",instance="a"}', values: "0 1 1 1 0 0"}
+      - {series: 'retinue_jobs_paused{job="retinue",instance="b"}', values: "0x5"}
+    alert_rule_test:
+      - {alertname: RetinueJobsPaused, eval_time: 1m}
+      - alertname: RetinueJobsPaused
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: retinue, severity: critical}
+            exp_annotations:
+              summary: "retinue has no room for results, so its jobs wait: delete keys, or raise max_data_bytes."
+      - {alertname: RetinueJobsPaused, eval_time: 4m}
 
   # b is behind by time and then by versions, and c only for a moment.
   - interval: 1m

@@ -38,13 +38,12 @@ def send(retinue_cluster):
 
 
 @pytest.mark.parametrize("new_id", [lambda: str(uuid.uuid4()), lambda: f"order-{uuid.uuid4().hex}"])
-def test_neither_producers_nor_subtasks_take_the_room_of_a_celery_job(retinue_cluster, send, new_id):
+def test_celery_sends_retries_and_subtasks_but_no_new_job(retinue_cluster, send, new_id):
     parent, *others = [send(task_id=new_id()).id for _ in range(20)]
     with redis.from_url(retinue_cluster.redis_url) as worker:
         worker.rpop("celery", 20)
     accepted = count_accepted(lambda _: send(task_id=new_id()))
     assert accepted * 6000 < LIMIT_BYTES
-    assert count_accepted(lambda _: send(task_id=new_id(), parent_id=parent)) >= accepted
     send(task_id=parent, retries=1)
     for each in others:
         send(20_000, task_id=new_id(), parent_id=each)
@@ -55,23 +54,14 @@ def test_a_leader_takes_the_retry_of_a_job_that_it_has_not_handed_out(send):
     assert accepted < count_accepted(lambda _: send(retries=1)) < 12 * accepted
 
 
-def test_a_worker_of_rq_starts_when_both_reserves_are_used_up(retinue_cluster, send):
-    with redis.from_url(retinue_cluster.redis_url) as client:
-        for size in 100_000, 5000, 0:
-            count_accepted(lambda _, size=size: send(size, retries=1))
+def test_a_worker_of_rq_starts_while_jobs_are_paused(retinue_cluster, send):
+    with redis.from_url(retinue_cluster.redis_url) as client, retinue_cluster.client() as http:
+        while not http.request("GET", "/status")["jobs_paused"]:
+            send(100_000, retries=1)
         worker = rq.Worker(["default"], connection=client)
         worker.register_birth()
         worker.clean_registries()
         assert rq.Worker.count(connection=client) == 1
-
-
-def test_huey_records_a_failure_when_results_have_filled_the_reserve(retinue_cluster):
-    job_id = str(uuid.uuid4())
-    with redis.from_url(retinue_cluster.redis_url) as client:
-        assert (client.lpush("huey", job_id), client.rpop("huey")) == (1, job_id.encode())
-        count_accepted(lambda number: client.hset(f"results{number}", job_id, bytes(5000)))
-        pickled_error = b"\x80\x05\x8c\nhuey.utils\x94\x8c\x05Error\x94" + bytes(10_000)
-        assert client.hset("results", job_id, pickled_error) == 1
 
 
 def test_dramatiq_continues_its_pipelines_and_stores_their_results(retinue_cluster):

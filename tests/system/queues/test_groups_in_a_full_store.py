@@ -10,8 +10,6 @@ from retinue.settings import MIB
 from tests.system.queues.test_full_store import count_accepted
 
 LIMIT_BYTES = MIB
-DOCUMENTED_BYTES = 2 * LIMIT_BYTES + 8.5 * MIB
-"""The limit, the first reserve, and the room for groups."""
 
 
 @pytest.fixture
@@ -56,23 +54,19 @@ def test_workers_create_groups_read_claim_and_acknowledge(producer, worker):
 
 def test_no_connection_adds_a_job_or_copies_the_stream(producer, worker):
     fill(producer)
-    ((_, job),) = read(worker, count=1)
+    with pytest.raises(redis.OutOfMemoryError):
+        producer.copy("jobs", "copy")
+    read(worker, count=1)
     for client in producer, worker:
-        for command in (
-            ("XADD", "jobs", "*", "id", job[b"id"]),
-            ("XADD", "jobs", "MAXLEN", client.xlen("jobs"), "*", "job", bytes(20_000)),
-            ("XADD", "jobs", "MAXLEN", client.xlen("jobs") - 1, "*", "job", bytes(20_000)),
-            ("EVAL", "redis.call('XADD', 'jobs', '*', 'a', 'b') redis.call('SET', 'c', 'd', 'EX', 60)", 0),
-            ("COPY", "jobs", "copy"),
-        ):
-            with pytest.raises(redis.OutOfMemoryError):
-                client.execute_command(*command)
+        with pytest.raises(redis.OutOfMemoryError):
+            client.xadd("jobs", {"id": str(uuid.uuid4()), "job": bytes(20_000)})
 
 
-def test_new_streams_leave_room_for_reads(producer, worker):
-    accepted = fill(producer, size_bytes=100)
-    count_accepted(lambda number: producer.xgroup_create(f"session:{number}", "g" * 10_000, mkstream=True))
-    assert len(read(worker)) == accepted
+def test_a_retry_is_added_on_any_connection(producer, worker):
+    accepted = fill(producer)
+    ((_, job),) = read(worker, count=1)
+    producer.xadd("jobs", job | {"error": bytes(20_000)})
+    assert producer.xlen("jobs") == accepted + 1
 
 
 def test_a_worker_takes_its_lock_before_its_first_read(producer, worker):
@@ -102,22 +96,19 @@ def test_a_job_moves_to_the_end_of_its_stream_in_the_step_that_acknowledges_it(p
     assert (acknowledged, read(worker)[-1][0]) == (1, new_id)
 
 
-def test_a_read_without_a_count_gets_all_small_jobs_when_results_have_filled_the_reserve(served, producer, worker):
+def test_a_read_without_a_count_gets_all_small_jobs(producer, worker):
     accepted = fill(producer, size_bytes=100)
-    ((_, job),) = read(worker, count=1)
-    count_accepted(lambda number: worker.set(b"result:%d:%b" % (number, job[b"id"]), bytes(20_000)))
-    assert len(read(worker)) == accepted - 1
-    assert 3 * LIMIT_BYTES < served.node.memory.data_bytes <= DOCUMENTED_BYTES
+    assert len(read(worker)) == accepted
 
 
-def test_reads_stop_at_the_bound_and_go_on_after_acknowledgements(served, producer, worker):
+def test_reads_stop_in_the_middle_of_the_reserve_and_go_on_after_acknowledgements(served, producer, worker):
     accepted, ids, long_name = fill(producer, size_bytes=1000), [], "w" * 10_000
     with suppress(redis.OutOfMemoryError):
         while entries := read(worker, long_name, count=10):
             ids += [id_ for id_, _ in entries]
     assert len(ids) == worker.xpending("jobs", "workers")["pending"] < accepted
-    assert 0.9 * DOCUMENTED_BYTES < served.node.memory.data_bytes <= DOCUMENTED_BYTES
+    assert 5.4 * MIB < served.node.memory.data_bytes < 6 * MIB
     done = worker.xack("jobs", "workers", *ids)
-    while entries := read(worker, long_name):
+    while entries := read(worker, long_name, count=10):
         done += worker.xack("jobs", "workers", *[id_ for id_, _ in entries])
     assert done == accepted

@@ -1,5 +1,6 @@
-"""How far a full store grows, what it loses when its reserves run out, and how it reports that."""
+"""How far a full store grows, which writes may use its reserve, and how it reports a lack of room."""
 
+import itertools
 import json
 import os
 import uuid
@@ -19,19 +20,20 @@ from retinue import LocalCluster
 from retinue.cli import main
 from retinue.node.limits import JOB_S
 from retinue.settings import MIB
+from retinue.status import JOBS_PAUSED
 from tests.system.queues.test_full_store import count_accepted
 from tests.tls.encrypted import application_url
+from tests.waiting import wait_until
 
 JOB_BYTES = 200_000
 
-# With steps of 8 MiB, this store has the proportions of one of 1 GiB: its reserves are 19 % of its limit.
+# With steps of 8 MiB, this store has the proportions of one of 1 GiB: its reserve is 19 % of its limit.
 REAL_PROPORTIONS = {"max_data_bytes": 64 * MIB, "entry_limit_bytes": MIB}
 
 
 def documented_bound(node, job_bytes, held_jobs=1):
-    limit, step = node.memory.max_data_bytes, min(node.limits.step_bytes, 64 * MIB)
-    reserves = max(limit / 8, min(limit, step)) + max(limit / 16, min(8 * limit, step / 2))
-    return limit + reserves + MIB / 2 + (held_jobs + 3) * (1.07 * job_bytes + 8192)
+    limit, small = node.memory.max_data_bytes, min(1.5 * node.limits.step_bytes, 96 * MIB)
+    return limit + max(3 * limit / 16, min(9 * limit, small)) + MIB / 2 + (held_jobs + 1) * (1.07 * job_bytes + 8192)
 
 
 def pass_ten_minutes(served):
@@ -68,33 +70,29 @@ class Outage:
                 self.queue.execute(job)
         return job is not None
 
+    def finish(self):
+        """Run all jobs, and delete the stored errors whenever the jobs wait for room."""
+        while self.queue.pending_count():
+            if not self.run_next():
+                self.queue.storage.flush_results()
+
 
 @pytest.mark.parametrize(
     "settings", [REAL_PROPORTIONS, pytest.param({"max_data_bytes": 256 * MIB}, marks=pytest.mark.slow)], ids=str
 )
-@pytest.mark.parametrize(
-    ("kind", "options", "error_bytes", "errors_fit"),
-    [
-        (huey.RedisExpireHuey, {}, JOB_BYTES // 7, True),
-        (huey.RedisHuey, {}, JOB_BYTES // 2, False),
-        (huey.RedisHuey, {"store_intermediate_errors": False}, JOB_BYTES // 2, True),
-    ],
-    ids=["short errors", "long errors", "the manual's cure"],
-)
-def test_an_outage_stays_within_the_bound_and_each_lost_job_is_counted(
-    start_leader, caplog, settings, kind, options, error_bytes, errors_fit
-):
+@pytest.mark.parametrize(("error_bytes", "errors_fit"), [(JOB_BYTES // 20, True), (JOB_BYTES // 2, False)])
+def test_an_outage_stays_within_the_bound_and_loses_no_job(start_leader, caplog, settings, error_bytes, errors_fit):
     caplog.set_level("CRITICAL", "huey")
     served = start_leader(memory=True, **settings)
-    connect = partial(kind, host="127.0.0.1", port=served.resp.port, read_timeout=0.05, **options)
+    connect = partial(huey.RedisHuey, host="127.0.0.1", port=served.resp.port, read_timeout=0.05)
     outage, node, peak_bytes = Outage(connect, JOB_BYTES, error_bytes), served.node, 0
     while outage.run_next():
         peak_bytes = max(peak_bytes, node.memory.data_bytes)
-    lost = outage.accepted - len(outage.done)
-    assert len(set(outage.done)) == len(outage.done)
-    assert (lost == 0, node.workers.refusals.count) == (errors_fit, lost)
+    assert (node.workers.is_paused, len(outage.done) == outage.accepted) == (not errors_fit, errors_fit)
+    outage.finish()
+    assert (len(outage.done), len(set(outage.done))) == (outage.accepted, outage.accepted)
+    assert node.workers.refusals.count == 0
     assert peak_bytes <= documented_bound(node, JOB_BYTES)
-    assert errors_fit or peak_bytes > 0.97 * documented_bound(node, JOB_BYTES)
 
 
 @pytest.mark.parametrize("size", [2000, 100_000])
@@ -104,42 +102,48 @@ def test_a_plain_set_uses_the_reserve_only_if_its_key_names_a_taken_job(start_le
     assert (other.lpush("queue", job), worker.rpop("queue")) == (1, job.encode())
     other.set("filler", bytes(MIB - 1000))
     with pytest.raises(redis.OutOfMemoryError):
-        worker.set(f"session:{uuid.uuid4()}", job.ljust(size))
+        other.set(f"session:{uuid.uuid4()}", job.ljust(size))
     assert other.set(f"result:{job}", bytes(size))
     assert other.set(f"error:{job}", bytes(size), ex=60)
     with pytest.raises(redis.OutOfMemoryError):
-        other.set(f"file:{job}", bytes(2 * MIB))
+        other.set(f"file:{job}", bytes(10 * MIB))
     assert b"\nretinue_worker_refusals_total 1.0\n" in served("GET", "/metrics").body
 
 
-def test_a_refused_worker_is_reported_and_the_advice_saves_the_other_jobs(capsys):
-    def doctor(*options):
-        main(["doctor", "--url", url, *options])
+def test_paused_jobs_and_a_refused_outcome_are_reported_with_their_cure(capsys):
+    def printed(*words):
+        main([*words, "--url", url])
         return capsys.readouterr().out
 
     def checks():
-        return {finding["check"] for finding in json.loads(doctor("--json"))["findings"]}
+        findings = json.loads(printed("doctor", "--json"))["findings"]
+        return {finding["check"] for finding in findings} & {"data_limit", "jobs_paused", "workers"}
 
     settings = {"tls": True, "require_token": True, "resp": True, "max_data_bytes": 100_000}
     with LocalCluster(1, **settings) as cluster, cluster.client() as http:
         url = application_url(cluster).with_token()
         connect = partial(huey.RedisHuey, "shop", url=cluster.proxy_url, read_timeout=0.05)
         outage = Outage(connect, job_bytes=5000, error_bytes=80_000)
-        assert checks() & {"data_limit", "workers"} == {"data_limit"}
-        while http.request("GET", "/status")["worker_refusals"] < 2:
-            assert outage.run_next()
-        assert (
-            cluster.leader.log().count("worker's write to a key that begins with 'huey.results.shop' was refused") == 1
-        )
-        assert "workers" in checks()
-        assert "stop all job workers until you have deleted keys" in doctor()
-
-        outage.queue.storage.flush_results()
+        assert (checks(), JOBS_PAUSED in printed("status")) == ({"data_limit"}, False)
+        held = outage.queue.dequeue()
         while outage.run_next():
-            outage.queue.storage.flush_results()
-        assert len(outage.done) == outage.accepted - 2
-        assert not checks() & {"data_limit", "workers"}
-        assert "note   Jobs or results may be lost: the store was full, and refused workers' writes (2)." in doctor()
+            pass
+        assert http.request("GET", "/status")["jobs_paused"]
+        assert (checks(), JOBS_PAUSED in printed("status")) == ({"data_limit", "jobs_paused"}, True)
+        assert "delete keys, such as old results" in printed("doctor")
+        assert "raise max_data_bytes above" in printed("doctor")
+        wait_until(lambda: JOBS_PAUSED in cluster.leader.log(), "the warning")
+
+        with pytest.raises(redis.OutOfMemoryError):
+            outage.queue.put(held.id, bytes(500_000))
+        assert "worker's write to a key that begins with 'huey.results.shop' was refused" in cluster.leader.log()
+        assert "workers" in checks()
+
+        outage.finish()
+        outage.queue.storage.flush_results()
+        assert len(outage.done) == outage.accepted - 1
+        assert not checks()
+        assert "note   Jobs or results may be lost: the store was full, and refused" in printed("doctor")
 
 
 @pytest.mark.parametrize("had_jobs", [False, True])
@@ -170,18 +174,14 @@ def test_an_application_with_a_list_but_no_running_job_stays_within_an_eighth(
     assert served.node.workers.refusals.count == 0
 
 
-def test_lists_that_resemble_results_stay_within_an_eighth_if_no_job_was_taken(start_leader, open_client):
-    def add_list(_):
-        with redis.Redis(port=served.resp.port) as client:
-            client.pipeline().rpush(key := uuid.uuid4().hex, bytes(8000)).expire(key, 3600).execute()
-
-    served = start_leader(max_data_bytes=MIB // 2)
-    assert count_accepted(add_list) * 8000 < MIB / 2 * 9 / 8
-    assert served.node.workers.refusals.count == 0
-
-
-@pytest.mark.parametrize("has_running_job", [False, True])
-@pytest.mark.parametrize("kind", ["dependent", "same id", "scheduled with the same id", "metadata"])
+@pytest.mark.parametrize(
+    ("kind", "has_running_job"),
+    [
+        *itertools.product(["dependent", "same id", "scheduled"], [False, True]),
+        ("scheduled with the same id", False),
+        ("metadata", False),
+    ],
+)
 def test_rq_producers_that_touch_stored_jobs_leave_the_reserve_to_workers(
     start_leader, open_client, kind, has_running_job
 ):
@@ -192,6 +192,8 @@ def test_rq_producers_that_touch_stored_jobs_leave_the_reserve_to_workers(
                 rq.Queue(connection=producer).enqueue(len, payload, depends_on=jobs[-1].id)
             elif kind == "same id":
                 rq.Queue(connection=producer).enqueue(len, payload, job_id=job.id)
+            elif kind == "scheduled":
+                rq.Queue(connection=producer).enqueue_in(timedelta(hours=1), len, payload)
             elif kind == "scheduled with the same id":
                 rq.Queue(connection=producer).enqueue_in(timedelta(hours=1), len, payload, job_id=job.id)
             else:
@@ -251,18 +253,6 @@ def add_session(served, size):
         client.pipeline().hset(key := uuid.uuid4().hex, "cart", bytes(size)).expire(key, 3600).execute()
 
 
-@pytest.mark.parametrize("job_id", [None, "report"])
-def test_rq_starts_a_job_when_results_have_filled_the_first_reserve(start_leader, open_client, job_id):
-    queue = rq.Queue(connection=(client := open_client(served := start_leader(max_data_bytes=100_000))))
-    job = queue.enqueue(abs, 1, job_id=job_id)
-    client.lpush("other queue", other_id := str(uuid.uuid4()))
-    client.rpop("other queue")
-    for size in 8000, 1:
-        count_accepted(lambda number, size=size: client.set(f"{other_id}:{size}:{number}", bytes(size)))
-    rq.SimpleWorker([queue], connection=open_client(served)).work(burst=True)
-    assert job.get_status() == "finished"
-
-
 def test_the_reserve_stays_open_until_the_data_has_shrunk(start_leader, open_client):
     client = open_client(served := start_leader(max_data_bytes=MIB))
     assert (client.lpush("queue", 1, 2), client.rpop("queue"), client.set("file", bytes(MIB // 2))) == (2, b"1", True)
@@ -312,7 +302,8 @@ def test_a_pop_admits_one_record_and_nothing_large_beside_it(start_leader, open_
     served, job = start_leader(max_data_bytes=MIB, pop_receipt_ms=60_000), os.urandom(100_000)
     worker, other = open_client(served), open_client(served)
     assert (other.lpush("queue", job), worker.brpop("queue")[1]) == (1, job)
-    count_accepted(lambda number: other.set(number, bytes(50_000)))
+    for size in 1_000_000, 50_000:
+        count_accepted(lambda number, size=size: worker.sadd(f"workers:{size}:{number}", bytes(size)))
     script = "redis.call('hset', 'unacked', 'tag', ARGV[1]) redis.call('set', 'file', ARGV[2])"
     with pytest.raises(redis.OutOfMemoryError):
         other.eval(script, 0, job, bytes(MIB))

@@ -83,7 +83,8 @@ def test_the_list_of_taken_jobs_is_hidden_and_bounded_and_takes_no_room_and_no_e
         for _ in range(10):
             client.lpush("jobs", *(str(uuid.uuid4()) for _ in range(500)))
             version = client.info("replication")["master_repl_offset"]
-            client.rpop("jobs", 500)
+            with redis.from_url(retinue_cluster.redis_url) as worker:
+                worker.rpop("jobs", 500)
             assert client.info("replication")["master_repl_offset"] == version + 1
         assert 0 < data_bytes(client) < LIMIT_BYTES / 12
         assert (client.dbsize(), client.keys(), [*client.scan_iter()], http.request("GET", "/dump")) == (0, [], [], {})

@@ -36,6 +36,8 @@ class Check(StrEnum):
     """A node's disk takes more than `SLOW_SYNC_MS` ms for most of its recent syncs."""
     DATA_LIMIT = auto()
     """The data has reached `DATA_LIMIT_SHARE` times `max_data_bytes`."""
+    JOBS_PAUSED = auto()
+    """The leader hands out no jobs, because their results might not fit."""
     WORKERS = auto()
     """A nearly full node has refused a job worker's write in the last `RECENT_REFUSAL_S` s."""
     CERTIFICATE = auto()

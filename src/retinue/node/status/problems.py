@@ -7,9 +7,10 @@ import logging
 
 from retinue import clock
 from retinue.node.node import Node
-from retinue.node.status.reports import link_problems, why_not_serving
+from retinue.node.status.reports import are_jobs_paused, link_problems, why_not_serving
 from retinue.node.status.tolerance import failures_survivable
 from retinue.settings import START_GRACE_S
+from retinue.status import JOBS_PAUSED
 
 log = logging.getLogger("retinue")
 
@@ -38,6 +39,8 @@ async def log_problems(node: Node) -> None:
         is_starting = clock.node_s() < node.started_s + START_GRACE_S
         found = dict.fromkeys(links, logging.INFO if is_starting else logging.WARNING)
         found |= dict.fromkeys(_tolerance_warnings(node), logging.WARNING)
+        if are_jobs_paused(node):
+            found[JOBS_PAUSED] = logging.WARNING
         lasting = {problem: level for problem, level in found.items() if problem in seen}
         for problem, level in lasting.items():
             if logged.get(problem) != level:

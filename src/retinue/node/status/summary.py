@@ -10,7 +10,7 @@ from retinue.links.network import LinkConditions
 from retinue.node.node import Node
 from retinue.node.refusals import write_error
 from retinue.node.writes.confirmations import not_leading
-from retinue.status import Status, Summary, Tolerance
+from retinue.status import JOBS_PAUSED, Status, Summary, Tolerance
 
 
 def summarize(node: Node, status: Status) -> Summary:
@@ -67,7 +67,7 @@ def _cause_of_refusal(node: Node, status: Status, leader: str | None) -> str | N
     """The cause and the cure, if the refusal does not name them."""
     if leader is None and not node.replica.election.enabled:
         return "With failover_ms=0, no leader is elected. Start the leader, or run `retinue promote` on a follower."
-    return status.no_leader or status.cluster_conflict
+    return status.no_leader or status.cluster_conflict or (JOBS_PAUSED if status.jobs_paused else None)
 
 
 def _stall(node: Node) -> str | None:

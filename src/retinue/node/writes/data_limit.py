@@ -63,6 +63,11 @@ class DataLimit:
         return self.spare_bytes + self._near_bytes > KEY_OVERHEAD_BYTES
 
     @property
+    def excess_bytes(self) -> int:
+        """How far the data, with all pending writes, is above the limit."""
+        return -self.spare_bytes - self._near_bytes
+
+    @property
     def used_bytes(self) -> int:
         """The size of the trusted data without the list of taken jobs, which takes no room from clients."""
         rows = self._replica.log.rows

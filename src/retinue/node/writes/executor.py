@@ -133,6 +133,8 @@ class Executor:
         if not self.host.is_loading:
             self.admission.refresh()
         self.workers.saved_jobs.tick()
+        if self.waiters.awaits_room and not self.workers.is_paused:
+            self.waiters.wake_for_room()
         if self.queue.pending:
             self.queue.confirmations.tick()
             leadership, due_ms = self.replica.leadership, self.replica.long_steps.due_ms(self.host.now_ms)

@@ -8,6 +8,8 @@ without having run passes the wake on. Reading a stream leaves its entries in it
 as their groups have entries left. The reader of a group also ends if its stream is gone, which the next tick finds.
 
 A pop that draining (`pop_receipts.py`) keeps from an element does not time out, because that would call its key empty.
+A pop that a full store (`jobs/reserve.py`) keeps from an element does: that may last for hours, and workers exit if
+their socket times out.
 """
 
 from __future__ import annotations
@@ -40,6 +42,10 @@ class Found(NamedTuple):
     """What the command has removed from the store, and needs a pop receipt."""
     keeps_waiting: bool = False
     """The command has only created its consumer. It joins the waiters at once, so that no reader passes it."""
+
+
+NO_ROOM = Found((), ())
+"""The command has found jobs, but must wait until the store has room for their outcomes."""
 
 
 class Blocking(Protocol):
@@ -145,7 +151,8 @@ class _Attempt:
         if not waiter.begin_attempt(self):
             return ()
         found = None if waiter.command.is_abandoned else waiter.command.attempt(state)
-        if found is None or (found.popped is not None and pop_receipts.is_draining):
+        if found is None or found is NO_ROOM or (found.popped is not None and pop_receipts.is_draining):
+            waiter.waiters.awaits_room |= found is NO_ROOM
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
@@ -206,6 +213,8 @@ class Waiters(dict[str, dict[Waiter, None]]):
         """The keys with waiters that the last command has patched."""
         self.deferred: dict[str, _Deferred] = {}
         """By key, the last waiter that was deferred."""
+        self.awaits_room = False
+        """Whether a waiter was kept from an element because the store hands out no jobs."""
         self._queue = queue
         self._group_keys: set[str] = set()
         """The keys whose waiters may include the reader of a group."""
@@ -297,6 +306,12 @@ class Waiters(dict[str, dict[Waiter, None]]):
             idle = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == row.encoding)
             for waiter in idle if self._wakes_all(row.encoding) else islice(idle, 1):
                 self.submit(waiter)
+
+    def wake_for_room(self) -> None:
+        """The store hands out jobs again, so wake the waiters whose keys have elements."""
+        self.awaits_room = False
+        for key in list(self):
+            self.look_again(key)
 
     def submit(self, waiter: Waiter) -> None:
         """Give a waiter another attempt."""

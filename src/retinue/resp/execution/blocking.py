@@ -14,7 +14,7 @@ from retinue import clock
 from retinue.core.events import Result
 from retinue.node.writes.batch import State
 from retinue.node.writes.pop_receipts import Popped
-from retinue.node.writes.waiters import DEPOSED, Found, Waiter
+from retinue.node.writes.waiters import DEPOSED, NO_ROOM, Found, Waiter
 from retinue.resp.connections.slots import DeferredSlot
 from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.keys import ReplyTask
@@ -91,6 +91,8 @@ class BlockedCommand(DeferredSlot):
         if not (self.commit_reply or writes):
             return None
         if draft.taken and writes:
+            if self.connection.node.workers.must_hold_back(self.commit_reply, writes):
+                return NO_ROOM
             draft.report_taken(self.connection.lane)
         return Found(list(draft.used), writes, self._popped if writes else None, keeps_waiting=not self.commit_reply)
 

@@ -80,25 +80,25 @@ def test_jobs_are_finished_after_the_limits_were_lowered(host, start_leader, ope
     record(open_client(served), job)
     open_client(served).lpush("queue", job, job)
     host.stop(served)
-    client = open_client(start_leader(data_dir=tmp_path, memory=False, entry_limit_bytes=MIB, max_data_bytes=MIB))
+    client = open_client(start_leader(data_dir=tmp_path, memory=False, entry_limit_bytes=MIB, max_data_bytes=4 * MIB))
     put_back(client)
     for _ in range(3):
         record(client, client.brpop("queue")[1])
         assert acknowledge(client.pipeline()).execute() == [1, 1]
 
 
-@pytest.mark.parametrize("filler", ["queue", "strings", "hash"])
+@pytest.mark.parametrize("filler", ["queue", "strings", "delayed jobs"])
 def test_a_new_worker_drains_a_full_store_while_others_keep_it_full(start_leader, open_client, filler):
     served = start_leader(max_data_bytes=MIB)
     producer, worker = open_client(served), open_client(served)
     write = {
         "queue": lambda value: producer.lpush("another", value),
         "strings": lambda value: producer.set(value[:8].hex(), value),
-        "hash": lambda value: producer.hset("hash", value[:8], value),
+        "delayed jobs": lambda value: producer.zadd("later", {value: 1}),
     }[filler]
     producer.lpush("queue", *[os.urandom(5000) for _ in range(30)])
     fill(write)
-    assert served.node.memory.data_bytes <= MIB + (64 << 10 if filler == "hash" else 0)
+    assert served.node.memory.data_bytes <= MIB
     assert worker.pipeline().sadd("workers", "one").zadd("heartbeats", {"one": 1}).execute() == [1, 1]
     assert worker.set("mutex", "one", nx=True, px=10_000)
     for number in range(30):
@@ -128,20 +128,16 @@ def test_a_job_is_retried_on_another_connection_in_a_full_store(start_leader, op
     assert child.lpush("queue", job + " retries=1") == 1
 
 
-@pytest.mark.parametrize("key", ["user:first_seen:{}", "rq:scheduler:jobs:{}", "inbox:{}"])
-def test_a_producer_that_resembles_a_worker_gets_only_its_share(start_leader, open_client, key):
-    served, user = start_leader(max_data_bytes=MIB), str(uuid.uuid4())
-    producer, worker = open_client(served), open_client(served)
-    assert (producer.lpush("queue", user), worker.rpop("queue")) == (1, user.encode())
-
-    def write(value):
-        name = key.format(uuid.uuid4().hex)
-        producer.pipeline().rpush(name, value).expire(name, 60).execute()
-
-    fill(write)
+@pytest.mark.parametrize("new_id", [lambda: str(uuid.uuid4()), lambda: uuid.uuid4().hex, lambda: os.urandom(12).hex()])
+def test_a_job_is_known_by_its_first_id_and_not_by_its_arguments(start_leader, open_client, new_id):
+    served, job_id, customer = start_leader(max_data_bytes=MIB), new_id(), uuid.uuid4()
+    producer, worker, child = [open_client(served) for _ in range(3)]
+    job, other = [f'{{"id": "{each}", "args": ["{customer}", "{"x" * 5000}"]}}' for each in (job_id, new_id())]
+    assert (producer.lpush("queue", job), worker.rpop("queue")) == (1, job.encode())
+    fill(lambda value: producer.lpush("another", value))
     with pytest.raises(redis.OutOfMemoryError):
-        producer.lpush("queue", user + "x" * 2 * MIB)
-    assert served.node.memory.data_bytes < 1.2 * MIB
+        producer.lpush("queue", other)
+    assert (child.lpush("queue", job), child.set(f"result:{job_id}", bytes(5000))) == (1, True)
 
 
 def test_a_connection_pushes_back_as_much_as_it_took(start_leader, open_client):
@@ -152,22 +148,6 @@ def test_a_connection_pushes_back_as_much_as_it_took(start_leader, open_client):
     assert worker.lpush("queue", job) == 1
     with pytest.raises(redis.OutOfMemoryError):
         worker.lpush("queue", job)
-
-
-def test_the_reserve_is_bounded_and_outlasts_a_restart(host, start_leader, open_client, tmp_path):
-    def finish(value):
-        client.pipeline().rpop("queue").set(value[:8].hex(), value).execute()
-
-    settings = {"data_dir": tmp_path, "memory": False, "max_data_bytes": MIB}
-    client = open_client(served := lone_leader(host, **settings))
-    client.lpush("queue", *range(500))
-    for _ in range(8):
-        finish(os.urandom(200_000))
-    host.stop(served)
-    client = open_client(served := start_leader(**settings))
-    assert client.pipeline().hset("worker", "state", "idle").expire("worker", 60).execute() == [1, True]
-    fill(finish)
-    assert served.node.memory.data_bytes < 2.1 * MIB
 
 
 def test_rewriting_a_watched_field_does_not_lift_the_value_limit(start_leader, open_client):

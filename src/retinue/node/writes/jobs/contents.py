@@ -6,20 +6,18 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
-from retinue.core.collection import STREAM, Patch
-from retinue.core.datatypes import Stream
-from retinue.core.datatypes.groups import count_groups
+from retinue.core.collection import HASH, LIST, STREAM
+from retinue.core.datatypes import Hash, Stream
 from retinue.core.entries import CollectionRow, RichValue
+from retinue.core.names import Names
 from retinue.core.replica import Replica
-from retinue.core.streams import ID_BYTES, is_group_field
+from retinue.core.streams import is_group_field
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Writes
+from retinue.node.writes.jobs.payloads import is_digest_key, is_worker_key
 
 WORKER_KEYS = 16
 """A worker's step changes at most so many keys."""
-
-NAME_BYTES = 1500
-"""What a new collection with a name in it takes."""
 
 
 class Effect(NamedTuple):
@@ -28,12 +26,12 @@ class Effect(NamedTuple):
     grown: set[int]
     """The types of the keys without a TTL that get more elements; 0 for a string."""
     has_removed: bool
-    has_ttl: bool
+    changes_group: bool
 
 
 def effect_of(writes: Writes, replica: Replica) -> Effect:
     """What these writes would do to the data of a replica."""
-    grown, has_removed, has_ttl = set(), False, False
+    grown, has_removed = set(), False
     for key, content in writes:
         if content is None:
             has_removed |= isinstance(replica.read_local(key), CollectionRow)
@@ -41,36 +39,45 @@ def effect_of(writes: Writes, replica: Replica) -> Effect:
         patch = content.patch if isinstance(content, PatchContent) else None
         added = 1 if patch is None else patch.collection.count - patch.base.count
         has_removed |= added < 0
-        if isinstance(content, RichValue) and content.expires_ms:
-            has_ttl = True
-        elif added > 0:
+        if added > 0 and not (isinstance(content, RichValue) and content.expires_ms):
             grown.add(0 if patch is None else patch.base.type)
-    return Effect(grown, has_removed, has_ttl)
+    return Effect(grown, has_removed, any(_changes_group(content) for _, content in writes))
 
 
-def group_change(writes: Writes) -> Patch | None:
-    """The first patch of a command on a consumer group. A stream that is written again whole is none."""
-    for _, content in writes:
-        if isinstance(content, PatchContent) and content.encoding == STREAM:
-            is_copy = content.patch.is_fresh and Stream(content.patch.collection).length > 0
-            if not is_copy and any(map(is_group_field, content.patch.changes)):
-                return content.patch
-    return None
+def _changes_group(content: object) -> bool:
+    """Whether this is a patch of a consumer group. A stream that is written again whole is none."""
+    if not isinstance(content, PatchContent) or content.encoding != STREAM:
+        return False
+    is_copy = content.patch.is_fresh and Stream(content.patch.collection).length > 0
+    return not is_copy and any(map(is_group_field, content.patch.changes))
 
 
-def adds_group_job(writes: Writes) -> bool:
-    """Whether the writes add an entry to a stream that has a consumer group."""
-    return any(
-        count_groups(Stream(each.patch.collection)) > 0
-        and any(len(field) == ID_BYTES and value is not None for field, value in each.patch.changes.items())
-        for _, each in writes
-        if isinstance(each, PatchContent) and each.encoding == STREAM
-    )
+def has_worker_key(writes: Writes) -> bool:
+    """Whether the writes change the registration or the lock of a known worker."""
+    return any(is_worker_key(key) for key, _ in writes[:WORKER_KEYS])
 
 
-def values_of(writes: Writes, type_: int) -> list[bytes]:
-    """What the writes put into hashes, or into lists."""
-    patches = [each.patch for _, each in writes if isinstance(each, PatchContent) and each.encoding == type_]
+def changes_running_rq_job(writes: Writes) -> bool:
+    """Whether the writes change a job that RQ has started, whatever id the application has chosen for it."""
+    for key, content in writes[:WORKER_KEYS]:
+        if "rq:job:" in key and isinstance(content, PatchContent) and content.encoding == HASH:
+            status = Hash(content.patch.base).get_or(b"status", b"")
+            if status == b"started":
+                return True
+    return False
+
+
+def is_dramatiq_result(writes: Writes, names: Names) -> bool:
+    """Whether this is a list of one element with a TTL, which names its job by a digest, as dramatiq's result does."""
+    name, content = writes[0]
+    if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(names.key_of(name)):
+        return False
+    return content.encoding == LIST and content.expires_ms > 0 and content.patch.collection.count == 1
+
+
+def values_of(writes: Writes, *types: int) -> list[bytes]:
+    """What the writes put into collections of these types."""
+    patches = [each.patch for _, each in writes if isinstance(each, PatchContent) and each.encoding in types]
     return [value for patch in patches for value in patch.changes.values() if value]
 
 

@@ -13,6 +13,7 @@ _CHAIN_IDS = 8
 
 _UUID = re.compile(rb"-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")  # From its first hyphen, for speed.
 _FIRST_HYPHEN = 8
+_HEX_ID, _HEX_SEARCHED_BYTES = re.compile(rb"[0-9a-f]{24,}"), 512  # Each pop searches for it, and slowly.
 
 # The fields of Celery and dramatiq. Their messages have several UUIDs, and applications may choose other ids.
 # Each pop searches for `_OWN_ID`, which begins with a literal because the search would otherwise stop at every quote.
@@ -23,19 +24,18 @@ _RETRY = re.compile(rb'"retries": ?[1-9]\d*, ?"(?:timelimit|traceback)"')
 # In a pickle, each of huey's messages is a tuple that begins with its id.
 _HUEY_MODULE, _HUEY_HEAD_BYTES = b"huey.registry", 64
 _HUEY_ID = re.compile(rb"\(\x8c\$[0-9a-f]{8}(" + _UUID.pattern + rb")")
-_HUEY_ERROR = re.compile(rb"huey\.utils.{1,7}Error", re.DOTALL)  # The name of a class in a pickle.
 
 # A key may have the prefix of its database, or one that the application has chosen.
 _WORKER_KEY = re.compile(
-    r"rq:(workers?\b|scheduler-lock:|scheduler:[0-9a-f]{32}|clean_|queue:.*:intermediate:first_seen:)"
+    r"rq:(workers?\b|execution:|scheduler-lock:|scheduler:[0-9a-f]{32}|clean_|queue:.*:intermediate:first_seen:)"
     r"|_kombu\.binding\.|unacked_mutex$|:__heartbeats__$"
 )
 _DIGEST_KEY = re.compile(rb"[0-9a-f]{32}")
 
 
-def _ends(data: bytes) -> bytes:
+def _ends(data: bytes, size_bytes: int = _SEARCHED_BYTES) -> bytes:
     """Libraries put a job's id before or after its arguments."""
-    return data if len(data) <= 2 * _SEARCHED_BYTES else data[:_SEARCHED_BYTES] + data[-_SEARCHED_BYTES:]
+    return data if len(data) <= 2 * size_bytes else data[:size_bytes] + data[-size_bytes:]
 
 
 def chain_ids(job: bytes) -> list[bytes]:
@@ -45,13 +45,16 @@ def chain_ids(job: bytes) -> list[bytes]:
         return [each[_FIRST_HYPHEN:] if _UUID.fullmatch(each, _FIRST_HYPHEN) else each for each in reversed(stated)]
     if _HUEY_MODULE in job[:_HUEY_HEAD_BYTES] and (ids := _HUEY_ID.findall(ends)):
         return ids[:_CHAIN_IDS]
-    return [found[0] for found in islice(_UUID.finditer(ends), _CHAIN_IDS)]
+    ids = [found[0] for found in islice(_UUID.finditer(ends), _CHAIN_IDS)]
+    if hex_id := _HEX_ID.search(_ends(job, _HEX_SEARCHED_BYTES)):
+        return sorted([*ids, hex_id[0]], key=ends.find)
+    return ids
 
 
 def ids_in(data: bytes) -> list[bytes]:
     """Everything in a key or a value that may be the id of a job."""
     ends = _ends(data)
-    return _ANY_ID.findall(ends) + _UUID.findall(ends)
+    return _ANY_ID.findall(ends) + _UUID.findall(ends) + _HEX_ID.findall(ends)
 
 
 def is_retry(job: bytes) -> bool:
@@ -59,19 +62,9 @@ def is_retry(job: bytes) -> bool:
     return _RETRY.search(job) is not None
 
 
-def is_huey_error(value: bytes) -> bool:
-    """Whether this is huey's record of a failure. If that is refused, huey does not retry the job."""
-    return _HUEY_ERROR.search(value, 0, _SEARCHED_BYTES) is not None
-
-
 def is_worker_key(key: str) -> bool:
     """Whether RQ, Celery or dramatiq keeps a worker's registration or lock in this key."""
     return _WORKER_KEY.search(key) is not None
-
-
-def is_job_key(key: str) -> bool:
-    """Whether RQ keeps a job in this key. The application may have chosen the job's id."""
-    return "rq:job:" in key
 
 
 def is_digest_key(key: bytes) -> bool:

@@ -12,9 +12,12 @@ from retinue.core.collection import HASH, LIST
 from retinue.node.limits import WORKER_BYTES, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Writes
-from retinue.node.writes.jobs.contents import NAME_BYTES, WORKER_KEYS, values_of
+from retinue.node.writes.jobs.contents import WORKER_KEYS, values_of
 from retinue.node.writes.jobs.payloads import MIN_JOB_BYTES
 from retinue.node.writes.pop_receipts import HeldReceipt, PopReceipts
+
+NAME_BYTES = 1500
+"""What a new collection with a name in it takes."""
 
 INDEX_BYTES = 7 << 10
 """What the write of a record may add beside the record, such as its hash and an index."""

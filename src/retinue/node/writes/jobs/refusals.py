@@ -35,6 +35,6 @@ class WorkerRefusals:
             self._logged_at_s = self._refused_at_s
             log.error(
                 "A job worker's write to a key that begins with %a was refused at max_data_bytes (%d so far), so its "
-                "job or its result may be lost. Stop the workers, then delete keys or raise the limit on every node.",
+                "job or its result may be lost. Delete keys, or raise the limit on every node.",
                 *(key[:LOGGED_KEY_BYTES].decode(errors="replace"), self.count),
             )

@@ -1,76 +1,134 @@
-"""The reserve: room above `max_data_bytes` in which workers finish the jobs that a full store has accepted.
+"""The reserve: room above `max_data_bytes` in which workers finish their jobs.
 
-Its size does not depend on how much of it is used, so that a new leader continues where the last one stopped.
-docs/reference/queues.md has the formula of the whole size.
+Workers do not identify themselves, and use several connections. So a write is judged by its content, with four rules:
+
+- *No job without room.* While the data is above `PAUSE_FRACTION` of the reserve, no job is handed out.
+- *A job may be finished.* A write that names a taken job, removes an element or registers a worker may use all of it.
+- *No new job.* Any other push onto a queue is refused at the limit, and so is a plain `SET`. A connection that has
+  taken a job may still put it back, and set its result.
+- *In doubt, admit.* While jobs run, all other writes may use `DOUBT_FRACTION`. So jobs stop before those are refused.
+
+The size of the reserve does not depend on its use, so a new leader continues where the last one stopped.
 """
 
 from __future__ import annotations
 
-from enum import IntEnum, auto
+from dataclasses import dataclass
 
-from retinue.core.streams import DELIVERY_BYTES
+from retinue.core.collection import HASH, LIST, STREAM, ZSET
+from retinue.core.names import TAKEN_JOBS_NAME
+from retinue.core.replica import Replica
 from retinue.node.limits import StepLimits
+from retinue.node.writes.commands import Lane, Writes
+from retinue.node.writes.data_limit import DataLimit
+from retinue.node.writes.jobs.contents import (
+    Effect,
+    changes_running_rq_job,
+    effect_of,
+    has_worker_key,
+    is_dramatiq_result,
+    parts_of,
+    values_of,
+)
+from retinue.node.writes.jobs.payloads import MIN_JOB_BYTES, is_retry
+from retinue.node.writes.jobs.taken import TakenJobs
 
-FRACTION, SMALL_STORE_BYTES = 1 / 8, 64 << 20
-"""The reserve is this fraction of the limit. A small store gets more, at most its limit again: results take room."""
+LIMIT_FRACTION = 3 / 16
+"""The reserve of a large store is this fraction of its limit."""
 
-RETRY_GROWTH = 8
-"""A retry may carry a traceback, which is up to so many times as long as a small job."""
+SMALL_STORE_FACTOR, SMALL_STORE_BYTES = 9, 96 << 20
+"""Results do not shrink with the store, so a small one gets this multiple of its limit, up to this size."""
 
-START_BYTES = 64 << 10
-"""What a connection may add from one job to the next, or before its first."""
+PAUSE_FRACTION, DOUBT_FRACTION = 1 / 2, 3 / 4
 
-
-class Priority(IntEnum):
-    """What a write seems to be. Each priority leaves room for the next, whose refusal would be worse."""
-
-    NONE = auto()
-    """A new job, or an application's data."""
-    UNLIKELY_STATE = auto()
-    """Data that an unknown worker might need, although it does not resemble a worker's state."""
-    IDLE_STATE = auto()
-    """It resembles a worker's state, as sessions do too, but no jobs run."""
-    IDLE_REMOVAL = auto()
-    """It removes an element, as the maintenance of a queue does, but no jobs run."""
-    STATE = auto()
-    """It resembles a worker's state, and jobs run."""
-    RESULT = auto()
-    """A job's status, result or subtask. From this priority on, a write is taken for a worker's."""
-    COMPLETION = auto()
-    """It removes a job, and stores something else."""
-    RETRY = auto()
-    """A retry, the error that precedes it, the next job of a chain, or the start of a job by a known worker."""
-    REGISTRATION = auto()
-    """The registration or the lock of a known worker."""
-    MOVE = auto()
-    """A job only changes its place."""
+IDLE_FRACTION, IDLE_CONNECTION_BYTES = 1 / 16, 64 << 10
+"""While no jobs run, an unknown worker may start within this fraction of the limit, and this size per connection."""
 
 
-def groups_reserve_bytes(max_bytes: int, limits: StepLimits, *, is_new_stream: bool) -> int:
-    """How far a step that changes a consumer group may take the data above the limit.
+@dataclass
+class Reserve:
+    """Decides how far each write may take the data above the limit."""
 
-    Whatever an application has stored as `Priority.STATE` or as new streams, there is room for the largest read.
-    """
-    return reserve_bytes(Priority.STATE, max_bytes, limits) + (0 if is_new_stream else DELIVERY_BYTES + START_BYTES)
+    replica: Replica
+    limits: StepLimits
+    data_limit: DataLimit
+    taken_jobs: TakenJobs
+    _is_in_use: bool = False
+    """Whether jobs were running at the last write, or had left their outcomes in the reserve."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the reserve. docs/reference/queues.md has this formula."""
+        max_bytes, small_bytes = self.data_limit.max_bytes, min(SMALL_STORE_BYTES, self.limits.step_bytes * 3 // 2)
+        return max(int(max_bytes * LIMIT_FRACTION), min(SMALL_STORE_FACTOR * max_bytes, small_bytes))
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether jobs must stay in their queues (*no job without room*)."""
+        return self.data_limit.spare_bytes < 0 and self.data_limit.excess_bytes > self.size_bytes * PAUSE_FRACTION
+
+    def judge(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> tuple[int, bool]:
+        """The room for a command's writes, and whether they seem to be a job's outcome.
+
+        A command that does not read is a plain `SET`. Only its key is searched for an id, because a session may have
+        the id of a job in its value.
+        """
+        whole_bytes = self.size_bytes + self.limits.returnable_bytes
+        has_taken_job = lane.job_bytes > 0 and self.taken_jobs.may_be_running
+        if not (reads or has_taken_job):
+            is_result = self.taken_jobs.is_named_in([key.encode() for key, _ in writes[:1]])
+            return (whole_bytes if is_result else 0), is_result
+        self._update_is_in_use()
+        effect, parts = effect_of(writes, self.replica), [*parts_of(writes)]
+        job = max(parts, key=len)
+        if self._finishes_job(writes, effect, parts, job):
+            return whole_bytes, True
+        is_push = _is_push(writes, effect, job)
+        if effect.changes_group or (has_worker_key(writes) and not is_push):
+            return whole_bytes, False
+        if not is_push:
+            return self._room_in_doubt(lane, size_bytes), has_taken_job
+        pushed_bytes = max(len(job), sum(map(len, values_of(writes, LIST, STREAM))))
+        if pushed_bytes > lane.job_bytes:
+            return 0, has_taken_job
+        lane.job_bytes -= pushed_bytes  # A connection may put back as much as it has taken, even without an id.
+        return whole_bytes, True
+
+    def _update_is_in_use(self) -> None:
+        """Only jobs take the data well above `IDLE_FRACTION`. The reserve then stays in use until it is below again."""
+        fraction = IDLE_FRACTION if self._is_in_use else LIMIT_FRACTION * PAUSE_FRACTION
+        is_above = self.data_limit.used_bytes > self.data_limit.max_bytes * (1 + fraction)
+        self._is_in_use = self.taken_jobs.may_be_running or (is_above and self._has_queues)
+
+    @property
+    def _has_queues(self) -> bool:
+        rows = self.replica.log.rows
+        has_lists = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
+        return has_lists or self.replica.trusted_configuration.allows_groups
+
+    def _finishes_job(self, writes: Writes, effect: Effect, parts: list[bytes], job: bytes) -> bool:
+        # A scheduler moves a job into its queue, and a worker ends one, however long ago the last job was taken.
+        if effect.has_removed and (self._is_in_use or LIST in effect.grown or has_worker_key(writes)):
+            return True
+        if self.taken_jobs.is_named_in(parts) or self.taken_jobs.is_successor(job):
+            return True
+        if LIST not in effect.grown and changes_running_rq_job(writes):
+            return True
+        return is_retry(job) or is_dramatiq_result(writes, self.replica.log.names)
+
+    def _room_in_doubt(self, lane: Lane, size_bytes: int) -> int:
+        doubt_bytes = int(self.size_bytes * DOUBT_FRACTION)
+        if self.taken_jobs.may_be_running:
+            return doubt_bytes
+        if not self._has_queues or lane.reserve_bytes + size_bytes > IDLE_CONNECTION_BYTES:
+            return 0
+        lane.reserve_bytes += size_bytes
+        return doubt_bytes if self._is_in_use else int(self.data_limit.max_bytes * IDLE_FRACTION)
 
 
-def reserve_bytes(priority: Priority, max_bytes: int, limits: StepLimits) -> int:
-    """How far a write of this priority may take the data above the limit `max_bytes`."""
-    least_bytes, small_bytes = int(max_bytes * FRACTION), min(SMALL_STORE_BYTES, limits.step_bytes)
-    first_bytes = max(least_bytes, min(max_bytes, small_bytes))
-    second_bytes = max(least_bytes // 2, min(RETRY_GROWTH * max_bytes, small_bytes // 2))
-    completion_bytes = first_bytes + 2 * limits.returnable_bytes + START_BYTES
-    retry_bytes = completion_bytes + second_bytes
-    return {
-        Priority.NONE: 0,
-        Priority.UNLIKELY_STATE: least_bytes // 2,
-        # These two stay well below `FRACTION`, because more data is taken as a sign of jobs.
-        Priority.IDLE_STATE: least_bytes * 5 // 8,
-        Priority.IDLE_REMOVAL: least_bytes * 6 // 8,
-        Priority.STATE: first_bytes,
-        Priority.RESULT: first_bytes + limits.returnable_bytes + START_BYTES // 2,
-        Priority.COMPLETION: completion_bytes,
-        Priority.RETRY: retry_bytes,
-        Priority.REGISTRATION: retry_bytes + START_BYTES // 2,
-        Priority.MOVE: retry_bytes + limits.returnable_bytes + START_BYTES,
-    }[priority]
+def _is_push(writes: Writes, effect: Effect, job: bytes) -> bool:
+    """Whether the writes lengthen a queue. A sorted set is one if it gets a job, or the id of a job in a hash."""
+    if effect.grown & {LIST, STREAM}:
+        return True
+    has_job = HASH in effect.grown or (len(writes) == 1 and len(job) >= MIN_JOB_BYTES)
+    return ZSET in effect.grown and has_job and not has_worker_key(writes)

@@ -8,12 +8,11 @@ from retinue.core.datatypes import SortedSet
 from retinue.node.limits import StepLimits, with_envelope
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit
-from retinue.node.writes.jobs.classifier import Classifier
-from retinue.node.writes.jobs.contents import WORKER_KEYS, group_change
+from retinue.node.writes.jobs.contents import WORKER_KEYS, effect_of
 from retinue.node.writes.jobs.payloads import MIN_JOB_BYTES
 from retinue.node.writes.jobs.records import claim_record, give_back_recorded
 from retinue.node.writes.jobs.refusals import WorkerRefusals
-from retinue.node.writes.jobs.reserve import Priority, groups_reserve_bytes, reserve_bytes
+from retinue.node.writes.jobs.reserve import Reserve
 from retinue.node.writes.jobs.saved import SavedJobs
 from retinue.node.writes.jobs.taken import TAKEN_AT_ONCE, TakenJobs
 from retinue.node.writes.pop_receipts import PopReceipts
@@ -29,7 +28,23 @@ class Workers:
         self.saved_jobs = SavedJobs(queue, data_limit)
         self.refusals = WorkerRefusals()
         self._taken_jobs = TakenJobs(queue.host, self.saved_jobs)
-        self._classifier = Classifier(queue.replica, data_limit, self._taken_jobs)
+        self._reserve = Reserve(queue.replica, limits, data_limit, self._taken_jobs)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the store hands out no jobs, because their outcomes might not fit."""
+        return self._reserve.is_paused
+
+    def must_hold_back(self, reply: bytes, writes: Writes) -> bool:
+        """Whether a command that takes elements must not take effect, because it hands out jobs during a pause.
+
+        A removal whose reply has no string hands out nothing, and it makes room. A rotation, with which dramatiq waits
+        for a result, leaves its element where it was.
+        """
+        if not self.is_paused or b"$" not in reply:
+            return False
+        effect = effect_of(writes, self._replica)
+        return effect.has_removed or effect.changes_group or bool(effect.grown)
 
     def inherit(self) -> None:
         """A new leader learns the jobs that earlier leaders have handed out."""
@@ -37,28 +52,32 @@ class Workers:
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> bool:
         """Charge writes that the data limit has refused. False unless they are a worker's, and the reserve has room."""
-        limit = self._data_limit
-        if (patch := group_change(writes)) is not None:
-            priority = Priority.STATE if patch.is_fresh else Priority.MOVE  # It only decides what is reported below.
-            room_bytes = groups_reserve_bytes(limit.max_bytes, self._limits, is_new_stream=patch.is_fresh)
-        elif claim_record(self._pop_receipts, writes, size_bytes):
-            priority, room_bytes = Priority.MOVE, self._replica.log.rows.data_bytes + 2 * size_bytes
+        if claim_record(self._pop_receipts, writes, size_bytes):
+            room_bytes, is_outcome = self._replica.log.rows.data_bytes + 2 * size_bytes, True
         else:
-            priority = self._classifier.classify(lane, writes, size_bytes, reads=reads)
-            room_bytes = reserve_bytes(priority, limit.max_bytes, self._limits)
-        if room_bytes > 0 and limit.admit(writes, size_bytes, room_bytes):
+            room_bytes, is_outcome = self._reserve.judge(lane, writes, size_bytes, reads=reads)
+        if room_bytes > 0 and self._data_limit.admit(writes, size_bytes, room_bytes):
             return True
-        has_taken_job = lane.job_bytes > 0 and self._taken_jobs.may_be_running
-        if priority >= Priority.RESULT or (reads and has_taken_job):
+        if is_outcome:
             name, _ = writes[0]
             self.refusals.add(self._replica.log.names.key_of(name))
         return False
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
         """This connection takes these elements of a list, a sorted set or a stream. See `TakenJobs.add`."""
-        size_bytes = sum(map(with_envelope, map(len, jobs)))
-        lane.job_bytes, lane.reserve_bytes = max(lane.job_bytes, size_bytes), -size_bytes
+        if self.is_paused:
+            lane.wanted_jobs = jobs
+            return False
+        lane.job_bytes = max(lane.job_bytes, sum(map(with_envelope, map(len, jobs))))
+        lane.reserve_bytes = 0
         return self._taken_jobs.add(jobs)
+
+    def admit_wanted_jobs(self, lane: Lane, reply: bytes, writes: Writes) -> bool:
+        """Whether a command may take the `wanted_jobs` of its lane, although the store is paused."""
+        if self.must_hold_back(reply, writes):
+            return False
+        self._taken_jobs.add(lane.wanted_jobs)
+        return True
 
     def note_watched(self, value: bytes) -> None:
         """A client reads a field while it watches keys, as Celery does with the record of a job that it puts back.
