@@ -6,10 +6,12 @@
 
 Each library gets a new cluster of three nodes behind a proxy; huey_expire is huey's RedisExpireHuey. A producer fills
 the store until it is refused, and then the worker starts. The producer keeps trying until as many jobs are done as the
-first fill had. Halfway there, the leader is killed and restarted. Nobody reads the results. It needs Linux.
+first fill had. Halfway there, or once the results are as large as the limit, the leader is killed and restarted. Nobody
+reads the results. If the store stops handing out jobs, the remaining ones count as waiting, and the nodes are restarted
+without a limit. It needs Linux.
 
 A job that never succeeded is stuck if it is still in the store, and otherwise lost. The refusals are lines in the
-worker's log, and the peak is sampled. The exit code is 0 if no job is lost or stuck.
+worker's log, and the peak is sampled. The exit code is 0 if no job or result is lost, and no job is stuck.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from retinue.errors import EXIT_DONE, EXIT_FAILED
 from retinue.lab.reports.folder import describe_host
 
 MIB = 1 << 20
-COUNTS = ("first_fill", "accepted", "done", "repeated", "lost", "stuck", "exits", "refusals")
+COUNTS = ("first_fill", "accepted", "waiting", "done", "repeated", "lost", "lost_results", "stuck", "exits", "refusals")
 
 
 def _arguments(argv: Sequence[str]) -> argparse.Namespace:
@@ -82,7 +84,8 @@ def _run(arguments: argparse.Namespace, folder: Path) -> int:
         report = {"machine": dict(describe_host()), "plan": plan, "outcomes": outcomes}
         arguments.json.parent.mkdir(parents=True, exist_ok=True)
         arguments.json.write_bytes(msgspec.json.format(msgspec.json.encode(report)))
-    return EXIT_FAILED if any(outcome.lost or outcome.stuck for outcome in outcomes) else EXIT_DONE
+    has_failed = any(outcome.lost or outcome.lost_results or outcome.stuck for outcome in outcomes)
+    return EXIT_FAILED if has_failed else EXIT_DONE
 
 
 def main(argv: Sequence[str]) -> int:

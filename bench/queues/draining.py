@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from base64 import b64decode
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,14 +15,17 @@ from typing import Any
 import msgspec
 
 from bench.queues.apps import DEFAULTS, App
-from bench.queues.faults import POLL_S, Store, inject
+from bench.queues.faults import POLL_S, inject
 from bench.queues.program import ACKNOWLEDGED, FULL, LOGS, REFUSAL, RUNS, STOP, noted
-from bench.queues.retinue import retinue
+from bench.queues.retinue import RetinueStore, retinue
 from bench.queues.tally import stored_payloads
 from retinue.errors import ClusterError
 
 LIBRARIES = ("celery", "rq", "dramatiq", "huey", "huey_expire")
 RETRYING = msgspec.structs.replace(DEFAULTS, folder=Path(__file__).with_name("retrying"), producer="producer")
+PAUSED_S = 5.0
+"""While the store hands out no jobs, a phase ends after so long without progress."""
+
 SAMPLE_S = 0.05
 BALLAST_VALUE_BYTES = 256 << 10
 SMALLEST_JOB_BYTES = 100
@@ -29,6 +33,7 @@ OVERRUN = 10
 """The producer stops after so many fills. A store that refuses no job, or loses all, would keep it busy for ever."""
 
 _JOB_NAME = re.compile(rb"job-\d+-end")
+_RESULT = re.compile(rb"result-of-(job-\d+-end)")
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,25 +58,29 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     first_fill: int
     """The jobs that were accepted before the worker started."""
     accepted: int
+    waiting: int
+    """The jobs that were not done until the limit was lifted, because the store had no room for results."""
     done: int
     repeated: int
     """The jobs that succeeded more than once."""
     lost: int
     """The jobs that never succeeded, and are not in the store."""
+    lost_results: int
+    """The jobs that succeeded with a result, which is not in the store."""
     stuck: int
     """The jobs that never succeeded, and are still in the store, perhaps as failed jobs."""
     exits: int
     refusals: int
     """The lines of the worker's log that have the error of a full store. One refusal can cause several lines."""
     peak_bytes: int
-    """The largest size of the leader's data, of samples that are `SAMPLE_S` apart."""
+    """The largest size of the leader's data under the limit, of samples that are `SAMPLE_S` apart."""
 
 
 class _Progress:
     """The names in the logs of an application. A job that only repeats itself makes no progress."""
 
-    def __init__(self, app: App, stall_s: float) -> None:
-        self._folder, self._stall_s = app.folder, stall_s
+    def __init__(self, store: RetinueStore, app: App, stall_s: float) -> None:
+        self._store, self._folder, self._stall_s = store, app.folder, stall_s
         self._offsets = dict.fromkeys(LOGS, 0)
         self._names: dict[str, set[bytes]] = {log: set() for log in LOGS}
         self.accepted, self.done = self._names[ACKNOWLEDGED], self._names[RUNS]
@@ -83,6 +92,8 @@ class _Progress:
             time.sleep(POLL_S)
             if (new_count := self._read()) > count:
                 count, progressed_s = new_count, time.monotonic()
+            elif time.monotonic() - progressed_s > PAUSED_S and self._store.are_jobs_paused():
+                break
         self._read()
         return condition()
 
@@ -104,8 +115,16 @@ def measure(library: str, plan: Plan, folder: Path) -> Outcome:
         _add_ballast(client, int(plan.ballast * plan.limit_bytes))
         app = App(library, store.url(0), folder / "app", recipes=RETRYING)
         app.environment["PLAN"] = msgspec.json.encode(plan).decode()
-        with app, _sampled_sizes(client) as sizes:
-            first_fill = _fill_and_drain(store, app, plan)
+        with app:
+            progress = _Progress(store, app, plan.stall_s)
+            with _sampled_sizes(client) as sizes:
+                first_fill = _fill_and_drain(store, app, plan, progress)
+            waiting = len(progress.accepted - progress.done) if store.are_jobs_paused() else 0
+            if waiting:
+                store.restart_with({"max_data_bytes": 0})
+                progress.wait(lambda: progress.accepted <= progress.done)
+            time.sleep(max(plan.settle_s, 1))  # A worker logs a success before it stores the result.
+            results = _stored_results(client) if plan.result_bytes else set(app.runs())
             texts = stored_payloads(library, client)
             accepted, runs = noted(app.folder / ACKNOWLEDGED), app.runs()
     stored = {name.decode() for text in texts for name in _JOB_NAME.findall(text)}
@@ -114,9 +133,11 @@ def measure(library: str, plan: Plan, folder: Path) -> Outcome:
         library=library,
         first_fill=first_fill,
         accepted=len(accepted),
+        waiting=waiting,
         done=len(runs),
         repeated=sum(len(times_s) > 1 for times_s in runs.values()),
         lost=len(missing - stored),
+        lost_results=len(runs.keys() - results),
         stuck=len(missing & stored),
         exits=len(app.exits_s),
         refusals=sum(REFUSAL in line for line in app.log("worker").splitlines()),
@@ -124,10 +145,9 @@ def measure(library: str, plan: Plan, folder: Path) -> Outcome:
     )
 
 
-def _fill_and_drain(store: Store, app: App, plan: Plan) -> int:
+def _fill_and_drain(store: RetinueStore, app: App, plan: Plan, progress: _Progress) -> int:
     """Return the number of jobs in the first fill, once the worker has finished or stalled."""
-    progress, full = _Progress(app, plan.stall_s), app.folder / FULL
-    accepted, done = progress.accepted, progress.done
+    accepted, done, full = progress.accepted, progress.done, app.folder / FULL
     too_many = OVERRUN * plan.limit_bytes / max(plan.payload_bytes, SMALLEST_JOB_BYTES)
     progress.wait(lambda: full.exists() or not app.is_producing() or len(accepted) > too_many)
     if not full.exists():
@@ -140,16 +160,30 @@ def _fill_and_drain(store: Store, app: App, plan: Plan) -> int:
 
     app.start_worker()
     if plan.failover:
-        progress.wait(lambda: has_done(0.5))
+        progress.wait(lambda: has_done(0.5) or len(done) * plan.result_bytes > plan.limit_bytes)
         inject(store, "kill")
     progress.wait(lambda: has_done(1))
     if not app.is_producing():
         raise ClusterError(f"The producer of {app.library} failed: {app.log('producer')[-1000:]}")
     (app.folder / STOP).touch()
     progress.wait(lambda: not app.is_producing())
-    if progress.wait(lambda: accepted <= done):
-        time.sleep(plan.settle_s)
+    progress.wait(lambda: accepted <= done)
     return first_fill
+
+
+def _stored_results(client: Any) -> set[str]:
+    """The jobs whose results are in the store, in whichever type their library keeps them."""
+    readers: dict[str, Callable[[bytes], Iterable[bytes]]] = {
+        "string": lambda key: [client.get(key) or b""],
+        "list": lambda key: client.lrange(key, 0, -1),
+        "hash": lambda key: (value for _, value in client.hscan_iter(key)),
+        "stream": lambda key: (b64decode(fields.get(b"return_value", b"")) for _, fields in client.xrange(key)),
+    }
+    names = set()
+    for type_, read in readers.items():
+        for key in client.scan_iter(count=1000, _type=type_):
+            names |= {found[1].decode() for found in map(_RESULT.search, read(key)) if found}
+    return names
 
 
 def _data_bytes(client: Any) -> int:

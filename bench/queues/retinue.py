@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import redis
 
@@ -26,6 +26,16 @@ from retinue.tls.identity import ca_hash
 
 SAVE_S = 0.1
 """The time that followers get to read what a leader has sent, before its death resets their connections."""
+
+
+class RetinueStore(Store, Protocol):
+    """A store whose settings can be changed."""
+
+    def restart_with(self, settings: dict[str, int]) -> None:
+        """Change settings, and restart one node after another."""
+
+    def are_jobs_paused(self) -> bool:
+        """Whether the leader hands out no jobs."""
 
 
 class _Machine:
@@ -88,10 +98,14 @@ class _Retinue:
     def restart_with(self, settings: dict[str, int]) -> None:
         for machine in self._machines:
             machine.kill()
-            with (machine.home / "retinue.toml").open("a") as file:
-                file.writelines(f"{name} = {value}\n" for name, value in settings.items())
+            file = machine.home / "retinue.toml"
+            kept = [line for line in file.read_text().splitlines() if line.partition(" = ")[0] not in settings]
+            file.write_text("\n".join([*kept, *(f"{name} = {value}" for name, value in settings.items()), ""]))
             machine.start()
-        require(self._is_healthy, "The restart with new settings")
+            require(self._is_healthy, "The restart with new settings")
+
+    def are_jobs_paused(self) -> bool:
+        return any(each.status()["jobs_paused"] for each in self._machines)
 
     def url(self, database: int) -> str:
         return self.proxy.url(self._token, database)
@@ -190,7 +204,7 @@ class _Retinue:
 
 
 @contextmanager
-def retinue(folder: Path, **settings: int) -> Iterator[Store]:
+def retinue(folder: Path, **settings: int) -> Iterator[RetinueStore]:
     """Three nodes with these settings, and a proxy whose own token may only read, until the block ends."""
     with ExitStack() as stack:
         keeper = processes.Keeper(None)

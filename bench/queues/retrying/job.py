@@ -27,4 +27,4 @@ def run(name: str, payload: str) -> str | None:
         note(ERRORS, name)
         raise RuntimeError(text(PLAN["error_bytes"]))
     note(RUNS, name)
-    return text(PLAN["result_bytes"]) or None
+    return f"result-of-{name} {text(PLAN['result_bytes'])}" if PLAN["result_bytes"] else None

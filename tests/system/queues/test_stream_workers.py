@@ -23,7 +23,7 @@ def test_jobs_run_once_through_faults(tmp_path):
     run_jobs(SHORT, tmp_path, LATE_REPEATS_S, libraries=WORKERS)
 
 
-@pytest.mark.parametrize(("library", "failing"), [("pydocket", 0.3), ("taskiq", 0), ("faststream", 0)])
+@pytest.mark.parametrize(("library", "failing"), [("pydocket", 0.3), ("taskiq", 0.3), ("faststream", 0)])
 def test_a_worker_drains_a_full_store_through_a_failover(tmp_path, library, failing):
     plan = Plan(limit_bytes=1 << 20, failing=failing, settle_s=0)
     outcome = measure(library, plan, tmp_path)
