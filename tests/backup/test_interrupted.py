@@ -14,7 +14,6 @@ from retinue import Client
 from retinue.cli import main
 from retinue.cluster.local import Cluster
 from retinue.cluster.processes import RETINUE
-from retinue.cluster.state import PRIVATE_MARKER
 from tests.home.test_starting import advice
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
@@ -57,7 +56,7 @@ def test_half_a_local_restore_is_not_started_and_can_be_repeated(options, number
             assert main([subcommand, *options]) == 2
             assert "repeat `retinue restore`" in capsys.readouterr().err
     else:
-        assert {each.name for each in Path("data").iterdir()} == {"cluster.lock", PRIVATE_MARKER}
+        assert {each.name for each in Path("data").iterdir()} == {"cluster.lock"}
     assert main(["restore", str(BACKUP), *options]) == 0
     assert_restored(options)
 

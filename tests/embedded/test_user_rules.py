@@ -1,6 +1,5 @@
 """The rules for the users of a private store, each in a case where no other rule gives the same result."""
 
-import asyncio
 import os
 import socket
 import subprocess
@@ -99,20 +98,18 @@ def test_a_hold_belongs_only_to_the_process_that_has_made_it(tmp_path):
 
 def test_neither_a_listener_nor_an_error_passes_for_a_missing_client():
     with socket.create_server(("127.0.0.1", 0)) as server:
-        with socket.create_server(("127.0.0.1", 0)) as listener, pytest.raises(ConnectionError):
-            sockets.find_client(address := listener.getsockname(), server.getsockname())
-        with pytest.raises(ConnectionError):
-            sockets.find_client(address, server.getsockname())
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            assert sockets.find_client(address := listener.getsockname(), server.getsockname()) is None
+        assert sockets.find_client(address, server.getsockname()) is None
 
 
 def test_an_orphan_has_no_user_on_a_kernel_that_reports_it_as_roots(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         with socket.create_connection(server.getsockname()) as client:
-            ends = {"peername": client.getsockname(), "sockname": server.getsockname()}
-            transport = asyncio.BaseTransport(ends)
+            ends = client.getsockname(), server.getsockname()
             stack.callback(os.close, descriptor := os.open(tmp_path, os.O_PATH))
             on_old_kernel = users.Users(descriptor, names_orphans=False)
-            assert on_old_kernel.client_of(transport).uid == os.geteuid()
+            assert on_old_kernel.user_of(*ends) == os.geteuid()
             client.send(bytes(1 << 16), socket.MSG_DONTWAIT)  # The orphan lasts while it has unsent data.
-        assert on_old_kernel.client_of(transport) is None
+        assert on_old_kernel.user_of(*ends) is None

@@ -19,7 +19,6 @@ from retinue import LocalCluster
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
 from retinue.errors import RetinueError
-from retinue.local_users import sockets
 from tests.embedded.programs import HOLDER, processes_of, program
 from tests.local_users.test_local_users import is_admitted
 from tests.waiting import wait_until
@@ -35,44 +34,35 @@ def admits_others(store):
 
 
 @pytest.mark.root
-def test_a_new_directory_is_private_while_no_program_names_an_address(directory):
-    with LocalCluster(directory=directory) as store:
+def test_a_store_is_private_while_no_program_names_a_host(directory):
+    directory.mkdir()
+    directory.chmod(0o755)
+    with LocalCluster(directory=directory, port=free_ports(1)[0]) as store:
         assert admits_others(store) == {False}
         with LocalCluster(directory=directory, host="127.0.0.1"):
             assert admits_others(store) == {True}
-    (directory / "cluster.json").unlink()  # An earlier release drops the fields that it does not know.
     with LocalCluster(directory=directory) as store:
         assert admits_others(store) == {False}
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("reason", ["port", "mode"])
-def test_other_directories_stay_open(directory, reason):
-    directory.mkdir()
-    directory.chmod(0o755 if reason == "mode" else 0o700)
-    LocalCluster(directory=directory, port=free_ports(1)[0] if reason == "port" else None).start().stop()
-    with LocalCluster(directory=directory) as store:
-        assert admits_others(store) == {True}
+def test_a_temporary_cluster_is_private_also_after_a_reset(retinue_node):
+    assert admits_others(retinue_node) == {False}
+    retinue_node.reset()
+    assert admits_others(retinue_node) == {False}
 
 
 @pytest.mark.parametrize("port", ["url", "redis_url", "proxy_url"])
-@pytest.mark.parametrize(
-    "require_token",
-    [
-        pytest.param(False, marks=pytest.mark.root),  # The socket filter needs privileges.
-        pytest.param(True, marks=pytest.mark.slow(unless=["True-redis_url"])),
-    ],
-)
-def test_the_owner_may_send_and_close_while_the_store_is_stalled(directory, port, require_token):
-    require_token |= not sockets.names_orphans()  # That is the log's advice on an older kernel.
-    with LocalCluster(directory=directory, require_token=require_token) as store:
+@pytest.mark.slow(unless=["redis_url"])
+def test_a_client_with_a_token_may_send_and_close_while_the_store_is_paused(directory, port):
+    with LocalCluster(directory=directory, require_token=True) as store:
         address, client = urlsplit(getattr(store, port)), store.client()
         if port == "url":
             head = f"Host: localhost\r\nAuthorization: Bearer {store.token}\r\nContent-Type: application/json"
             keys, sent = ["a"], f'PUT /kv/a HTTP/1.1\r\n{head}\r\nContent-Length: 12\r\n\r\n{{"value": 1}}'
         else:
             keys = [f"key{number}" for number in range(40)]
-            sent = f"AUTH {store.token}\r\n" * require_token + "".join(f"SET {key} 1\r\n" for key in keys)
+            sent = f"AUTH {store.token}\r\n" + "".join(f"SET {key} 1\r\n" for key in keys)
         processes.send(stalled := processes_of(directory), signal.SIGSTOP)
         with socket.create_connection((address.hostname, address.port)) as sock:
             sock.sendall(sent[:-5].encode())

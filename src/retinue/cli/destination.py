@@ -95,6 +95,13 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
     return ChosenCluster(urls, token, str(cluster.ca_file) if cluster is not None and cluster.ca_file else None)
 
 
+def private_directory(parsed: argparse.Namespace) -> str:
+    """The directory of the local cluster, if that is private and the subcommand means it; otherwise empty."""
+    means_home = parsed.home or (named_home() and not names_local_cluster(parsed))
+    cluster = None if means_home or _given_url(parsed) else running_cluster(os.environ)
+    return cluster.private_directory if cluster else ""
+
+
 def _home_for(directory: Path, other: Home | None) -> Home | None:
     """The home to which a named directory belongs.
 

@@ -22,6 +22,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import taken_port
 from retinue.cluster.proxy import HOST, PROXY, ProxyRecord
 from retinue.errors import ClusterError, RetinueError
+from retinue.local_users.users import users_of
 from retinue.log_output import log_to_stderr
 from retinue.proxy.server import run
 
@@ -36,9 +37,8 @@ def _run(data_dir: Path, port: int | None = None) -> None:
     log_to_stderr("info")
     PROCESS_DIRECTORIES.update(cluster.health.directories)
     on_url = partial(_record, data_dir, lifetime)
-    run(
-        partial(_access, cluster), HOST, port, on_url, is_insecure=False, outlasts_resets=holders.is_temporary(data_dir)
-    )
+    is_temporary, users = holders.is_temporary(data_dir), users_of(cluster.private_directory)
+    run(partial(_access, cluster), HOST, port, on_url, is_insecure=False, outlasts_resets=is_temporary, users=users)
 
 
 def _access(cluster: Cluster) -> ChosenCluster:

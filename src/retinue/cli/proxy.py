@@ -8,6 +8,7 @@ from functools import partial
 
 from retinue.cli import destination, output
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.cluster.proxy import HOST
 from retinue.errors import EXIT_DONE, SettingsError
 from retinue.log_output import log_to_stderr
 from retinue.settings import PORT_MAX
@@ -29,23 +30,24 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         type=int,
         help="port for Redis clients; 0 picks a free one (default: 6390, if it is free)",
     )
-    parser.add_argument(
-        "--host", metavar="ADDRESS", default="127.0.0.1", help="address to listen on (default: 127.0.0.1)"
-    )
+    parser.add_argument("--host", metavar="ADDRESS", help="address to listen on (default: 127.0.0.1)")
     parser.add_argument(
         "--insecure", action="store_true", help="allow listening beyond loopback for nodes that require no token"
     )
 
 
 def _proxy(parsed: argparse.Namespace) -> int:
+    from retinue.local_users.users import users_of
     from retinue.proxy.server import run
 
     if parsed.port is not None and not 0 <= parsed.port <= PORT_MAX:
         raise SettingsError(f"--port={parsed.port} is not allowed: use a number from 0 to {PORT_MAX}.")
-    if not parsed.host.strip():
+    if parsed.host is not None and not parsed.host.strip():
         raise SettingsError("--host is empty: give an address, such as 127.0.0.1.")
     log_to_stderr("info")
-    run(partial(destination.resolve, parsed), parsed.host, parsed.port, _print_url, is_insecure=parsed.insecure)
+    host, access = parsed.host or HOST, partial(destination.resolve, parsed)
+    users = None if parsed.host else users_of(destination.private_directory(parsed))
+    run(access, host, parsed.port, _print_url, is_insecure=parsed.insecure, users=users)
     return EXIT_DONE
 
 

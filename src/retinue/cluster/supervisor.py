@@ -138,11 +138,9 @@ class Supervisor:
         return self.new_application or (state.application if state else Application())
 
     @property
-    def is_private(self) -> bool:
-        """Whether the ports admit only the directory's users. An address or tokens show that others are expected."""
-        names_address = "host" in self.settings or self.application.names_address
-        is_marked = (self.data_dir / cluster_state.PRIVATE_MARKER).exists()
-        return is_marked and self.is_embedded and not (names_address or self.leader_settings.needs_token)
+    def private_directory(self) -> str:
+        """The directory whose users alone the ports admit. Empty if `host` or tokens show that others are expected."""
+        return "" if "host" in self.settings or self.leader_settings.needs_token else str(self.data_dir)
 
     @property
     def ports(self) -> tuple[int, ...]:
@@ -335,7 +333,7 @@ class Supervisor:
         inherited = {
             key: text for key, text in os.environ.items() if not key.startswith(PREFIX) and key not in _NOT_FOR_NODES
         }
-        return inherited | ({f"{PREFIX}PRIVATE_DIRECTORY": str(self.data_dir)} if self.is_private else {})
+        return inherited | {f"{PREFIX}PRIVATE_DIRECTORY": self.private_directory}
 
     def _environment(self, name: str) -> dict[str, str]:
         """The environment of a node process: the shared settings and its own, under canonical names only."""

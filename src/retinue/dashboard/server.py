@@ -8,8 +8,8 @@ import os
 import secrets
 import signal
 import socket
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -37,7 +37,9 @@ from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError, SettingsError
 from retinue.http.connection import UvicornConnection
+from retinue.http.server import UvicornServer
 from retinue.live.events import Ability
+from retinue.local_users.users import users_of
 
 log = logging.getLogger(__name__)
 
@@ -62,14 +64,6 @@ class DashboardOptions:
     """The port to listen on; `None` for 7900 or the next free one."""
     published_port: int | None = None
     """If the server runs in a container: the port on 127.0.0.1 at which browsers reach it."""
-
-
-class _Server(uvicorn.Server):
-    """uvicorn's server without its signal handlers."""
-
-    @contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
 
 
 def run(plan: DashboardOptions, announce: Callable[[str], None]) -> None:
@@ -115,8 +109,8 @@ def _listen(plan: DashboardOptions, previous: DashboardRecord | None) -> socket.
     raise SettingsError(f"--port={plan.port} is in use: stop the program that uses it, or give another one.")
 
 
-def _new_server(app: ASGIApp) -> _Server:
-    return _Server(
+def _new_server(app: ASGIApp, cluster: Cluster | None) -> UvicornServer:
+    return UvicornServer(
         uvicorn.Config(
             app,
             http=UvicornConnection,
@@ -128,7 +122,8 @@ def _new_server(app: ASGIApp) -> _Server:
             server_header=False,
             headers=list(HEADERS.items()),
             timeout_graceful_shutdown=STOP_GRACE_S,
-        )
+        ),
+        users_of(cluster.private_directory) if cluster else None,
     )
 
 
@@ -147,10 +142,10 @@ async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: sock
     app = Dashboard(nodes, writes, load, restorer, events, Replicas(pools, nodes), controlled).app(
         port=record.port, token=record.token, closed=bool(token)
     )
-    server = _new_server(app)
+    server = _new_server(app, plan.cluster)
 
     def stop() -> None:
-        server.should_exit = True
+        server.stopping.set()
         events.close()
 
     for number in processes.TERMINATION_SIGNALS:

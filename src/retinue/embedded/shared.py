@@ -13,7 +13,6 @@ from typing import Self
 from msgspec.structs import replace
 
 from retinue.cluster import holders, lifetime, owner
-from retinue.cluster import state as cluster_state
 from retinue.cluster.held import HeldCluster
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.cluster.state import Application
@@ -60,18 +59,15 @@ class SharedCluster(ControlledCluster):
         return cluster
 
     def _start(self, options: ClusterArguments) -> None:
-        application = Application(arguments=options.chosen)
-        if not application.names_address:
-            cluster_state.mark_if_private(self.nodes.data_dir)
         self.forget_faults()
-        addresses.launch(self.nodes, options, application)
+        addresses.launch(self.nodes, options, Application(arguments=options.chosen))
         self.wait_until_started()
 
     def _join(self, options: ClusterArguments) -> None:
         """Add the arguments that no holder has given, and restart the nodes if that changes them."""
         nodes = self.nodes
         before = nodes.settings, nodes.application
-        was_private, changes = nodes.is_private, options.changes(nodes)
+        was_private, changes = nodes.private_directory, options.changes(nodes)
         # The program that opens last is the likeliest to keep its code, and may become a daemon without threads.
         lifetime.keep_supervised(nodes.data_dir, lifetime.has_other_code)
         application = replace(nodes.application, arguments=nodes.application.arguments | options.chosen)
@@ -79,9 +75,9 @@ class SharedCluster(ControlledCluster):
             self._record(nodes.settings | changes, application)
         if nodes.stopped:
             nodes.launch()
-        elif changes or nodes.is_private != was_private or self._runs_as_another_user():
+        elif changes or self._runs_as_another_user():
             try:
-                self._restart(with_proxy=not changes or nodes.is_private != was_private)
+                self._restart(with_proxy=not changes or nodes.private_directory != was_private)
             except RetinueError:
                 self._record(*before)
                 self._restart(with_proxy=True)

@@ -8,7 +8,6 @@ import errno
 import os
 import socket
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
 import uvicorn
@@ -19,14 +18,14 @@ from retinue.http.connection import HttpConnection
 from retinue.http.responses import last_response
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.http.tls import plain_text_refusal
-from retinue.local_users.gate import REFUSAL, guarded, keep_users_of_closed_clients
+from retinue.local_users.gate import REFUSAL, Gate, PortProtocols, Wrap, without_tls
+from retinue.local_users.users import Users, own_users
 from retinue.parsing import join_address
 from retinue.tls.layer import TlsPort
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
     from retinue.settings import Settings
-    from retinue.tls.credentials import Credentials
 
 BACKLOG = 2048
 STOP_GRACE_S = 5
@@ -35,18 +34,28 @@ STOP_GRACE_S = 5
 _ADDRESS_NOT_HERE = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
-class _Server(uvicorn.Server):
+class UvicornServer(uvicorn.Server):
     """uvicorn's server, without its signal handlers and with its own accept loop.
 
     uvloop accepts one connection per loop iteration. On a busy node an iteration can take 100 ms, so the last of 300
     simultaneous clients would wait half a minute. This server accepts all pending connections at once.
+
+    With `users`, a `Gate` accepts them instead. `tls` wraps the protocol of each connection.
     """
 
-    _listeners: Sequence[socket.socket] = ()
-
-    def __init__(self, config: uvicorn.Config) -> None:
+    def __init__(self, config: uvicorn.Config, users: Users | None, tls: Wrap = without_tls) -> None:
         super().__init__(config)
         self.stopping = asyncio.Event()
+        self._users = users
+        self._protocols = PortProtocols(
+            self._new_connection, last_response(Forbidden(REFUSAL, outcome=NOT_WRITTEN)), tls
+        )
+        self._listeners: Sequence[socket.socket] = ()
+        self._gate: Gate | None = None
+
+    def _new_connection(self) -> asyncio.Protocol:
+        protocol: Callable[..., asyncio.Protocol] = self.config.http_protocol_class
+        return protocol(self.config, self.server_state, self.lifespan.state)
 
     async def main_loop(self) -> None:
         """Refresh the `Date` header once a second until `stopping`. uvicorn's own loop polls ten times as often."""
@@ -58,10 +67,20 @@ class _Server(uvicorn.Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
+        """Leave the signals to the program."""
         yield
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        await super().startup(sockets)
+        """Begin to accept the connections of these listening sockets."""
+        await super().startup([])
+        if self._users is not None:
+            self._gate = Gate(self._users, self._protocols, sockets or ())
+            return
+        for listener in sockets or ():
+            server = await asyncio.get_running_loop().create_server(
+                self._protocols.admitted, sock=listener, backlog=BACKLOG
+            )
+            self.servers.append(server)
         # uvloop watches each file descriptor only once, hence the duplicates.
         self._listeners = [listener.dup() for listener in sockets or ()]
         for listener in self._listeners:
@@ -79,11 +98,13 @@ class _Server(uvicorn.Server):
                 task.add_done_callback(self.server_state.tasks.discard)
 
     async def _serve_client(self, client: socket.socket) -> None:
-        protocol: Callable[..., asyncio.Protocol] = self.config.http_protocol_class
-        connection = partial(protocol, self.config, self.server_state, self.lifespan.state)
-        await asyncio.get_running_loop().connect_accepted_socket(connection, client)
+        await asyncio.get_running_loop().connect_accepted_socket(self._protocols.admitted, client)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        """Stop listening, and let the running requests finish."""
+        if self._gate is not None:
+            self._gate.close()
+            await self._gate.wait_closed()
         for listener in self._listeners:
             asyncio.get_running_loop().remove_reader(listener)
             listener.close()
@@ -106,11 +127,12 @@ class HttpServer:
         self.registry = self.app.registry
         self._host, self._hosts, self._scheme = settings.host, settings.listening_hosts, settings.scheme
         self._serving: asyncio.Task[None] | None = None
-        self._server = _Server(
+        credentials = node.credentials
+        self._server = UvicornServer(
             uvicorn.Config(
                 self.app,
                 interface="asgi3",
-                http=_protocol_factory(node.credentials),  # type: ignore[arg-type]  # uvicorn only calls it
+                http=HttpConnection,
                 ws="none",
                 lifespan="off",
                 # The application logs its own errors.
@@ -123,7 +145,9 @@ class HttpServer:
                 headers=[("x-content-type-options", "nosniff"), ("cache-control", "no-store")],
                 timeout_keep_alive=settings.idle_timeout_s,  # type: ignore[arg-type]  # uvicorn takes fractions too
                 timeout_graceful_shutdown=STOP_GRACE_S,
-            )
+            ),
+            own_users(),
+            TlsPort(credentials.for_clients, plain_text_refusal()).accept if credentials.tls else without_tls,
         )
 
     @property
@@ -144,7 +168,6 @@ class HttpServer:
     async def start(self) -> None:
         """Listen. Raises `SettingsError` if the port is taken or the address belongs to another machine."""
         listeners = _listen(self._hosts, self.port)
-        keep_users_of_closed_clients(listeners)
         self.app.port = listeners[0].getsockname()[1]
         self._serving = asyncio.create_task(self._server.serve(listeners))
 
@@ -162,12 +185,6 @@ class HttpServer:
         self.abort_connections()
         if self.app.forwarder is not None:
             await self.app.forwarder.close()
-
-
-def _protocol_factory(credentials: Credentials) -> Callable[..., asyncio.Protocol]:
-    """What creates the protocol of a connection, in uvicorn's accept loop and in ours."""
-    tls = TlsPort(credentials.for_clients, plain_text_refusal()).accept if credentials.tls else None
-    return guarded(HttpConnection, last_response(Forbidden(REFUSAL, outcome=NOT_WRITTEN)), tls)
 
 
 def _listen(hosts: tuple[str, ...], port: int) -> list[socket.socket]:

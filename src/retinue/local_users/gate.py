@@ -3,102 +3,136 @@
 from __future__ import annotations
 
 import asyncio
-import os
+import select
 import socket
-from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, cast
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import ClassVar, cast
 
 from retinue.local_users import sockets
-from retinue.local_users.users import Users, users_of
+from retinue.local_users.users import Users
 
 REFUSAL = "This store is private: connect as a user who may write to its directory."
-ORPHAN_TIMEOUT_S = 120.0
-"""By then, Linux has given up an orphan."""
 LINGER_S = 1.0
 LINGERING_LIMIT = 32
 """This many refused connections may wait for their error. Further ones are closed at once."""
+WAITING_LIMIT = 512
+"""This many accepted connections may wait for the event loop. Further ones stay in the kernel's backlog."""
+_RETRY_S = 0.01
 
+Factory = Callable[[], asyncio.Protocol]
 Wrap = Callable[[asyncio.Protocol], asyncio.Protocol]
 
 
-def guarded(
-    factory: Callable[..., asyncio.Protocol], refusal: bytes, tls: Wrap | None = None
-) -> Callable[..., asyncio.Protocol]:
-    """The protocol factory of a port. A user who is not admitted gets `refusal`. Raises `SettingsError`."""
-    users, wrap = _own_users(), tls or (lambda protocol: protocol)
-
-    def create(*arguments: Any, **options: Any) -> asyncio.Protocol:
-        if users is None:
-            return wrap(factory(*arguments, **options))
-        return _Gate(users, lambda: wrap(factory(*arguments, **options)), lambda: wrap(_Refused(refusal)))
-
-    return create
+def without_tls(protocol: asyncio.Protocol) -> asyncio.Protocol:
+    """The `Wrap` of a port that is not encrypted."""
+    return protocol
 
 
-def keep_users_of_closed_clients(listeners: Iterable[socket.socket]) -> None:
-    """Let a `guarded` port name the user of a client that sends and closes before its connection is accepted.
+@dataclass(frozen=True)
+class PortProtocols:
+    """What a port does with its connections."""
 
-    This may need privileges. Without them, such a client is refused if it waits for longer than a delayed ACK, 40 ms.
+    serve: Factory
+    refusal: bytes
+    """The response to a user who is not admitted."""
+    tls: Wrap = without_tls
+
+    def admitted(self) -> asyncio.Protocol:
+        """The protocol of a connection that is served."""
+        return self.tls(self.serve())
+
+    def refused(self) -> asyncio.Protocol:
+        """The protocol of any other connection."""
+        return self.tls(_Refused(self.refusal))
+
+
+async def listen(
+    users: Users | None, protocols: PortProtocols, hosts: str | Sequence[str], port: int, backlog: int = 100
+) -> asyncio.Server | Gate:
+    """Open a port for `users`, or for everyone. Raises `OSError`."""
+    if users is None:
+        return await asyncio.get_running_loop().create_server(protocols.admitted, hosts, port, backlog=backlog)
+    names = [hosts] if isinstance(hosts, str) else hosts
+    return Gate(users, protocols, [socket.create_server((name, port), backlog=backlog) for name in names])
+
+
+class Gate:
+    """Serves listening sockets like an `asyncio.Server`, and closes them at its end.
+
+    A thread accepts the connections and looks up their users. A busy event loop would come too late for a client that
+    sends and closes.
     """
-    if (users := _own_users()) and users.names_orphans:
+
+    def __init__(self, users: Users, protocols: PortProtocols, listeners: Sequence[socket.socket]) -> None:
+        self.sockets = listeners
+        self._users, self._protocols = users, protocols
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[tuple[int, int | None]] = deque()
+        """The descriptor of each accepted connection, with its user if that is known."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
         for listener in listeners:
-            sockets.drop_fins(listener)
+            listener.setblocking(False)
+        self._thread = threading.Thread(target=self._accept_until_closed, name="gate", daemon=True)
+        self._thread.start()
 
+    def close(self) -> None:
+        """Stop listening. Connections that a protocol has got stay open."""
+        self._is_closed = True
+        for listener in self.sockets:
+            with suppress(OSError):
+                listener.shutdown(socket.SHUT_RDWR)  # This wakes the thread.
+        self._thread.join()
+        for listener in self.sockets:
+            listener.close()
+        self._take_waiting()
 
-def _own_users() -> Users | None:
-    directory = os.environ.get("RETINUE_PRIVATE_DIRECTORY")
-    return users_of(directory) if directory else None
+    async def wait_closed(self) -> None:
+        """Wait until each accepted connection has a protocol, or is closed."""
+        await asyncio.gather(*self._tasks)
 
+    def _accept_until_closed(self) -> None:
+        poller = select.poll()
+        addresses = {listener: listener.getsockname() for listener in self.sockets}
+        for listener in self.sockets:
+            poller.register(listener, select.POLLIN)
+        while poller.poll() and not self._is_closed:
+            drained = [self._accept_all(listener, address) for listener, address in addresses.items()]
+            self._loop.call_soon_threadsafe(self._take_waiting)
+            if not all(drained):
+                time.sleep(_RETRY_S)
 
-class _Gate(asyncio.Protocol):
-    """Chooses the protocol of a connection before any input is read."""
+    def _accept_all(self, listener: socket.socket, address: sockets.Address) -> bool:
+        """Returns false if connections are left in the backlog."""
+        while len(self._waiting) < WAITING_LIMIT:
+            try:
+                descriptor, client = sockets.accept(listener)
+            except OSError as error:  # The file descriptors may have run out.
+                return isinstance(error, BlockingIOError)
+            self._waiting.append((descriptor, self._users.user_of(client, address)))
+        return False
 
-    def __init__(
-        self, users: Users, admitted: Callable[[], asyncio.Protocol], refused: Callable[[], asyncio.Protocol]
-    ) -> None:
-        self._users, self._admitted, self._refused = users, admitted, refused
+    def _take_waiting(self) -> None:
+        while self._waiting:
+            descriptor, uid = self._waiting.popleft()
+            task = self._loop.create_task(self._serve(socket.socket(fileno=descriptor), uid))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        client, connection = self._users.client_of(transport), transport.get_extra_info("socket")
-        sockets.accept_fins(connection)
-        if client and client.lacks_only_fin:
-            sockets.end_input(connection)
-        if not self._users.admits(client):
-            _hand_over(transport, self._refused())
-        elif client and client.is_orphan and not client.lacks_only_fin:
-            _hand_over(transport, _IncompleteInput(self._admitted))
-        else:
-            _hand_over(transport, self._admitted())
-
-
-def _hand_over(transport: asyncio.BaseTransport, protocol: asyncio.Protocol) -> None:
-    transport.set_protocol(protocol)
-    protocol.connection_made(transport)
-
-
-class _IncompleteInput(asyncio.Protocol):
-    """Waits for the last input of an orphan, which may have been dropped with its FIN. A reply would reset it."""
-
-    def __init__(self, admitted: Callable[[], asyncio.Protocol]) -> None:
-        self._admitted = admitted
-        self._input: list[bytes] = []
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
-        self._timer = asyncio.get_running_loop().call_later(ORPHAN_TIMEOUT_S, transport.close)
-
-    def data_received(self, data: bytes) -> None:
-        self._input.append(data)  # The socket buffers of the orphan limit this.
-
-    def eof_received(self) -> bool | None:
-        self._timer.cancel()
-        _hand_over(self._transport, protocol := self._admitted())
-        if self._input and not self._transport.is_closing():
-            protocol.data_received(b"".join(self._input))
-        return self._transport.is_closing() or protocol.eof_received()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._timer.cancel()
+    async def _serve(self, connection: socket.socket, uid: int | None) -> None:
+        if self._is_closed:
+            connection.close()
+            return
+        is_admitted = (uid is None and sockets.is_from_outside(connection)) or self._users.admits(uid)
+        factory = self._protocols.admitted if is_admitted else self._protocols.refused
+        connection.setblocking(False)
+        with suppress(OSError):  # The client has left.
+            await self._loop.connect_accepted_socket(factory, connection)
 
 
 class _Refused(asyncio.Protocol):

@@ -1,31 +1,32 @@
-"""What Linux reports about the client's end of a local connection, and how to make it keep that record.
+"""What Linux reports about the client's end of a connection to 127.0.0.1.
 
-A socket that its process has closed is an *orphan*. Linux forgets its user once the server has acknowledged its FIN.
-Older kernels report every orphan as root's.
+A socket that its process has closed is an *orphan*. Linux forgets its user once the server has acknowledged its FIN,
+which takes 40 ms. Older kernels report every orphan as root's.
+
+`accept` and `find_client` make their system calls without releasing the GIL, and none of those blocks. Beside a busy
+thread, each release would cost 5 ms, so the first few clients of a burst would use up the time of the others.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
 import socket
 import struct
-from array import array
 from contextlib import suppress
+from functools import cache
 from typing import NamedTuple
 
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST = 4, 20, 1
-_FIN_WAIT1, _LISTEN = 4, 10
-_REQUEST = struct.Struct("=IHH8x BB2xi 4s16s16s4xq")  # nlmsghdr and inet_diag_req_v2
-_RESPONSE = struct.Struct("=4xH10x xB58xIII")  # nlmsghdr and inet_diag_msg
+Address = tuple[str, int]
 
-_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
-_DROP_FIN = (
-    (0x30, 0, 0, 13),  # Load the flags of the TCP header.
-    (0x45, 0, 1, 1),  # Skip the next instruction unless FIN is set.
-    (0x06, 0, 0, 0),  # Drop the segment.
-    (0x06, 0, 0, 0xFFFFFFFF),  # Keep the segment.
-)
-"""A classic BPF program."""
+_AF_NETLINK, _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST = 16, 4, 20, 1
+_IP_PKTINFO, _IP_PKTOPTIONS = 8, 9
+_FIN_WAIT1, _LISTEN = 4, 10
+_LOOPBACK_DEVICE = 1
+_REQUEST = struct.Struct("=IHH8x BB2xi 4s16s16sIq")  # nlmsghdr and inet_diag_req_v2
+_RESPONSE = struct.Struct("=4xH10x xB62xII")  # nlmsghdr and inet_diag_msg
+_ADDRESS = struct.Struct("!2xH4s8x")  # sockaddr_in
+_PACKET_INFO = struct.Struct("Nii i8x")  # cmsghdr and in_pktinfo
 
 
 class ClientSocket(NamedTuple):
@@ -33,24 +34,49 @@ class ClientSocket(NamedTuple):
 
     uid: int
     is_orphan: bool
-    lacks_only_fin: bool
-    """Whether the server has all its data, but has not acknowledged its FIN."""
 
 
-def find_client(client: tuple[str, int], server: tuple[str, int]) -> ClientSocket:
-    """Raises `OSError` if the socket is gone, or has only a remainder without a user."""
-    family = socket.AF_INET6 if ":" in client[0] else socket.AF_INET
-    ends = struct.pack("!HH", client[1], server[1]), *(socket.inet_pton(family, end[0]) for end in (client, server))
+@cache
+def _libc() -> ctypes.PyDLL:
+    return ctypes.PyDLL(None, use_errno=True)
+
+
+def _checked(result: int) -> int:
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
+
+
+def accept(listener: socket.socket) -> tuple[int, Address]:
+    """The descriptor of a new connection, and its client's address. Raises `BlockingIOError` if none is waiting."""
+    address, size = ctypes.create_string_buffer(_ADDRESS.size), ctypes.c_uint(_ADDRESS.size)
+    descriptor = _checked(_libc().accept4(listener.fileno(), address, ctypes.byref(size), os.O_CLOEXEC))
+    port, host = _ADDRESS.unpack(address.raw)
+    return descriptor, (socket.inet_ntoa(host), port)
+
+
+def find_client(client: Address, server: Address) -> ClientSocket | None:
+    """The client's socket; `None` if it is gone, or has only a remainder without a user. Raises `OSError`."""
     header = _REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST
-    netlink = socket.AF_NETLINK  # type: ignore[attr-defined, unused-ignore]
-    with socket.socket(netlink, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
-        kernel.send(_REQUEST.pack(*header, family, socket.IPPROTO_TCP, -1, *ends, -1))  # any state, any cookie
-        response = kernel.recv(_RESPONSE.size, socket.MSG_DONTWAIT)
-    kind, state, unacknowledged, uid, inode = _RESPONSE.unpack(response.ljust(_RESPONSE.size))
+    ends = struct.pack("!HH", client[1], server[1]), socket.inet_aton(client[0]), socket.inet_aton(server[0])
+    any_state = any_cookie = -1
+    request = _REQUEST.pack(*header, socket.AF_INET, socket.IPPROTO_TCP, any_state, *ends, _LOOPBACK_DEVICE, any_cookie)
+    kind, state, uid, inode = _RESPONSE.unpack(_query_sock_diag(request))
     # In place of a missing socket, Linux reports a listener.
     if kind != _SOCK_DIAG_BY_FAMILY or state == _LISTEN or not (inode or state == _FIN_WAIT1):
-        raise ConnectionError("sock_diag has not found the socket")
-    return ClientSocket(uid, is_orphan=not inode, lacks_only_fin=state == _FIN_WAIT1 and unacknowledged == 1)
+        return None
+    return ClientSocket(uid, is_orphan=not inode)
+
+
+def _query_sock_diag(request: bytes) -> bytes:
+    libc, response = _libc(), ctypes.create_string_buffer(_RESPONSE.size)
+    kernel = _checked(libc.socket(_AF_NETLINK, socket.SOCK_DGRAM | os.O_CLOEXEC, _NETLINK_SOCK_DIAG))
+    try:
+        _checked(libc.send(kernel, request, ctypes.c_size_t(len(request)), socket.MSG_DONTWAIT))
+        _checked(libc.recv(kernel, response, ctypes.c_size_t(len(response)), socket.MSG_DONTWAIT))
+    finally:
+        libc.close(kernel)
+    return response.raw
 
 
 def names_orphans() -> bool:
@@ -59,30 +85,24 @@ def names_orphans() -> bool:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         with socket.create_connection(listener.getsockname()) as client:
             ends = client.getsockname(), listener.getsockname()
-            if find_client(*ends).uid == 0:
+            if (found := find_client(*ends)) is None:
+                raise ConnectionError("sock_diag has not found an open socket")
+            if found.uid == 0:
                 with suppress(OSError):
                     os.fchown(client.fileno(), 1, -1)
             client.send(bytes(1 << 16), socket.MSG_DONTWAIT)  # The orphan lasts while it has unsent data.
-        with suppress(OSError):
-            return find_client(*ends).uid != 0
+        orphan = find_client(*ends)
+    return orphan is not None and orphan.uid != 0
+
+
+def is_from_outside(connection: socket.socket) -> bool:
+    """Whether a connection has arrived through another device than loopback, as one from Windows does in WSL.
+
+    Only root can route such packets to 127.0.0.1. The result does not depend on what the client has done since.
+    """
+    with suppress(OSError, struct.error):
+        connection.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        info = connection.getsockopt(socket.IPPROTO_IP, _IP_PKTOPTIONS, 64)
+        *_, kind, device = _PACKET_INFO.unpack_from(info)
+        return bool(kind == _IP_PKTINFO and device > _LOOPBACK_DEVICE)
     return False
-
-
-def drop_fins(listener: socket.socket) -> None:
-    """Let the connections of a listener drop each FIN until `accept_fins`. The client's kernel sends it again."""
-    program = array("B", b"".join(struct.pack("HBBI", *instruction) for instruction in _DROP_FIN))
-    address, _ = program.buffer_info()
-    with suppress(OSError):  # Recent kernels require CAP_NET_ADMIN, and a sandbox may forbid filters.
-        listener.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(_DROP_FIN), address))
-
-
-def accept_fins(connection: socket.socket) -> None:
-    """End `drop_fins` for one connection."""
-    with suppress(OSError):  # It has no filter.
-        connection.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
-
-
-def end_input(connection: socket.socket) -> None:
-    """Let a connection report its end after the input that has arrived, without waiting for a dropped FIN."""
-    with suppress(OSError), socket.socket(fileno=os.dup(connection.fileno())) as duplicate:  # uvloop's has no shutdown.
-        duplicate.shutdown(socket.SHUT_RD)

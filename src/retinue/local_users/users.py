@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
 import os
 import stat
+import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -16,7 +16,6 @@ import psutil
 from retinue import clock
 from retinue.errors import SettingsError
 from retinue.local_users import sockets
-from retinue.local_users.sockets import ClientSocket
 
 log = logging.getLogger("retinue.local_users")
 
@@ -25,12 +24,20 @@ _PF_FORKNOEXEC = 0x40
 _ALL_IDS = ["0", "0", "4294967295"]
 
 
+def own_users() -> Users | None:
+    """The users of the private cluster that has started this process; `None` for everyone. Raises `SettingsError`."""
+    return users_of(os.environ.get("RETINUE_PRIVATE_DIRECTORY", ""))
+
+
 @cache
 def users_of(directory: str) -> Users | None:
-    """`None` if this system cannot name the user of a connection. Raises `SettingsError`."""
-    try:
-        names_orphans = sockets.names_orphans()
-    except (OSError, AttributeError):  # Only Linux has AF_NETLINK.
+    """`None` without a directory, and if this system cannot name the user of a connection. Raises `SettingsError`."""
+    if not directory:
+        return None
+    names_orphans = None
+    with suppress(OSError):  # WSL 1 and some sandboxes lack sock_diag.
+        names_orphans = sockets.names_orphans() if sys.platform == "linux" else None
+    if names_orphans is None:
         log.info("This system cannot name the user of a connection, so only require_token keeps other users out.")
         return None
     try:
@@ -48,28 +55,27 @@ class Users:
         self._scans: dict[int, tuple[float, bool, set[int]]] = {}
         self._logged_s: dict[bool, float] = {}
 
-    def client_of(self, transport: asyncio.BaseTransport) -> ClientSocket | None:
-        """The other end of a connection; `None` if its user is unknown."""
-        client, server = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+    def user_of(self, client: sockets.Address, server: sockets.Address) -> int | None:
+        """The user at the other end of a connection; `None` if that is unknown. Any thread may call this."""
         with suppress(OSError):
-            if client and server:
-                found = sockets.find_client(client, server)
-                return found if self.names_orphans or not found.is_orphan else None
+            found = sockets.find_client(client, server)
+            if found is not None and (self.names_orphans or not found.is_orphan):
+                return found.uid
         return None
 
-    def admits(self, client: ClientSocket | None) -> bool:
-        """Whether a client may connect. A refusal is logged."""
-        uid = client.uid if client else None
+    def admits(self, uid: int | None) -> bool:
+        """Whether a user may connect. A refusal is logged."""
         if uid in (0, os.geteuid()) or self._may_use(uid):
             return True
         if clock.node_s() >= self._logged_s.get(uid is None, -math.inf) + LOG_EVERY_S:
             self._logged_s[uid is None] = clock.node_s()
-            who, cure = f"user {uid}", "To admit that user, let it write to the directory, with chgrp and chmod"
+            who = f"user {uid}"
+            cure = "To admit that user, let it write to the directory, with chgrp and chmod, or set require_token"
             if uid is None:
                 who = "an unknown user"
                 cure = (
-                    "Its client is on another machine, or has closed before the store could see its user. Let it wait "
-                    "for a reply, or pass require_token=True and give it the token"
+                    "Its client has closed before the store could see its user. Let it wait for a reply, or set "
+                    "require_token and give it a token"
                 )
             log.warning("Refused a connection of %s, because %s is private. %s.", who, self._directory.resolve(), cure)
         return False

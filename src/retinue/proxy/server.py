@@ -14,7 +14,8 @@ import uvloop
 from retinue import clock
 from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
-from retinue.local_users.gate import guarded, keep_users_of_closed_clients
+from retinue.local_users.gate import Gate, PortProtocols, listen
+from retinue.local_users.users import Users
 from retinue.node.memory import usable_bytes
 from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
 from retinue.parsing import join_address
@@ -66,24 +67,27 @@ class ProxyServer:
         open_files = raise_open_file_limit(2 * MAX_CLIENTS + RESERVED_FILES)
         self._max_clients = min(MAX_CLIENTS, max((open_files - RESERVED_FILES) // 2, 1))
         self._loop = asyncio.get_running_loop()
-        self._listener: asyncio.Server | None = None
+        self._listener: asyncio.Server | Gate | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self._buffered_bytes = self._unchecked_bytes = 0
         self._responding_s = math.inf
         self._has_noted_plain_forwarding = False
 
-    async def listen(self, host: str, port: int | None) -> int:
-        """Listen, and return the port: by default `DEFAULT_PORT`, or a free one. Raises `SettingsError`."""
+    async def listen(self, host: str, port: int | None, users: Users | None = None) -> int:
+        """Listen for `users` or everyone, and return the port. Raises `SettingsError`.
+
+        By default, the port is `DEFAULT_PORT`, or else a free one.
+        """
         try:
             wanted = DEFAULT_PORT if port is None else port
-            factory = guarded(lambda: Relay(self), NOT_ADMITTED)
-            self._listener = await self._loop.create_server(factory, host, wanted, backlog=BACKLOG)
+            self._listener = await listen(
+                users, PortProtocols(lambda: Relay(self), NOT_ADMITTED), host, wanted, BACKLOG
+            )
         except OSError as failed:
             if port is None:
-                return await self.listen(host, 0)
+                return await self.listen(host, 0, users)
             raise SettingsError(f"Port {port} on {host} cannot be used: {failed.strerror}. Choose another.") from None
         detect_dead_clients(self._listener, USER_TIMEOUT_MS)
-        keep_users_of_closed_clients(self._listener.sockets)
         return int(self._listener.sockets[0].getsockname()[1])
 
     async def drain(self) -> None:
@@ -193,6 +197,7 @@ def run(
     *,
     is_insecure: bool,
     outlasts_resets: bool = False,
+    users: Users | None = None,
 ) -> None:
     """Run a proxy until a termination signal. Raises `SettingsError`, and `Unauthorized` if its token is refused."""
 
@@ -205,7 +210,7 @@ def run(
                 asyncio.get_running_loop().add_signal_handler(number, ended.cancel)
         try:
             shown_host = "127.0.0.1" if host in ("0.0.0.0", "::") else host  # noqa: S104
-            on_url(f"redis://{join_address(shown_host, await server.listen(host, port))}/0")
+            on_url(f"redis://{join_address(shown_host, await server.listen(host, port, users))}/0")
             with suppress(asyncio.CancelledError):
                 await ended
             with suppress(TimeoutError):

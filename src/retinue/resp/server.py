@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 
 from retinue import clock
 from retinue.errors import NotServing, SettingsError
-from retinue.local_users.gate import REFUSAL, guarded, keep_users_of_closed_clients
+from retinue.local_users.gate import REFUSAL, Gate, PortProtocols, listen, without_tls
+from retinue.local_users.users import own_users
 from retinue.node.admin.tokens import is_cluster_token
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connections.circuits import CircuitConnection
@@ -68,7 +69,7 @@ NO_TOKENS = (
 )
 
 
-def detect_dead_clients(listener: asyncio.Server, user_timeout_ms: int = USER_TIMEOUT_MS) -> None:
+def detect_dead_clients(listener: asyncio.Server | Gate, user_timeout_ms: int = USER_TIMEOUT_MS) -> None:
     """Turn on TCP keepalives. Connections inherit them."""
     for listening in listener.sockets:
         listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -112,7 +113,7 @@ class RespServer:
         self._tls = TlsPort(node.credentials.for_clients, error(NEEDS_TLS)) if node.credentials.tls else None
         self._ids = itertools.count(1)
         self._dirty: list[RespConnection] = []
-        self._server: asyncio.Server | None = None
+        self._server: asyncio.Server | Gate | None = None
         self._sweeper: asyncio.TimerHandle | None = None
         self._seen_commands = 0
         self._buffered_since_check = 0
@@ -126,9 +127,9 @@ class RespServer:
         """Listen; false if the default port is taken. Raises `SettingsError`."""
         self.loop = asyncio.get_running_loop()
         host, hosts, port = self.settings.host, self.settings.listening_hosts, self.settings.resp_port
-        factory = guarded(self.new_connection, NOT_ADMITTED, self._tls.accept if self._tls else None)
+        protocols = PortProtocols(self.new_connection, NOT_ADMITTED, self._tls.accept if self._tls else without_tls)
         try:
-            self._server = await self.loop.create_server(factory, hosts, port, backlog=BACKLOG)
+            self._server = await listen(own_users(), protocols, hosts, port, BACKLOG)
         except OSError as failed:
             message = f"resp_port={port} on {host} cannot be used: {failed.strerror}"
             if "resp_port" in self.settings.explicit or "resp" in self.settings.explicit:
@@ -136,7 +137,6 @@ class RespServer:
             log.warning("%s; this node continues without the Redis protocol. Set resp_port to another port.", message)
             return False
         detect_dead_clients(self._server)
-        keep_users_of_closed_clients(self._server.sockets)
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
         self.node.add_step_listener(self.sentinel_events.poll)
