@@ -20,6 +20,7 @@ PRIVATE = 0o600
 PRIVATE_DIRECTORY = 0o700
 SMALL_BYTES = 16 << 20
 """More than any file of settings, tokens or certificates has."""
+GIT_RULES, _IGNORE_ALL = ".gitignore", b"# Created by retinue, to keep data and secrets out of git.\n*\n"
 _DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 
@@ -101,6 +102,26 @@ def make_directory(directory: Path, mode: int | None = PRIVATE_DIRECTORY, *, exi
     directory.mkdir(0o777 if mode is None else mode, parents=True, exist_ok=exist_ok)
     for each in missing:
         sync_directory(each.parent)
+
+
+def hide_from_git(directory: Path) -> None:
+    """Make git ignore all of an empty directory. One that has other files keeps its rules: they may be the user's."""
+    if not (_is_hidden_from_git(directory) or _is_hidden_from_git(directory.parent) or entries(directory)):
+        replace_file(directory / GIT_RULES, _IGNORE_ALL)
+
+
+def entries(directory: Path) -> list[Path]:
+    """The entries of a directory, except those of `hide_from_git` and the file system. `rm DIR/*` leaves these."""
+    left_out = {_beside(directory / GIT_RULES).name, "lost+found"}
+    found = [each for each in directory.iterdir() if each.name not in left_out]
+    return [each for each in found if each.name != GIT_RULES or not _is_hidden_from_git(directory)]
+
+
+def _is_hidden_from_git(directory: Path) -> bool:
+    with suppress(OSError):
+        rules = directory / GIT_RULES
+        return rules.stat().st_size == len(_IGNORE_ALL) and rules.read_bytes() == _IGNORE_ALL
+    return False
 
 
 def directory_id(directory: Path) -> str:

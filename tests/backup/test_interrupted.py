@@ -56,7 +56,7 @@ def test_half_a_local_restore_is_not_started_and_can_be_repeated(options, number
             assert main([subcommand, *options]) == 2
             assert "repeat `retinue restore`" in capsys.readouterr().err
     else:
-        assert {each.name for each in Path("data").iterdir()} == {"cluster.lock"}
+        assert {each.name for each in Path("data").iterdir()} == {"cluster.lock", ".gitignore"}
     assert main(["restore", str(BACKUP), *options]) == 0
     assert_restored(options)
 

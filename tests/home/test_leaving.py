@@ -97,7 +97,7 @@ def test_a_home_that_cannot_be_renamed_is_emptied_also_after_an_interruption(mac
     assert aside.contents(home) == []
     machines.create("a", "init")
     second = Path(leave(machines, "a", "--force")["aside"])
-    assert {each.name for each in disk.iterdir()} == {"lost+found", first.name, second.name}
+    assert {each.name for each in disk.iterdir()} == {"lost+found", ".gitignore", first.name, second.name}
     assert all((each / name).exists() for each in (first, second) for name in ("node.json", "data/retinue.db"))
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from retinue import cli, tokens
 from retinue.errors import EXIT_USAGE, DataDirError, SettingsError
+from retinue.files import entries
 from retinue.home.files import Home, Identity, image_home
 from retinue.tls.certificates import Authority
 from retinue.tokens import Role
@@ -70,7 +71,7 @@ def test_a_repeat_only_adds_what_is_missing(directory, create):
     assert [name for name in before if before[name] != after[name]] == ["tokens"]
     assert [known.role_of(after[name].strip()) for name in ("app.token", "proxy.token")] == [Role.WRITE, Role.READ]
     assert directory.stat().st_mode & 0o777 == 0o700
-    assert {file.stat().st_mode & 0o777 for file in directory.iterdir()} == {0o644}
+    assert {file.stat().st_mode & 0o777 for file in entries(directory)} == {0o644}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -189,7 +190,7 @@ def test_a_home_may_be_a_volume_of_root_unless_everybody_can_write_to_it(volume)
     volume.chmod(0o2775)
     with as_user(), home.creating():
         home.write_identity(Identity("a", "a", 8000, "a"))
-    assert [(file, file.stat().st_mode & 0o777) for file in volume.iterdir()] == [(home.identity_file, 0o600)]
+    assert [(file, file.stat().st_mode & 0o777) for file in entries(volume)] == [(home.identity_file, 0o600)]
 
 
 @pytest.mark.parametrize("place", [".", "node"])

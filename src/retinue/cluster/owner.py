@@ -20,7 +20,7 @@ LOCK_FILE = "cluster.lock"
 
 _OWN_NAMES = re.compile(
     r"(leader|follower\d+|holders|cluster|supervisor|proxy|dashboard)\.(log|lock|json)"
-    r"|leader|follower\d+|holders|peer-secret(\.rotation)?|ca\.pem"
+    r"|leader|follower\d+|holders|peer-secret(\.rotation)?|ca\.pem|has-served|\.gitignore"
 )
 """The directory may also have files that are not the cluster's."""
 

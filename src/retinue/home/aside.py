@@ -8,16 +8,15 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from retinue.errors import DataDirError
-from retinue.files import make_directory, move
+from retinue.files import entries, make_directory, move
 
 _INSIDE = "retinue.aside-"
 _UNFINISHED = ".retinue-aside"
-_OF_FILE_SYSTEM = "lost+found"
 
 
 def contents(directory: Path) -> list[Path]:
-    """The entries of a directory, except those of the file system and what was set aside within it."""
-    return [each for each in directory.iterdir() if each.name != _OF_FILE_SYSTEM and not each.name.startswith(_INSIDE)]
+    """The `entries` of a directory, except what was set aside within it."""
+    return [each for each in entries(directory) if not each.name.startswith(_INSIDE)]
 
 
 def is_interrupted(directory: Path) -> bool:

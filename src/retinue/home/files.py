@@ -17,7 +17,16 @@ import msgspec
 from retinue import tokens
 from retinue.cluster.processes import interruptible
 from retinue.errors import DataDirError, SettingsError
-from retinue.files import delete_file, make_directory, remove_leftover, replace_file, sync_directory
+from retinue.files import (
+    GIT_RULES,
+    delete_file,
+    entries,
+    hide_from_git,
+    make_directory,
+    remove_leftover,
+    replace_file,
+    sync_directory,
+)
 from retinue.home import aside
 from retinue.parsing import cleaned, join_address, path
 from retinue.platforms import IS_WINDOWS
@@ -221,6 +230,8 @@ class Home:
             except BaseException:
                 self._empty()
                 with suppress(OSError):
+                    if not entries(self.path):
+                        delete_file(self.path / GIT_RULES)
                     for directory in made:
                         directory.rmdir()
                 raise
@@ -235,6 +246,7 @@ class Home:
                 raise DataDirError(f"{self.path} is not empty: move it away, or choose another --home.")
             self._empty()
             self._restrict()
+            hide_from_git(self.path)
             marker.touch(0o600)  # A temporary file would pass for the user's if this were killed.
             sync_directory(self.path)
         except OSError as error:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from retinue import tokens
 from retinue.errors import SettingsError
-from retinue.files import PRIVATE_DIRECTORY, make_directory, replace_file
+from retinue.files import PRIVATE_DIRECTORY, entries, hide_from_git, make_directory, replace_file
 from retinue.home.files import locked
 from retinue.tls.certificates import Authority
 from retinue.tls.secret_files import CA_FILE, has_only_cluster_cas
@@ -48,6 +48,7 @@ def create(directory: Path, roles: Mapping[str, str]) -> list[str]:
             make_directory(directory)
             with locked(os.open(directory, os.O_RDONLY), f"Another command is writing {directory}: wait for it."):
                 _restrict(directory)
+                hide_from_git(directory)
                 return [*_create_for_nodes(directory), *_create_for_clients(directory, roles)]
     except OSError as error:
         raise SettingsError(
@@ -76,7 +77,7 @@ def _as_owner(directory: Path) -> Iterator[None]:
 def _restrict(directory: Path) -> None:
     if not directory.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
         return
-    if any(directory.iterdir()):
+    if entries(directory):
         raise SettingsError(
             f"Other users can access {directory}: run `chmod 700 {shlex.quote(str(directory))}`, or give a new "
             "directory."
