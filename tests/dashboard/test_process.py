@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from retinue import cli, tokens
+from retinue import cli
 from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.identity import STATE_FILE
@@ -24,7 +24,6 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.dashboard import process
 from retinue.dashboard.load import MAX_IN_FLIGHT
-from retinue.errors import ClusterError
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Watching
 from tests.inherited import default_sighup
@@ -81,18 +80,17 @@ def test_the_token_changes_when_another_program_has_the_port(tmp_path: Path, cap
         assert capfd.readouterr().out == "Stopped the dashboard.\n"
 
 
-def test_it_needs_a_token_if_the_nodes_require_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without it, the nodes refuse every poll, and the page would stay empty."""
-    monkeypatch.delenv("RETINUE_TOKEN", raising=False)
-    token = tokens.create(tmp_path / "tokens", "admin")
-    with Cluster(tmp_path / "cluster", free_ports(1), {"token_file": str(tmp_path / "tokens")}) as cluster:
-        with pytest.raises(ClusterError, match=r"did not start: The nodes .* set RETINUE_TOKEN"):
-            process.start(cluster.data_dir)
-        monkeypatch.setenv("RETINUE_TOKEN", token)
-        started = process.start(cluster.data_dir)
-        with closing(Watching(started.port, started.token)) as page:
-            page.until(lambda tick: tick["nodes"][0]["state"] == "up")
-        assert process.stop(cluster.data_dir)
+def test_it_authenticates_by_itself_also_after_a_rotation_and_requires_its_own_token(tmp_path: Path) -> None:
+    with Cluster(tmp_path, free_ports(1), {"require_token": "true", "tls": "true"}) as cluster:
+        started = process.start(tmp_path)
+        url, before = f"http://127.0.0.1:{started.port}", cluster.admin_token
+        assert call(url, "GET", "/kv", token=started.token).status == 200
+        assert {call(url, "GET", path).status for path in ("/kv", "/status", "/events", "/replicas")} == {401}
+        for stage in "begin", "finish":
+            cluster.request("leader", "POST", "/rotation", {"stage": stage}, timeout_s=30).checked()
+        assert call(cluster.url("leader"), "GET", "/kv", token=before, ca=cluster.ca_file).status == 401
+        wait_until(lambda: call(url, "GET", "/kv", token=started.token).status == 200, "it has the new token")
+        assert process.stop(tmp_path)
 
 
 def test_it_outlives_errors(tmp_path: Path) -> None:

@@ -1,8 +1,9 @@
-"""`retinue token create | list | revoke`, `retinue secrets` and `retinue rotate`."""
+"""`retinue token create | list | revoke | operator`, `retinue secrets` and `retinue rotate`."""
 
 from __future__ import annotations
 
 import argparse
+import os
 import shlex
 import uuid
 from datetime import UTC, datetime
@@ -11,10 +12,12 @@ from pathlib import Path
 from retinue import tokens
 from retinue.cli import destination, output
 from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader
-from retinue.cli.options import Subparsers, add_subcommand, add_url_option, option_value
+from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, option_value
 from retinue.client.cluster_url import ClusterUrl
 from retinue.client.exchange import quoted
-from retinue.errors import Conflict, SettingsError
+from retinue.cluster.local import Cluster
+from retinue.cluster.lookup import data_dir_from, running_cluster
+from retinue.errors import ClusterError, Conflict, SettingsError
 from retinue.parsing import path
 from retinue.platforms import require_posix
 
@@ -33,6 +36,14 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     listing = add_subcommand(actions, "list", _list, "show the tokens of the whole cluster")
     revoke = add_subcommand(actions, "revoke", _revoke, "revoke a token of the whole cluster")
     revoke.add_argument("name", metavar="NAME")
+    operator = add_subcommand(actions, "operator", _operator, "print the admin token that follows from the peer secret")
+    source = operator.add_mutually_exclusive_group()
+    source.add_argument(
+        "--data-dir", metavar="DIR", help="directory of the local cluster (default: DATA_DIR, else .retinue)"
+    )
+    source.add_argument("--peer-secret-file", metavar="FILE", type=Path, help="the secret of nodes that `serve` runs")
+    add_home_option(operator)
+    operator.set_defaults(needs_posix=True)
     secrets = add_subcommand(
         subcommands, "secrets", _secrets, "create any missing secret files for a cluster in containers"
     )
@@ -46,7 +57,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 
 def _token_help(parser: argparse.ArgumentParser) -> int:
-    parser.error("missing subcommand: create, list or revoke")
+    parser.error("missing subcommand: create, list, revoke or operator")
 
 
 def _create(parsed: argparse.Namespace) -> int:
@@ -90,6 +101,32 @@ def _create_in_file(parsed: argparse.Namespace) -> int:
         output.note(f"The token is shown only once; {parsed.file} stores its hash.")
 
     return output.result(parsed, {"token": token, "role": parsed.role, "file": str(parsed.file)}, show)
+
+
+def _operator(parsed: argparse.Namespace) -> int:
+    if parsed.home and (parsed.data_dir or parsed.peer_secret_file):
+        raise SettingsError("--home does not go with --data-dir or --peer-secret-file: give only one of them.")
+    if parsed.peer_secret_file is not None:
+        token = tokens.operator_token(tokens.read_secret(parsed.peer_secret_file))
+    else:
+        token = _own_operator_token(parsed)
+    return output.result(parsed, {"token": token}, lambda: print(token))
+
+
+def _own_operator_token(parsed: argparse.Namespace) -> str:
+    """The token of this machine's node or of the local cluster, which need not run."""
+    directory = option_value("DATA_DIR", str(parsed.data_dir or data_dir_from(os.environ)), path)
+    cluster = (None if parsed.data_dir else running_cluster(os.environ)) or Cluster.load(directory)
+    if (home := destination.chosen_home(parsed, has_local_cluster=cluster is not None)) is not None:
+        home.identity()  # Raises unless it is one.
+        return home.operator_token()
+    if cluster is None:
+        raise ClusterError(f"There is no cluster in {directory}: give --data-dir, --home or --peer-secret-file.")
+    if not cluster.leader_settings.needs_token:
+        raise ClusterError(
+            f"The cluster in {cluster.data_dir} requires no token: to change that, restart it with --require-token."
+        )
+    return cluster.admin_token
 
 
 def _secrets(parsed: argparse.Namespace) -> int:

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from retinue import tokens
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
@@ -17,7 +16,6 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_FOLLOWERS, addresses
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError
-from retinue.parsing import switch
 from retinue.settings import PORT_MAX, names_of
 
 if TYPE_CHECKING:
@@ -76,9 +74,6 @@ def _dashboard(parsed: argparse.Namespace) -> int:
             raise ClusterError(
                 f"No cluster is running in {parsed.data_dir}: run `retinue start --data-dir {parsed.data_dir}`."
             )
-        needs_token = cluster.settings.get("token_file") or switch(cluster.settings.get("require_token", "false"))
-        if needs_token and not tokens.from_environment():
-            raise SettingsError("The nodes require a token: set RETINUE_TOKEN to one with the role admin, and retry.")
         run(DashboardOptions(_urls(cluster), cluster, parsed.allow_faults, port), _print_address)
     return EXIT_DONE
 

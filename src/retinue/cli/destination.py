@@ -88,8 +88,7 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
     urls, token = addresses(text, os.environ), tokens.from_environment()
     if cluster is not None:
         PROCESS_DIRECTORIES.update(cluster.health.directories)
-        if cluster.is_embedded:  # Its token is the directory's, and no person has seen it.
-            token = token or cluster.admin_token
+        token = cluster.health.token
     if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
         return replace(of_home(home, token), urls=urls)
     return ChosenCluster(urls, token, str(cluster.ca_file) if cluster is not None and cluster.ca_file else None)

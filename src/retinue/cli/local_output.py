@@ -62,12 +62,15 @@ def _show_examples(cluster: Cluster, nodes: list[NodeStatus], proxy: ProxyRecord
     reader = next((node.url for node in nodes if node.role == "follower" and node.healthy), leader)
     value = shlex.quote('{"value": "blue"}')
     ca = f" --cacert {shlex.quote(str(cluster.ca_file))}" if cluster.ca_file else ""
+    output.print_line(f"Data: {cluster.data_dir} (the processes are in {STATE_FILE} there)\nTry:")
+    curl = f"curl{ca}"
+    if cluster.leader_settings.needs_token:
+        output.print_line(f"  TOKEN=$(retinue token operator --data-dir {shlex.quote(str(cluster.data_dir))})")
+        curl += ' --oauth2-bearer "$TOKEN"'
     output.print_line(
-        f"Data: {cluster.data_dir} (the processes are in {STATE_FILE} there)\n"
-        "Try:\n"
-        f"  curl{ca} -X PUT {leader}/kv/color -H 'Content-Type: application/json' -d {value}\n"
-        f"  curl{ca} {reader}/kv/color\n"
-        f"  curl{ca} {leader}/status"
+        f"  {curl} -X PUT {leader}/kv/color -H 'Content-Type: application/json' -d {value}\n"
+        f"  {curl} {reader}/kv/color\n"
+        f"  {curl} {leader}/status"
     )
     if proxy is not None:
         password = " --askpass" if cluster.leader_settings.needs_token else ""

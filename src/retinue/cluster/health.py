@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -17,7 +18,7 @@ from retinue.client.trust import Directories
 from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline, blocking_damage
 from retinue.cluster.supervisor import Supervisor
-from retinue.errors import ClusterError, RetinueError
+from retinue.errors import ClusterError, RetinueError, SettingsError
 
 START_TIMEOUT_S = 30.0
 HEALTH_TIMEOUT_S = 2.0
@@ -75,7 +76,16 @@ class Health:
         supervisor, directories = self._supervisor, {"_directories": self.directories}
         if self.uses_own_credentials:
             return {"token": supervisor.admin_token, "ca": supervisor.ca_file or "", **directories}
-        return {"token": supervisor.token or tokens.from_environment(), "ca": supervisor.ca_file, **directories}
+        return {"token": self.token, "ca": supervisor.ca_file, **directories}
+
+    @property
+    def token(self) -> str:
+        """The token that was given, or else the cluster's own if this user can read its secret."""
+        if given := self._supervisor.token or tokens.from_environment():
+            return given
+        with suppress(SettingsError):
+            return self._supervisor.admin_token
+        return ""
 
     @property
     def directories(self) -> Directories:

@@ -10,8 +10,9 @@ from typing import Any
 
 from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pools
+from retinue.client.trust import Trust
 from retinue.cluster.local import Cluster
-from retinue.errors import ClusterError, RetinueError
+from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.live.events import State
 
 POLL_S, IDLE_POLL_S = 0.5, 3.0
@@ -103,8 +104,10 @@ class PolledNodes:
     def _follow_members(self) -> None:
         """Poll the present nodes of a local cluster. Other nodes get no request, because it would carry the token."""
         if (cluster := self._cluster) is not None:
-            with suppress(ClusterError):
+            with suppress(ClusterError, SettingsError):
                 cluster.reload()
+                if token := cluster.health.token:  # `retinue rotate` changes it, and the CA.
+                    self._pools.change_token(token, Trust(cluster.ca_file))
             trust = self._pools.trust
             trust.directories = {**cluster.health.directories, **trust.directories}
             nodes = (PolledNode(name, cluster.url(name)) for name in cluster.names)

@@ -128,7 +128,7 @@ def _new_server(app: ASGIApp, cluster: Cluster | None) -> UvicornServer:
 
 
 async def _serve(plan: DashboardOptions, record: DashboardRecord, listener: socket.socket) -> None:
-    token = tokens.from_environment()
+    token = plan.cluster.health.token if plan.cluster else tokens.from_environment()
     pools = Pools(token, trust=Trust(plan.cluster.ca_file if plan.cluster else None))
     nodes = PolledNodes(pools, plan.urls, plan.cluster)
     await nodes.poll()
