@@ -65,7 +65,7 @@ usage() {
 
 start, restart and restore read WRITE_QUORUM, MIN_DELAY, MAX_DELAY (milliseconds), DISTANCES (such as 1,2,20,40,90: near
 and far followers), FOLLOWER_COUNT, PORT (the leader's, followers count up) and DATA_DIR from the environment, and every
-other setting of docs/reference/settings.md.
+other setting of docs/reference/settings.md. The cluster keeps them, but a stop ends the delays. --unset NAME drops one.
 TEXT
 }
 

@@ -19,6 +19,7 @@ import re
 import socket
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -79,6 +80,9 @@ DELAY_MAX_MS = 3_600_000
 Distribution = Literal["uniform", "fixed", "exponential", "lognormal"]
 RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 """The settings that `distances_ms` excludes."""
+SIMULATED_NETWORK = (*RANDOM_DELAYS, "distances_ms", "loss", "in_order_delivery", "seed")
+PROTECTIONS = ("token_file", "require_token", "peer_secret_file", "tls", "tls_cert_file", "tls_key_file")
+"""The settings that keep others from the data, and are off by default. Their variables also work without the prefix."""
 
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 
@@ -469,7 +473,6 @@ class Settings:
         switch,
         "encrypt all ports, with certificates derived from `peer_secret_file`; must be the same on all nodes",
         default=False,
-        aliases=("TLS",),
     )
     tls_cert_file: Path | None = _setting(
         optional(path),
@@ -679,8 +682,14 @@ class Settings:
         return SettingsError(f"{self._source(name)}={shown} is not allowed: {reason}.")
 
 
+def _named(definition: Setting, name: str) -> Setting:
+    return dataclasses.replace(
+        definition, name=name, aliases=(name.upper(),) if name in PROTECTIONS else definition.aliases
+    )
+
+
 DEFINITIONS: tuple[Setting, ...] = tuple(
-    dataclasses.replace(declared.metadata["setting"], name=declared.name)
+    _named(declared.metadata["setting"], declared.name)
     for declared in dataclasses.fields(Settings)
     if "setting" in declared.metadata
 )
@@ -803,6 +812,18 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
         hint = f"did you mean {near[0]}?" if near else "see `retinue settings`."
         messages.append(f"{name} is not a setting and is ignored: {hint}")
     return messages
+
+
+def ignored_protections(settings: Settings, environ: Mapping[str, str]) -> dict[str, str]:
+    """For nodes that take no setting from the environment: each protection that they lack, with its variable there."""
+    ignored = {}
+    for definition in DEFINITIONS:
+        if definition.name in PROTECTIONS and not getattr(settings, definition.name):
+            for variable, text in _from_environment(definition, environ):
+                with suppress(ValueError):  # The variable is another program's.
+                    if definition.parse(text):
+                        ignored[definition.name] = variable
+    return ignored
 
 
 def _is_injected(name: str, text: str) -> bool:

@@ -1,24 +1,30 @@
-"""A program is warned if its store opens without writes that it has acknowledged."""
+"""A store that has lost all its databases does not open. A program is warned of one that has lost some writes."""
 
+import os
 import shutil
+import signal
 import subprocess
 
 import pytest
 
-from retinue import Client, LocalCluster
+from retinue import LocalCluster
 from retinue.cluster.ports import free_ports
-from retinue.errors import ClusterError, Unauthorized
+from retinue.cluster.served import MARKER
+from retinue.errors import ClusterError
 from tests.embedded.programs import HOLDER, program, run_subcommand
+from tests.waiting import wait_until
 
-MISSING = "The writes of versions 1 to 1 are missing."
+MISSING, LOST = "are missing.", "no node's retinue.db is left"
 
 
 @pytest.mark.main
-def test_each_program_is_warned_once_without_setting_up_logging(directory, caplog):
+def test_each_program_is_warned_once_without_setting_up_logging(directory, tmp_path, caplog):
+    LocalCluster(directory=directory).start().stop()
+    earlier = shutil.copy(directory / "leader/retinue.db", tmp_path)
     with LocalCluster(directory=directory) as store:
         store.client().put("a", 1)
     assert not caplog.text
-    (directory / "leader/retinue.db").unlink()
+    shutil.copy(earlier, directory / "leader/retinue.db")
     with LocalCluster(directory=directory):
         LocalCluster(directory=directory).start().stop()
         assert caplog.text.count(MISSING) == 1
@@ -27,26 +33,44 @@ def test_each_program_is_warned_once_without_setting_up_logging(directory, caplo
                 assert other.communicate()[1].count(MISSING) == 1
 
 
-def test_a_store_without_its_database_keeps_tls_and_tokens(directory, caplog):
-    with LocalCluster(directory=directory, tls=True, require_token=True) as store:
-        store.client().put("a", 1)
-        url = store.leader.url
-    (directory / "leader/retinue.db").unlink()
+@pytest.mark.parametrize(
+    "lost",
+    [
+        ["leader", "leader.log", "cluster.json"],
+        ["leader/retinue.db", "leader.log", MARKER],  # An earlier release wrote no marker.
+        ["leader", MARKER],
+    ],
+    ids=["the marker is left", "the watermark is left", "the log is left"],
+)
+def test_a_store_that_has_lost_its_database_does_not_open_empty(directory, tmp_path, lost):
     with LocalCluster(directory=directory) as store:
-        assert (store.leader.url, url.startswith("https:"), caplog.text.count(MISSING)) == (url, True, 1)
-        with Client(url, ca=directory / "ca.pem") as stranger, pytest.raises(Unauthorized):
-            stranger.get("a")
-
-
-@pytest.mark.slow
-def test_three_nodes_without_their_databases_do_not_open(directory, caplog):
-    with LocalCluster(3, directory=directory) as store:
         store.client().put("a", 1)
-    for database in directory.glob("*/retinue.db"):
-        database.unlink()
-    with pytest.raises(ClusterError, match="it is empty or missing"):
+    for number, name in enumerate(lost):
+        (directory / name).rename(tmp_path / f"lost{number}")
+    for _ in range(2):
+        with pytest.raises(ClusterError, match=LOST):
+            LocalCluster(directory=directory).start()
+    (tmp_path / "lost0").rename(directory / lost[0])
+    with LocalCluster(directory=directory) as store:
+        assert store.client().get("a").value == 1
+
+
+def test_a_first_start_that_has_ended_before_any_database_can_be_repeated(directory):
+    (directory / "leader/lock").mkdir(parents=True)
+    with pytest.raises(ClusterError, match="has exited"):
         LocalCluster(directory=directory).start()
-    assert "is in use" not in caplog.text
+    (directory / "leader/lock").rmdir()
+    with LocalCluster(directory=directory) as store:
+        store.client().put("a", 1)
+
+
+def test_the_supervisor_does_not_restart_an_only_node_without_its_database(directory):
+    with LocalCluster(directory=directory) as store:
+        pid = store.leader.pid
+        (directory / "leader/retinue.db").unlink()
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: LOST in (directory / "supervisor.log").read_text(), "it has logged the loss")
+        assert store.nodes[0].pid is None
 
 
 def test_a_node_that_starts_with_an_earlier_database_is_reported(directory, tmp_path, caplog):
@@ -62,17 +86,19 @@ def test_a_node_that_starts_with_an_earlier_database_is_reported(directory, tmp_
         assert "are missing" in caplog.text
 
 
-@pytest.mark.slow
-def test_a_backup_brings_the_writes_back_as_advised(directory, tmp_path, caplog):
-    with LocalCluster(directory=directory) as store:
+@pytest.mark.parametrize("nodes", [pytest.param(1, marks=pytest.mark.slow), 3])
+def test_a_backup_brings_the_writes_back_as_advised_and_the_tokens_stay(directory, tmp_path, caplog, nodes):
+    with LocalCluster(nodes, directory=directory, require_token=True) as store:
         store.client().put("a", 1)
+        token = store.token
         run_subcommand(directory, "backup", backup := tmp_path / "saved.jsonl")
-    (directory / "leader/retinue.db").unlink()
-    LocalCluster(directory=directory).start().stop()
-    assert "restore a backup" in caplog.text
-    caplog.clear()
-    directory.rename(tmp_path / "emptied")
-    run_subcommand(directory, "restore", backup, "--follower-count", "0", "--port", str(*free_ports(1)))
+    for database in directory.glob("*/retinue.db"):
+        database.unlink()
+    with pytest.raises(ClusterError, match="restore a backup into it"):
+        LocalCluster(directory=directory).start()
+    run_subcommand(
+        directory, "restore", backup, "--follower-count", str(nodes - 1), "--port", str(free_ports(nodes)[0])
+    )
     run_subcommand(directory, "stop")
     with LocalCluster(directory=directory) as store:
-        assert (store.client().get("a").value, caplog.text) == (1, "")
+        assert (store.client().get("a").value, store.token, caplog.text) == (1, token, "")

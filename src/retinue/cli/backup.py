@@ -142,7 +142,7 @@ def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None
 def _restore(parsed: argparse.Namespace) -> int:
     has_node_option = parsed.address or parsed.name or parsed.background or parsed.foreground
     if parsed.for_serve:
-        if parsed.home is not None or has_node_option or parsed.follower_count:
+        if parsed.home is not None or has_node_option or parsed.follower_count or parsed.unset:
             raise SettingsError("--for-serve takes only the settings of `retinue serve`: leave out the other options.")
         return _restore_for_serve(parsed)
     if parsed.home is not None or has_node_option or (named_home() and not names_local_cluster(parsed)):
@@ -162,6 +162,7 @@ def _restore(parsed: argparse.Namespace) -> int:
                 with suppress(SettingsError):  # The settings need followers.
                     cluster = _cluster_to_restore(replace(options, followers=0))
             restored, document = cluster.restore(reader, stage("restoring")), {}
+    options.note_kept(cluster)
     if default_home().exists():
         place = shlex.quote(str(cluster.data_dir))
         output.note(
@@ -254,7 +255,7 @@ def _restore_home(parsed: argparse.Namespace) -> int:
 
     others = [
         *given_settings(parsed).keys() - {"port", *_DATA_LIMITS},
-        *(["follower_count"] if parsed.follower_count else []),
+        *(name for name in ("follower_count", "unset") if getattr(parsed, name)),
     ]
     if others:
         raise SettingsError(f"{min(others)} is for the local cluster: a home has its settings in retinue.toml.")

@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -27,6 +28,7 @@ from retinue.home import joining, process
 from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
 from retinue.home.files import Home, default_home, named_home
 from retinue.parsing import integer, seconds
+from retinue.settings import ignored_protections
 
 FIRST_TICKET_USES = 2
 TIMEOUT_S = 30.0
@@ -120,9 +122,18 @@ def _joined(home: Home) -> Report:
     return started(home)
 
 
+def warn_of_ignored_protections(home: Home, flags: Mapping[str, object]) -> None:
+    """Warn of each variable that asks for a protection which the home's node lacks."""
+    with suppress(SettingsError):  # The start reports that.
+        for name, variable in ignored_protections(home.settings(home.identity(), flags), os.environ).items():
+            reason = "a home takes no setting from the environment"
+            output.warn(f"{variable} is ignored, because {reason}: set {name} in {home.settings_file}.")
+
+
 def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) -> int:
     """Start the home's node as the options say, call `then` once it listens, and print the result."""
     identity = home.identity()
+    warn_of_ignored_protections(home, {})
     if process.running(home) is None:
         check_ports(identity, with_redis=False)  # The settings may have moved that port, or turned it off.
 

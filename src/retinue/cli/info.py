@@ -28,6 +28,10 @@ A node takes each setting from the first of these places that has it:
 
 If two variables give one setting different values, the node does not start. An empty variable counts as unset.
 
+The variables of the settings for tokens, TLS and the peer secret all work without the prefix too, as `REQUIRE_TOKEN`
+does. A [home](deployment.md) and a `LocalCluster` take no setting from the environment. If their nodes lack a
+protection that such a variable asks for, they warn of it.
+
 ## Values
 
 | kind of value | examples | note |
@@ -57,11 +61,36 @@ describe the cluster:
 - `FOLLOWER_COUNT` is the number of followers. The default is 5 for a new cluster. For an existing cluster, it is the
   number with which that cluster was created.
 
+The directory keeps the port and the settings through `restart`, and through `stop` and `start`. Only the simulated
+network ends with a `stop`. `start` lists the settings that it has kept. To change one, give another value, such as
+`--no-tls`. `--unset NAME` gives a setting its default again, as in `retinue restart --unset token_file`.
+
+A directory that has served does not start once all its nodes have lost their `retinue.db`. Put the files back, or
+[restore a backup](backup.md#restoring) into the directory. To begin afresh, delete the whole directory.
+
+### Who may connect
+
+On Linux, a local cluster without `host` and without tokens is *private*. Its nodes, its proxy and its dashboard admit
+only root, the user who runs them, and the users who may write to its directory, by its mode and group. These users need
+no token. To admit any other user, set `require_token` and give that user a [token](tls.md#tokens). To admit all users
+of the machine, set `host=127.0.0.1`.
+
+- A connection that reaches 127.0.0.1 from another system, as from Windows to WSL, is admitted.
+- A proxy or dashboard to which you give the nodes' URLs passes on the requests of all users of the machine.
+- A client that closes before any reply is refused if Linux has already forgotten its user. That happens on a paused
+  node, and at once on older kernels. Let such a client wait for a reply.
+
+> **Warning:** macOS and WSL 1 cannot name the user of a connection. There, only `require_token` keeps the other users
+> of the machine out.
+
 ## The data directory
 
 A node keeps its data in one SQLite file, `retinue.db`. Beside it are SQLite's write-ahead log and the file `watermark`,
 with which the node detects lost commits. [Copy, move](repair.md#copies-and-rollbacks) or delete only the whole
 directory.
+
+retinue writes a `.gitignore` into each new or empty directory for its data or secrets, so `git add` and `git clean -fd`
+leave that directory alone. A directory that already has files keeps its rules.
 
 Use a local disk or a network-attached block device. SQLite's write-ahead log does not work on a network file system
 such as NFS, SMB, CephFS or sshfs.

@@ -20,7 +20,7 @@ from retinue.cli import output, precedence
 from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
-from retinue.cli.home import started_with_summary
+from retinue.cli.home import started_with_summary, warn_of_ignored_protections
 from retinue.cli.local_output import Sidecars, note_other_cluster, show_nodes, show_start_result
 from retinue.cli.options import (
     Subparsers,
@@ -33,7 +33,7 @@ from retinue.cli.options import (
 from retinue.cli.progress import spinner
 from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.client.databases import database_number
-from retinue.cluster import holders
+from retinue.cluster import holders, served
 from retinue.cluster import state as cluster_state
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.identity import STATE_FILE
@@ -49,7 +49,16 @@ from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, S
 from retinue.home import process, systemd
 from retinue.home.files import Home, default_home, image_home, named_home
 from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
-from retinue.settings import DEFINITIONS, HTTP_PORT_MAX, PREFIX, RANDOM_DELAYS, collect
+from retinue.settings import (
+    DEFINITIONS,
+    HTTP_PORT_MAX,
+    PREFIX,
+    RANDOM_DELAYS,
+    SIMULATED_NETWORK,
+    collect,
+    named,
+    suggestion_for,
+)
 
 MAX_FOLLOWERS = 99
 FOLLOWER_COUNT_NAMES = (f"{PREFIX}FOLLOWER_COUNT", "FOLLOWER_COUNT")
@@ -106,12 +115,15 @@ def add_cluster_options(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help=f"followers (default: FOLLOWER_COUNT, else as many as the data has, else {DEFAULT_FOLLOWERS})",
     )
+    parser.add_argument(
+        "--unset", metavar="NAME", action="append", help="give a setting that the directory has kept its default again"
+    )
     add_setting_options(parser, exclude=_GIVEN_BY_CLUSTER)
 
 
 @dataclass(frozen=True)
 class ClusterOptions:
-    """The options of a local cluster, from flags and the environment. Unset ones are `None` or absent."""
+    """The options of a local cluster, from flags and the environment. Those not given are `None` or absent."""
 
     data_dir: Path
     port: int | None
@@ -119,9 +131,11 @@ class ClusterOptions:
     settings: dict[str, str]
     names: dict[str, str]
     """The flag or variable that each setting came from, for error messages."""
+    unset: frozenset[str] = frozenset()
+    """The settings that do not keep their earlier values."""
 
     def cluster(self, before: Cluster | None = None) -> Cluster:
-        """The cluster to start. Unset options keep their values from `before`. Raises `SettingsError`."""
+        """The cluster to start. Options that were not given keep their values from `before`. Raises `SettingsError`."""
         old_ports = before.ports if before else tuple(range(DEFAULT_PORT, DEFAULT_PORT + DEFAULT_FOLLOWERS + 1))
         count = len(old_ports) - 1 if self.followers is None else self.followers
         port = old_ports[0] if self.port is None else self.port
@@ -129,8 +143,7 @@ class ClusterOptions:
             raise SettingsError(f"PORT={port} is not allowed: use a number from 1 to {HTTP_PORT_MAX - count}.")
         unchanged = before is not None and self.port is None and count == len(old_ports) - 1
         ports = old_ports if unchanged else tuple(range(port, port + count + 1))
-        kept = self._kept(before.settings if before else {})
-        cluster = Cluster(self.data_dir, ports, kept | self.settings, self.names)
+        cluster = self._with_kept(ports, before.settings if before else {})
         if cluster.members_changed and (different := self.difference(cluster)):
             raise SettingsError(
                 f"{different} cannot change, because the members of the cluster in {self.data_dir} have: use "
@@ -139,27 +152,57 @@ class ClusterOptions:
         return cluster
 
     def cluster_after(self, before: Cluster | None) -> Cluster:
-        """The cluster to start after `before` was stopped: on the given or default ports, unless programs hold it.
+        """The cluster to start after `before` was stopped. It keeps all settings but those of the simulated network.
 
-        An application gets its own ports and settings back later.
+        An application's store moves to the default ports, unless programs hold it, and gets its own ports and settings
+        back later.
         """
         state = cluster_state.read(self.data_dir)
-        if state is None or before is None or not before.is_embedded:
+        if state is None or before is None:
             return self.cluster()
         if holders.is_held(self.data_dir):
             return self.cluster(before)
-        cluster = replace(self, settings=self._kept(state.own_settings) | self.settings).cluster()
+        options = replace(self, unset=self.unset | set(SIMULATED_NETWORK))
+        if not before.is_embedded:
+            return options.cluster(before)
+        cluster = replace(self, settings=options._kept(state.settings) | self.settings).cluster()
         cluster.new_application = msgspec.structs.replace(
             state.application, ports=state.own_ports, settings=state.own_settings
         )
         return cluster
 
+    def _with_kept(self, ports: Sequence[int], before: Mapping[str, str]) -> Cluster:
+        kept = self._kept(before)
+        try:
+            return Cluster(self.data_dir, ports, kept | self.settings, self.names)
+        except SettingsError as error:
+            for name in kept:
+                if error.detail.startswith(f"{name}="):
+                    advice = f"{self.data_dir} has kept that value: give another one, or --unset {name}."
+                    raise SettingsError(f"{error.detail} {advice}") from None
+            raise
+
     def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
         """The settings of `before` to keep: fixed distances replace random delays, and vice versa."""
-        replaced = set(RANDOM_DELAYS) if "distances_ms" in self.settings else set[str]()
+        replaced = {*self.settings, *self.unset}
+        if "distances_ms" in self.settings:
+            replaced.update(RANDOM_DELAYS)
         if self.settings.keys() & set(RANDOM_DELAYS):
-            replaced = {"distances_ms"}
+            replaced.add("distances_ms")
         return {name: text for name, text in before.items() if name not in replaced}
+
+    def note_kept(self, cluster: Cluster) -> None:
+        """Print the settings of a cluster that come from its directory, and differ from their defaults."""
+        kept = {} if self.port is not None or cluster.ports[0] == DEFAULT_PORT else {"port": str(cluster.ports[0])}
+        for setting in DEFINITIONS:
+            text = cluster.settings.get(setting.name)
+            # The write quorum may have changed at run time, and the summary shows the present one.
+            is_kept = text is not None and setting.name not in (*self.settings, "write_quorum")
+            if is_kept and setting.parse(text) != setting.default:
+                kept[setting.name] = str(text).lower() if setting.is_switch else str(text)
+        if kept:
+            listed = ", ".join(f"{name}={text}" for name, text in kept.items())
+            output.note(f"Kept from the last start: {listed}. To drop one, restart with --unset NAME.")
 
     def difference(self, running: Cluster) -> str:
         """The first flag or variable that differs from a running cluster; empty if none does."""
@@ -171,6 +214,8 @@ class ClusterOptions:
             text, before = self.settings.get(setting.name), running.settings.get(setting.name)
             if text not in (None, before) and (before is None or setting.parse(before) != setting.parse(text)):
                 return self.names[setting.name]
+            if setting.name in self.unset and text is None and before is not None:
+                return f"--unset {setting.name}"
         return ""
 
 
@@ -178,6 +223,10 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
     """Read the options from flags and the environment. Raises `SettingsError`."""
     warn_of_unknown_variables(environ)
     values, names = collect(given_settings(parsed), environ)
+    unset = frozenset(_setting_to_unset(parsed, name) for name in parsed.unset or ())
+    values = {name: value for name, value in values.items() if name not in unset}
+    if "port" in unset:
+        values["port"], names["port"] = DEFAULT_PORT, "--unset port"
     for setting in DEFINITIONS:
         if setting.name in values and (warning := setting.warning(names[setting.name], values[setting.name])):
             output.warn(warning)
@@ -191,7 +240,17 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
     data_dir = _directory(values.pop("data_dir", DEFAULT_DATA_DIR))
     shared = {name: _as_text(value) for name, value in values.items() if name not in _GIVEN_BY_CLUSTER}
     shared_names = {name: source for name, source in names.items() if name in shared or name == "port"}
-    return ClusterOptions(data_dir, port, followers, shared, shared_names)
+    return ClusterOptions(data_dir, port, followers, shared, shared_names, unset)
+
+
+def _setting_to_unset(parsed: argparse.Namespace, name: str) -> str:
+    setting = named(name)
+    if setting is None or setting.name in PER_NODE - {"port"}:
+        advice = suggestion_for(name) if setting is None else "it is none that a directory keeps."
+        raise SettingsError(f"--unset {name} is not allowed: {advice}")
+    if setting.name in given_settings(parsed):
+        raise SettingsError(f"--unset {name} and {setting.flag} conflict: leave one out.")
+    return setting.name
 
 
 def _whole_number(name: str, value: object, low: int, high: int) -> int | None:
@@ -223,6 +282,7 @@ def _serve(parsed: argparse.Namespace) -> int:
 
         if parsed.config:
             raise SettingsError(f"--config is not allowed with --home: edit {home.settings_file}.")
+        warn_of_ignored_protections(home, flags)
         return serving.serve(home, flags)
     settings = load_with_role(flags, os.environ, parsed.config)
     return server.run(settings, prepare=lambda node: node.driver.bootstrap.enable())
@@ -236,7 +296,10 @@ def _home(parsed: argparse.Namespace) -> Home | None:
     """The home that `start`, `restart`, `stop` or `logs` is meant for; `None` for the local cluster."""
     if parsed.node:
         parsed.node = _node_called(parsed)
-    for_cluster = [*given_settings(parsed), *(name for name in ("node", "follower_count") if vars(parsed).get(name))]
+    for_cluster = [
+        *given_settings(parsed),
+        *(name for name in ("node", "follower_count", "unset") if vars(parsed).get(name)),
+    ]
     if parsed.home and for_cluster:
         raise SettingsError(f"{for_cluster[0]} is for the local cluster: with --home, edit retinue.toml there.")
     if for_cluster:
@@ -271,6 +334,7 @@ def _start(parsed: argparse.Namespace) -> int:
             raise SettingsError(
                 f"{different} differs from the cluster in {options.data_dir}: use `restart` to change it."
             )
+        _check_data(before, before)
         cluster = before
     else:
         cluster = new_cluster(options, before)
@@ -311,6 +375,7 @@ def new_cluster(options: ClusterOptions, before: Cluster | None) -> Cluster:
         options = replace(options, followers=_followers_of_data(before))
     cluster = options.cluster_after(before)
     _check_data(before, cluster)
+    options.note_kept(cluster)
     return cluster
 
 
@@ -323,10 +388,11 @@ def _followers_of_data(before: Cluster | None) -> int | None:
 
 
 def _check_data(before: Cluster | None, cluster: Cluster) -> None:
-    """Before anything is stopped or started, raise if the data is half restored, or for another number of nodes."""
+    """Before any stop or start, raise if the data is half restored, lost, or for another number of nodes."""
     from retinue.backup.restoring import check_no_partial_restore  # not at the top: Windows has no store
 
     check_no_partial_restore(cluster.node_dir(cluster.names[0]))
+    served.check_not_lost(cluster.data_dir)
     count, known = len(cluster.names) - 1, _followers_of_data(before)
     if known not in (None, count):
         raise SettingsError(
@@ -407,7 +473,7 @@ def _proxy_url(parsed: argparse.Namespace) -> int:
             "or give --data-dir. For any other cluster, run `retinue proxy`, which prints its own URL."
         )
     if cluster.leader_settings.needs_token:
-        output.note("The cluster requires a token: give one to the Redis client as its password.")
+        output.note("The Redis client needs a token as its password, such as that of `retinue token operator`.")
     output.print_line(proxy.url(db=db))
     return EXIT_DONE
 

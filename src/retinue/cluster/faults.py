@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path
@@ -12,8 +11,6 @@ import psutil
 from retinue.cluster import holders, processes
 from retinue.cluster.health import Health
 from retinue.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
-from retinue.errors import ClusterError
-from retinue.files import move
 
 
 class FaultInjection:
@@ -58,12 +55,7 @@ class FaultInjection:
             process = supervisor.find_process(name)
             if process is not None:
                 supervisor.terminate({name: process})
-            place = supervisor.node_dir(name)
-            aside = place.with_name(f"{name}.aside-{time.time_ns()}")
-            try:
-                move(place, aside)
-            except OSError as error:
-                raise ClusterError(f"{place} cannot be moved aside: {error.strerror}.") from None
+            aside = supervisor.set_aside(name)
             supervisor.spawn_missing([name])
         return aside
 

@@ -14,7 +14,7 @@ import psutil
 
 from retinue import tokens
 from retinue.clock import now_s
-from retinue.cluster import holders, owner, processes
+from retinue.cluster import holders, owner, processes, served
 from retinue.cluster import state as cluster_state
 from retinue.cluster.interpreter import PYTHON
 from retinue.cluster.logs import read_end
@@ -23,7 +23,7 @@ from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
 from retinue.cluster.state import Application, ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, SettingsError
-from retinue.files import directory_id, make_directory, replace_file
+from retinue.files import directory_id, make_directory, move, replace_file
 from retinue.parsing import join_address, switch
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, names_of
 from retinue.tls.credentials import Credentials
@@ -172,6 +172,14 @@ class Supervisor:
         """The log file of a node."""
         return self.data_dir / f"{self._check_name(name)}.log"
 
+    def set_aside(self, name: str) -> Path:
+        """Rename the data directory of a stopped node, and return its new path. Raises `ClusterError`."""
+        place = self.node_dir(name)
+        try:
+            return move(place, place.with_name(f"{name}.aside-{time.time_ns()}"))
+        except OSError as error:
+            raise ClusterError(f"{place} cannot be moved aside: {error.strerror}.") from None
+
     def _check_name(self, name: str) -> str:
         if name not in self.names:
             raise ClusterError(f"There is no node {name}: the nodes are {', '.join(self.names)}.")
@@ -229,6 +237,7 @@ class Supervisor:
             any_running = any(self.running(name) for name in self.names)
             stopped = not any_running if running or names is None else self.stopped
             self.write_state(dict.fromkeys(self.chosen(names)), stopped=stopped)
+            served.record(self.data_dir)
         return list(running)
 
     def last_words(self, name: str) -> str:

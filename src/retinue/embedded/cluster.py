@@ -73,6 +73,7 @@ class LocalCluster:
             if self._cluster is None:
                 with ExitStack() as cleanup:
                     cluster = self._open(cleanup)
+                    self._options.warn_of_ignored_protections(cluster.nodes.leader_settings)
                     self._directories |= cluster.nodes.health.directories
                     cleanup.callback(AfterExitHandlers(self._exit).cancel)
                     self._owner, self._cluster, self._cleanup = os.getpid(), cluster, cleanup.pop_all()

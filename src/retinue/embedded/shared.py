@@ -12,7 +12,7 @@ from typing import Self
 
 from msgspec.structs import replace
 
-from retinue.cluster import holders, lifetime, owner
+from retinue.cluster import holders, lifetime, owner, served
 from retinue.cluster.held import HeldCluster
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.cluster.state import Application
@@ -36,6 +36,7 @@ class SharedCluster(ControlledCluster):
                 options.check_agreement(running, pids)
                 nodes = HeldCluster(data_dir, running.ports, running.settings, is_temporary=False)
             else:
+                served.check_not_lost(data_dir)
                 ports = addresses.choose_ports(data_dir, options)
                 nodes = HeldCluster(data_dir, ports, options.with_protections(), is_temporary=False)
             cluster = cls(nodes)
@@ -62,6 +63,7 @@ class SharedCluster(ControlledCluster):
         self.forget_faults()
         addresses.launch(self.nodes, options, Application(arguments=options.chosen))
         self.wait_until_started()
+        served.record(self.nodes.data_dir)
 
     def _join(self, options: ClusterArguments) -> None:
         """Add the arguments that no holder has given, and restart the nodes if that changes them."""
@@ -74,6 +76,7 @@ class SharedCluster(ControlledCluster):
         if changes or application != nodes.application:
             self._record(nodes.settings | changes, application)
         if nodes.stopped:
+            served.check_not_lost(nodes.data_dir)
             nodes.launch()
         elif changes or self._runs_as_another_user():
             try:

@@ -4,7 +4,7 @@ A socket that its process has closed is an *orphan*. Linux forgets its user once
 which takes 40 ms. Older kernels report every orphan as root's.
 
 `accept` and `find_client` make their system calls without releasing the GIL, and none of those blocks. Beside a busy
-thread, each release would cost 5 ms, so the first few clients of a burst would use up the time of the others.
+thread, each release may cost 5 ms, so the first few clients of a burst could use up the time of the others.
 """
 
 from __future__ import annotations

@@ -1,0 +1,128 @@
+"""A local cluster keeps its protection: its settings outlast a stop, and no variable that asks for one is ignored."""
+
+import json
+import shutil
+import subprocess
+
+import pytest
+
+from retinue import LocalCluster, cli, tokens
+from retinue.cli.local import new_cluster, read_options
+from retinue.client.blocking import call
+from retinue.cluster import processes
+from retinue.cluster.local import Cluster
+from retinue.cluster.ports import free_ports
+from retinue.home.files import NEW_SETTINGS, Home, Identity
+from retinue.settings import PROTECTIONS, collect
+
+
+@pytest.fixture
+def directory(tmp_path, monkeypatch):
+    monkeypatch.setenv("DATA_DIR", str(tmp_path / "data"))
+    yield tmp_path / "data"
+    cli.main(["stop"])
+
+
+@pytest.fixture
+def run(capsys):
+    def run(*arguments, code=0):
+        status, printed = cli.main(arguments), capsys.readouterr()
+        assert status == code, printed
+        return printed
+
+    return run
+
+
+def stopped_with(directory, **settings):
+    cluster = Cluster(directory, range(20_000, 20_003), settings)
+    with cluster.locked():
+        cluster.write_state({}, stopped=True)
+
+
+def next_start(directory, *arguments, **variables):
+    options = read_options(
+        cli.shared_parser().parse_args(["start", *arguments]), {"DATA_DIR": str(directory)} | variables
+    )
+    return new_cluster(options, Cluster.load(directory))
+
+
+@pytest.mark.main
+def test_tokens_and_tls_outlast_a_stop_and_the_owner_needs_no_python(directory, run, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setenv("REQUIRE_TOKEN", "true")
+        run("start", "--tls", "--follower-count", "0", "--port", str(port := free_ports(1)[0]))
+    run("put", "color", "blue")
+    run("stop")
+    token = run("token", "operator").out.strip()
+    started = run("start")
+    assert f"Kept from the last start: port={port}, require_token=true, tls=true." in started.err
+    assert "Watch it in a browser" in started.out
+    url, ca = f"https://127.0.0.1:{port}", directory / "ca.pem"
+    assert [call(url, "GET", "/kv/color", ca=ca, token=each).status for each in ("", token)] == [401, 200]
+    assert "use `restart`" in run("start", "--unset", "tls", code=2).err
+
+    run("stop")
+    shutil.rmtree(directory / "leader")
+    for subcommand in "start", "restart", "up":
+        assert "no node's retinue.db is left" in run(subcommand, code=1).err
+
+
+def test_only_the_simulated_network_ends_with_a_stop(directory):
+    lasting = {"write_quorum": "1", "token_file": "/tokens", "history_s": "60"}
+    stopped_with(directory, **lasting, min_delay_ms="5", max_delay_ms="9", loss="0.1", seed="7")
+    cluster = next_start(directory)
+    assert (cluster.settings, cluster.ports) == (lasting, (20_000, 20_001, 20_002))
+    assert next_start(directory, MAX_DELAY="3").settings == lasting | {"max_delay_ms": "3.0"}
+
+
+def test_a_kept_setting_is_turned_off_by_name(directory, capsys):
+    stopped_with(directory, tls="True", token_file="/tokens")
+    cluster = next_start(directory, "--no-tls", "--unset", "token-file", "--unset", "PORT", TOKEN_FILE="/other")
+    assert (cluster.settings, cluster.ports[0], capsys.readouterr().err) == ({"tls": "False"}, 8000, "")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--unset", "tokenfile"], "did you mean token_file?"),
+        (["--unset", "role"], "none that a directory keeps"),
+        (["--unset", "tls", "--tls"], "conflict"),
+        (["--follower-count", "1"], "has kept that value: give another one, or --unset write_quorum"),
+    ],
+)
+def test_a_mistake_with_a_kept_setting_names_its_cure(directory, run, arguments, message):
+    stopped_with(directory, write_quorum="2")
+    assert message in run("start", *arguments, code=2).err
+
+
+def test_the_operator_token_comes_from_a_secret_file_or_a_cluster_with_tokens(directory, run, tmp_path):
+    tokens.create_secret(file := tmp_path / "secret")
+    printed = run("token", "operator", "--peer-secret-file", str(file), "--json").out
+    assert json.loads(printed) == {"token": tokens.operator_token(tokens.read_secret(file))}
+    assert "There is no cluster" in run("token", "operator", code=1).err
+    stopped_with(directory)
+    assert "requires no token" in run("token", "operator", code=1).err
+
+
+@pytest.mark.parametrize("name", PROTECTIONS)
+def test_the_variable_of_a_protection_works_without_the_prefix(name):
+    assert collect({}, {name.upper(): "true"})[1] == {name: name.upper()}
+
+
+def test_a_local_cluster_in_a_program_warns_once_of_a_variable_that_it_ignores(monkeypatch, caplog):
+    for variable, text in {"REQUIRE_TOKEN": "yes", "TLS": "1.3", "TOKEN_FILE": "/tokens"}.items():
+        monkeypatch.setenv(variable, text)
+    for _ in range(2):
+        LocalCluster(token_file=None).start().stop()
+    assert [message.split()[0] for message in caplog.messages] == ["REQUIRE_TOKEN"]
+
+
+def test_a_home_warns_of_a_variable_that_it_ignores(tmp_path, monkeypatch):
+    home = Home(tmp_path)
+    home.write_settings(NEW_SETTINGS)
+    home.write_identity(Identity("a", "127.0.0.1", free_ports(1)[0], "127.0.0.1"))
+    monkeypatch.setenv("TLS", "true")
+    monkeypatch.setenv("RETINUE_TLS_CERT_FILE", "/certificate")
+    command = [*processes.RETINUE, "serve", "--home", tmp_path]  # It ends at once, because the home has no secret.
+    warning = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60).stderr
+    assert (warning.count("is ignored"), warning.split()[1]) == (1, "RETINUE_TLS_CERT_FILE")
