@@ -15,6 +15,7 @@ from retinue import Client, cli
 from retinue.backup.seeding import STAGING_NAME
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import RETINUE
+from retinue.files import entries
 from retinue.settings import Settings, load, unknown_variables
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
@@ -90,7 +91,7 @@ def test_the_check_outlasts_a_long_step_and_no_compose_file_changes_that():
 
 
 def test_each_service_mounts_exactly_the_secrets_that_it_names(secrets):
-    assert {each["file"] for each in EXAMPLE["secrets"].values()} == {f"secrets/{f.name}" for f in secrets.iterdir()}
+    assert {each["file"] for each in EXAMPLE["secrets"].values()} == {f"secrets/{f.name}" for f in entries(secrets)}
     for name, service in EXAMPLE["services"].items():
         text = (ROOT / "examples/compose/worker/tasks.py").read_text() if name == "worker" else json.dumps(service)
         assert set(re.findall(r"/run/secrets/([\w.-]+)", text)) == set(service.get("secrets", ()))

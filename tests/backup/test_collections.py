@@ -131,7 +131,7 @@ def test_an_invalid_record_restores_nothing(tmp_path: Path, old: str, new: str, 
     (file := tmp_path / "backup").write_bytes(with_trailer([x.replace(old.encode(), new.encode()) for x in LINES[:-1]]))
     with pytest.raises(BackupError, match=message):
         restore_into(tmp_path / "data", file, nodes=1, write_quorum=0)
-    assert {each.name for each in (tmp_path / "data").glob("*")} <= {"lock"}
+    assert {each.name for each in (tmp_path / "data").glob("*")} <= {"lock", ".gitignore"}
 
 
 def test_a_node_writes_format_2_only_while_it_has_a_collection(start_leader: StartLeader, host: Host) -> None:

@@ -132,7 +132,7 @@ def test_a_bad_file_restores_nothing(saved: Callable[[bytes], Path], tmp_path: P
     data = tmp_path / "data"
     with pytest.raises(BackupError, match=message):
         restore_into(data, saved(REFUSED[message]), nodes=3, write_quorum=1)
-    assert {file.name for file in data.glob("*")} <= {"lock"}
+    assert {file.name for file in data.glob("*")} <= {"lock", ".gitignore"}
 
 
 def test_a_restore_fills_an_empty_directory_and_no_other(tmp_path: Path) -> None:

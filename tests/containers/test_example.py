@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from retinue.files import entries
 from tests.containers.checkout import OTHER_USER
 from tests.containers.compose import docker
 from tests.containers.engine import ROOT
@@ -95,7 +96,7 @@ class Example:
         return next(re.search(r"node\d", member["url"])[0] for member in members if member["leads"])
 
     def files(self) -> dict[str, str]:
-        return {file.name: file.read_text() for file in self.secrets.iterdir()}
+        return {file.name: file.read_text() for file in entries(self.secrets)}
 
     @contextmanager
     def jobs(self, name: str) -> Iterator[Callable[[], None]]:

@@ -34,7 +34,13 @@ def test_a_file_keeps_everything_over_a_restart(tmp_path: Path) -> None:
         assert store.load() == Image(HardState("me", name="leader", trusted=51), {3: 1}, entries)
         assert (store.opened.fresh, store.opened.clean, store.opened.rows_checked) == (False, True, 51)
         assert "closed cleanly" in store.opened.summary
-    assert {file.name for file in tmp_path.iterdir()} == {"retinue.db", "retinue.db-wal", "lock", "watermark"}
+    assert {file.name for file in tmp_path.iterdir()} == {
+        "retinue.db",
+        "retinue.db-wal",
+        "lock",
+        "watermark",
+        ".gitignore",
+    }
     assert (tmp_path / "retinue.db-wal").read_bytes() == b""
 
 

@@ -9,6 +9,7 @@ import pytest
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import Unreachable
+from retinue.files import entries
 from retinue.home import addresses, founding, joining, process
 from retinue.node.ttl import now_ms
 from retinue.tls import secret_files
@@ -48,7 +49,7 @@ def assert_whole(machines, leader, *names):
     for name in names:
         home = machines.home(name)
         assert not home.identity().is_joining
-        assert not [each.name for each in home.path.iterdir() if each.name[0] == "." or each.suffix == ".dropped"]
+        assert not [each.name for each in entries(home.path) if each.name[0] == "." or each.suffix == ".dropped"]
 
 
 @pytest.mark.slow

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import math
 import os
+import socket
 import stat
-import sys
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -36,7 +36,7 @@ def users_of(directory: str) -> Users | None:
         return None
     names_orphans = None
     with suppress(OSError):  # WSL 1 and some sandboxes lack sock_diag.
-        names_orphans = sockets.names_orphans() if sys.platform == "linux" else None
+        names_orphans = sockets.names_orphans() if hasattr(socket, "AF_NETLINK") else None
     if names_orphans is None:
         log.info("This system cannot name the user of a connection, so only require_token keeps other users out.")
         return None
