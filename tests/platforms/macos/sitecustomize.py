@@ -24,7 +24,7 @@ LINUX_ONLY = {
     "pidfd_open pipe2 posix_fadvise posix_fallocate sched_getaffinity sched_setaffinity splice timerfd_create waitid",
     resource: "prlimit",
     select: "epoll",
-    socket: "MSG_MORE SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED TCP_CORK TCP_INFO TCP_KEEPIDLE TCP_QUICKACK "
+    socket: "AF_NETLINK MSG_MORE SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED TCP_CORK TCP_INFO TCP_KEEPIDLE TCP_QUICKACK "
     "TCP_USER_TIMEOUT",
     time: "CLOCK_BOOTTIME pthread_getcpuclockid",
 }
