@@ -2,7 +2,7 @@
 
 import pytest
 
-from retinue.core.events import Reason
+from retinue.core.events import PromoteRequested, Reason
 from retinue.core.messages import PreVote, Seal
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
@@ -109,3 +109,26 @@ def test_of_two_forced_promotions_one_succeeds():
     nodes.advance(TICK_MS, 30)
     nodes.assert_committed(70)
     assert nodes.result(71).reason is Reason.LEADERSHIP_LOST
+
+
+def advance_with_latency(nodes, ms):
+    """Let time pass while each message takes 50 ms."""
+    due = []
+    nodes.hold(lambda sender, to, message: not any(message is each for _, _, each in due))
+    for _ in range(ms // 50):
+        due[:] = nodes.held
+        nodes.in_flight.extend(nodes.held)
+        nodes.held.clear()
+        nodes.advance(50)
+    nodes.release()
+
+
+@pytest.mark.parametrize("timeout_ms", [1000, 2000, 5000])
+def test_a_forced_promotion_keeps_what_reachable_nodes_hold_whenever_it_is_outbid(timeout_ms):
+    for before_ms in range(0, 2500, 50):
+        nodes = with_missed_quorum_change(F1, F3)
+        acknowledged = nodes.value(F2)
+        advance_with_latency(nodes, before_ms)
+        nodes.step(F1, PromoteRequested(70, True, nodes.now + timeout_ms))
+        advance_with_latency(nodes, timeout_ms + 3000)
+        assert (nodes.result(70).reason, nodes.value(F1)) == (Reason.OK, acknowledged), before_ms
