@@ -186,6 +186,12 @@ def test_a_save_during_the_import_is_no_change(source, tmp_path) -> None:
     assert imported(url_of(source), tmp_path, source.save, is_late=True).warnings == []
 
 
+def test_a_write_that_makes_a_quiet_server_save_fails_the_import(source, tmp_path) -> None:
+    source.set("a", 1), source.save()
+    with pytest.raises(BackupError, match="took writes during the import"):
+        imported(url_of(source), tmp_path, lambda: (source.set("late", 1), source.save()), is_late=True)
+
+
 def test_a_replica_may_see_keys_expire_but_needs_its_primary(source, tmp_path) -> None:
     source.set("stays", 1), source.config_set("repl-diskless-sync-delay", 0)
     with external_server(VALKEY, tmp_path) as replica:

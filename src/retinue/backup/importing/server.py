@@ -43,8 +43,15 @@ class Server:
         return self.info.get("master_link_status") == "down"
 
     def has_written_since(self, earlier: Server) -> bool:
-        """Whether its count of changes shows a write. A save resets that count, and so hides the writes before it."""
-        changes = self._changes - (earlier._changes if self._last_save == earlier._last_save else 0)
+        """Whether its count of changes shows a write.
+
+        A save resets that count. But a server saves by itself only after a change, so a save also shows a write if
+        nothing was unsaved before.
+        """
+        if self._last_save == earlier._last_save:
+            changes = self._changes - earlier._changes
+        else:
+            changes = self._changes if earlier._changes else max(self._changes, 1)
         # Only a replica counts an expiry as a change, because its primary sends it as a delete.
         expiries = max(earlier._expiring_keys - self._expiring_keys, 0) if self.info.get("role") == "slave" else 0
         return changes > expiries
