@@ -152,7 +152,17 @@ def test_a_password_of_any_form_stays_hidden_if_the_scheme_is_mistyped(url):
         Client(url)
 
 
-@pytest.mark.parametrize("words", ["restore redis://{}localhost", "restore {}@localhost:1", "serve --followers=x://{}"])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "restore redis://{}localhost",
+        "restore {}@localhost:1",
+        "serve --followers=x://{}",
+        "serve --advertise-url=x:{}:localhost:1",
+        "backup http://x:{}@localhost:1",
+        "backup --check http:/x:{}@localhost:1",
+    ],
+)
 def test_other_addresses_do_not_show_a_misplaced_token(words, capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     token = tokens.new_secret().decode().replace("-", "_")
@@ -160,5 +170,14 @@ def test_other_addresses_do_not_show_a_misplaced_token(words, capsys, monkeypatc
     assert token.lower() not in str(capsys.readouterr()).lower()
 
 
-def test_an_address_may_have_a_path_with_an_at_sign():
+def test_a_token_in_the_place_of_an_argument_is_not_shown(capsys):
+    token = tokens.operator_token(b"secret")
+    with pytest.raises(SystemExit):
+        main(["status", token])
+    assert token not in capsys.readouterr().err
+
+
+def test_an_address_may_have_a_generated_host_name_or_a_path_with_an_at_sign():
+    host = "internal-Prod-Retinue-LoadBalancer-1234567890.example.org"
+    assert parse_address(f"https://{host}").host == host.lower()
     assert parse_address("https://hub/user/ann@example.org/proxy/8000").prefix == "/user/ann@example.org/proxy/8000"

@@ -30,8 +30,13 @@ _ASSIGNMENT = rf"({_SENSITIVE}\s*=\s*)"
 _SCHEME = r"[a-z][a-z0-9+.-]{0,30}://"
 _HOST = r"(?:\[[0-9a-f:.%]*\]|[^:]*)(?::\d*)?"
 
-_RANDOM_WORD = re.compile(r"(?<![\w-])(?=[\w-]*[a-z])(?=[\w-]*[A-Z])[\w-]{43,}|[0-9a-f]{64,}", re.ASCII)
+_BASE64_WORD = r"(?<![\w-])(?=[\w-]*[a-z])(?=[\w-]*[A-Z])[\w-]{43,}+"
+_HEX_WORD = r"[0-9a-f]{64,}"
+_TOKEN = re.compile(f"{_BASE64_WORD}|{_HEX_WORD}", re.ASCII)
 """A word with the form of one of our tokens, possibly with the text that a missing separator has joined to it."""
+
+_MISPLACED_TOKEN = re.compile(rf"{_BASE64_WORD}(?!\.)|{_HEX_WORD}", re.ASCII)
+"""Before a dot, such a word may be the name that a cloud has generated for a host."""
 
 _URL_IN_TEXT = re.compile(rf"{_SCHEME}\S*[^\s.,;:'\"`)]", re.IGNORECASE)
 _ASSIGNMENT_IN_TEXT = re.compile(rf"{_ASSIGNMENT}\S*[^\s.,;:'\"`)]", re.IGNORECASE)
@@ -42,12 +47,12 @@ _SECRET_OPTION = re.compile(rf"--[\w-]*{_SENSITIVE}|--re(?:s|st|sta|star|start)?
 
 def has_misplaced_token(url: str) -> bool:
     """Whether a URL seems to have a token outside its credentials, from where it would get into messages."""
-    return _RANDOM_WORD.search(re.sub(r"^([^/]*//)?[^/]*@", "", url)) is not None
+    return _MISPLACED_TOKEN.search(re.sub(r"^([^/]*//)?[^/]*@", "", url)) is not None
 
 
 def redact_url(url: str) -> str:
     """A URL, however malformed, without its credentials, query, fragment and tokens."""
-    url = _RANDOM_WORD.sub(MASK, url)
+    url = _TOKEN.sub(MASK, url)
     scheme = re.match(rf"\s*(?:jdbc:)?{_SCHEME}", url, re.IGNORECASE)
     start = scheme[0] if scheme else ""
     credentials, at, rest = url.removeprefix(start).rpartition("@")
@@ -151,7 +156,7 @@ class RedactingParser(argparse.ArgumentParser):
         parsed, unknown = self.parse_known_args(args, namespace)
         if unknown:
             option = re.match(r"--[\w-]+|-\w", unknown[0])
-            shown = option[0] if option else unknown[0]
+            shown = option[0] if option else _TOKEN.sub(MASK, unknown[0])
             self.error(f"unrecognized arguments: {shown}{'' if [shown] == unknown else ' ...'}")
         return parsed
 

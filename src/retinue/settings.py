@@ -54,7 +54,7 @@ from retinue.parsing import (
     size,
     switch,
 )
-from retinue.redaction import redact_url
+from retinue.redaction import has_misplaced_token, redact_url
 
 PREFIX = "RETINUE_"
 PEER_PORT_OFFSET = 1000
@@ -757,7 +757,7 @@ def _common_value(definition: Setting, given: Sequence[tuple[str, object]]) -> t
 def _display(raw: object) -> str:
     """A value as the user gave it, without the password of a URL."""
     text = str(raw).strip()
-    return redact_url(text) if "@" in text or "://" in text else text
+    return redact_url(text) if "@" in text or has_misplaced_token(text) else text
 
 
 def _toml_float(text: str) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import shlex
 import sys
 from collections.abc import Callable, Mapping
@@ -90,8 +91,11 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 def _file(parsed: argparse.Namespace) -> Path:
     if not parsed.file:
         raise BadRequest("FILE is empty: give a name such as data.jsonl.gz.")
-    if parsed.file.startswith(("redis://", "rediss://")):  # Any other error would quote its password.
-        raise BadRequest("FILE is a URL: give a name such as data.jsonl.gz, or import it with `retinue restore`.")
+    if re.match(r"\w{2,}:/", parsed.file):  # Any other error would quote its password.
+        raise BadRequest(
+            "FILE is a URL: give a name such as data.jsonl.gz. "
+            "Give a cluster as --url, and import a Redis with `retinue restore`."
+        )
     return Path(parsed.file)
 
 
