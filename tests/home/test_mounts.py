@@ -94,12 +94,12 @@ def test_a_new_peer_secret_gets_its_ca(directory, create):
     assert (directory / "ca.pem").read_text() == Authority(tokens.read_secret(directory / "peer-secret")).pem
 
 
-def test_the_certificate_of_another_ca_is_not_replaced(directory, create, capsys):
+@pytest.mark.parametrize("foreign", [ssl.DER_cert_to_PEM_cert(b"of a company"), "a private key\n"])
+def test_a_file_that_is_no_ca_of_a_cluster_is_not_replaced(directory, create, capsys, foreign):
     create()
-    foreign = ssl.DER_cert_to_PEM_cert(b"of a company")
     (directory / "ca.pem").write_text(foreign)
     assert cli.main(["secrets", str(directory)]) == EXIT_USAGE
-    assert "another CA" in capsys.readouterr().err
+    assert "not the CA of a cluster" in capsys.readouterr().err
     assert (directory / "ca.pem").read_text() == foreign
 
 

@@ -93,7 +93,7 @@ def _create_for_nodes(directory: Path) -> Iterator[str]:
     ca_file, pem = directory / CA_FILE, Authority(tokens.read_secret(directory / SECRET_FILE)).pem.encode()
     if not ca_file.exists() or pem not in ca_file.read_bytes():  # A new peer secret has a new CA.
         if ca_file.exists() and not has_only_cluster_cas(ca_file):
-            raise SettingsError(f"{ca_file} has the certificate of another CA: move it away, or give a new directory.")
+            raise SettingsError(f"{ca_file} is not the CA of a cluster: move it away, or give a new directory.")
         replace_file(ca_file, pem, READABLE)
         yield CA_FILE
 

@@ -72,11 +72,14 @@ def save_ca(secret_file: Path, trusted: tuple[bytes, ...]) -> None:
 
 
 def has_only_cluster_cas(file: Path) -> bool:
-    """Whether a file can be read, and has no certificate but those of clusters' CAs."""
+    """Whether a file can be read, and is empty or has the certificates of clusters' CAs and of no other."""
     try:
-        present = [ssl.PEM_cert_to_DER_cert(pem) for pem in split_certificates(file.read_text("latin-1"))]
+        text = file.read_text("latin-1")
+        present = [ssl.PEM_cert_to_DER_cert(pem) for pem in split_certificates(text)]
     except (OSError, ValueError):
         return False
+    if not present:
+        return not text.strip()
     return all(CA_ORGANIZATION.encode() in certificate for certificate in present)
 
 
