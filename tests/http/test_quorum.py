@@ -38,6 +38,9 @@ def test_a_write_may_name_its_quorum_in_the_query_or_the_body(own_cluster: Clust
             for query, field in (f"?{name}=0", {}), ("", {name: 0}), ("?w=0", {name: "0"}), ("?w=0", {name: None}):
                 receipt = leader(method, path + query, body | field).json()
                 assert (receipt["outcome"], receipt["required_quorum"]) == ("accepted", 0), (route, query, field)
+    assert leader("PUT", "/kv/named", {"value": 1}).json()["committed"]
+    with own_cluster.holding_back():
+        assert leader("DELETE", "/kv/named", {name: 0}).json()["outcome"] == "accepted"
 
 
 @pytest.mark.parametrize(

@@ -155,6 +155,8 @@ async def write_one(request: NodeRequest, change: Change) -> Response:
 
 async def delete_one(request: NodeRequest, key: str, status: Literal["success", "deleted"]) -> Response:
     """Delete one key and return its receipt, with this `status` field."""
+    if request.is_json():
+        await request.read_object_with_value(may_be_empty=True)  # It may name a quorum.
     condition, changes = _condition_on_existing(request, "delete"), (Change(Kind.DELETE, key),)
     receipt = await _write(request, request.query(WriteQuery), changes, condition=condition, attempt=request.attempt())
     body = _receipt_body(receipt, "Delete")
