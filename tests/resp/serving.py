@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.fast_forward import is_silent
 from tests.serving import WAIT_S
 
-OPTION_NAME = re.compile(rb", retinue has no option '[A-Z -]+' for this command")
+OPTION_NAME = re.compile(rb", '[A-Z -]+' is misplaced or an option that retinue lacks")
 """What retinue adds to Valkey's error for an unknown option."""
 
 

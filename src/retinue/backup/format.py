@@ -163,11 +163,11 @@ class Encoder:
         *,
         has_collections: bool = False,
         has_databases: bool = False,
-        has_groups: bool = False,
+        has_counters: bool = False,
         nodes: int = 0,
     ) -> bytes:
-        """The first line. `has_databases`: see `Names.needs_databases`. `has_groups`: a stream may have counters."""
-        needs = {COLLECTIONS_VERSION: has_collections, DATABASES_VERSION: has_databases, GROUPS_VERSION: has_groups}
+        """The first line. `has_databases`: see `Names.needs_databases`. `has_counters` is about streams."""
+        needs = {COLLECTIONS_VERSION: has_collections, DATABASES_VERSION: has_databases, GROUPS_VERSION: has_counters}
         format_version = max([number for number, is_needed in needs.items() if is_needed], default=FORMAT_VERSION)
         return self._lines(
             [Header(FORMAT, format_version, cluster_id, version, taken_ms, node, label or UNSET, nodes or UNSET)]

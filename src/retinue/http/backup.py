@@ -49,7 +49,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
         label,
         has_collections=state.has_collections,
         has_databases=state.has_databases,
-        has_groups=state.has_groups,
+        has_counters=state.has_counters,
         nodes=len(node.members),
     )
     try:

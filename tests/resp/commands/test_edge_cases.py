@@ -195,5 +195,5 @@ def test_only_commands_that_read_keys_are_flagged_readonly(conn: Raw, name: str,
     ],
 )
 def test_an_option_that_retinue_lacks_is_named(start_leader, connect, request_: str, error: str, option: str) -> None:
-    named = f", retinue has no option '{option}' for this command" if option else ""
+    named = f", '{option}' is misplaced or an option that retinue lacks" if option else ""
     assert connect(start_leader())(*request_.split()).decode() == error + named

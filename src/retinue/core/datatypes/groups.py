@@ -151,7 +151,7 @@ class Group:
 
 
 class _Count:
-    """What the counters of a stream with entries tell about its ids. The rules are Valkey's, for `entries-read`."""
+    """What the counters of a stream with entries imply about its ids. The rules are Valkey's, for `entries-read`."""
 
     def __init__(self, stream: Stream) -> None:
         self.head, self.first_id, self._length = stream.head, stream.first_id, stream.length

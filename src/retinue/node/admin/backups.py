@@ -34,7 +34,7 @@ class BackupState(NamedTuple):
     """Whether a row had not expired at `taken_ms`."""
     has_collections: bool = False
     has_databases: bool = False
-    has_groups: bool = False
+    has_counters: bool = False
 
 
 class Backups:

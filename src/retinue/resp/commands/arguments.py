@@ -19,7 +19,7 @@ TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 _OPTION = re.compile(r"[A-Z][A-Z -]{1,30}")
-"""The form of an option. Any other word is a misplaced value, which an error does not repeat."""
+"""The form of an option. An error repeats no other word."""
 
 
 def printable(raw: bytes) -> str:
@@ -52,7 +52,7 @@ def unknown_option(word: str, error: str = SYNTAX_ERROR) -> CommandError:
     """Redis's error for a word that is no option of its command, with that word: a newer Redis may have the option."""
     if not _OPTION.fullmatch(word):
         return CommandError(error)
-    return CommandError(f"{error}, retinue has no option '{word}' for this command")
+    return CommandError(f"{error}, '{word}' is misplaced or an option that retinue lacks")
 
 
 def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> list[tuple[str, bytes]]:
