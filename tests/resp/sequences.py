@@ -215,9 +215,9 @@ NO_IDS = [b"", b"x", b"-", b"+", b"1-", b"-1", b"1-x", b"1-2-3", b"1844674407370
 class Commands:
     """Random data commands: mostly on collections of this type, if one is given."""
 
-    def __init__(self, rng: random.Random, type_: str | None, *, has_counters: bool = False) -> None:
+    def __init__(self, rng: random.Random, type_: str | None, *, has_groups: bool = False) -> None:
         self.rng = rng
-        self.has_counters = has_counters
+        self.has_groups = has_groups
         self._type = type_
         self._time_ms = 1
         self.has_expired_keys = False
@@ -233,7 +233,7 @@ class Commands:
         """A command that is not one of these."""
         without = without | {"dbsize", "memory"} if self.has_expired_keys else without
         syntax, weights = SYNTAX, WEIGHTS
-        if self.has_counters:
+        if self.has_groups:
             syntax, weights = (GROUPS, GROUP_WEIGHTS) if self.chance(0.9) else (SYNTAX, WEIGHTS)
         elif self._type and self.chance(0.85):
             syntax = COLLECTIONS[self._type if self.chance(0.85) else self.rng.choice(list(COLLECTIONS))]
@@ -538,9 +538,9 @@ class Sequence:
 
     def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)
-        has_counters = seed >= GROUP_SEEDS
+        has_groups = seed >= GROUP_SEEDS
         self._commands = Commands(
-            self._rng, "stream" if has_counters else TYPES[seed % len(TYPES)], has_counters=has_counters
+            self._rng, "stream" if has_groups else TYPES[seed % len(TYPES)], has_groups=has_groups
         )
         self._scripts, self._chance = Scripts(self._commands), self._commands.chance
 
@@ -548,7 +548,7 @@ class Sequence:
         """After each step, no connection is inside MULTI or watches a key."""
         first = self._rng.choice(DATABASES)
         turns = [Round(connection, [[b"SELECT", first]]) for connection in range(CONNECTIONS)]
-        if self._commands.has_counters:
+        if self._commands.has_groups:
             turns.append(Round(0, [(b"XGROUP CREATE stream%d g 0 MKSTREAM" % n).split() for n in (1, 2)]))
         turns += [turn for _ in range(steps) for turn in self._step(self._rng.randrange(CONNECTIONS - 1))]
         return [part for turn in turns for part in _cut_after_blocking(turn)]

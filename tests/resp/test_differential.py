@@ -349,19 +349,19 @@ def test_valkey_gives_the_same_replies_and_keeps_the_same_data(
 
 def beside_blocked_clients(port: int, seed: int) -> list[bytes]:
     """The replies to a pipeline, the data that it leaves, and the replies of the clients that were waiting."""
-    (waiting, pipeline), db, has_counters = waiting_and_pipeline(seed), seed % 2, seed >= GROUP_SEEDS
+    (waiting, pipeline), db, has_groups = waiting_and_pipeline(seed), seed % 2, seed >= GROUP_SEEDS
     reads = [*[[b"LRANGE", key, 0, -1] for key in "pqrz"], [b"ZRANGE", b"z", 0, -1], [b"XRANGE", b"s", b"-", b"+"]]
     with ExitStack() as stack:
         conn, *blocked = [stack.enter_context(closing(Raw(port))) for _ in range(len(waiting) + 1)]
         conn("FLUSHALL")
         for each in conn, *blocked:
             each("SELECT", db)
-        for group in "pqr" if has_counters else "":
+        for group in "pqr" if has_groups else "":
             conn("XGROUP", "CREATE", "s", group, "0", "MKSTREAM")
         for count, (each, request) in enumerate(zip(blocked, waiting, strict=True), 1):
             each.send(encoded(*request))
             wait_until(lambda count=count: b"\nblocked_clients:%d\r" % count in conn("INFO", "clients"), poll_s=0.001)
-            if has_counters:  # A new consumer takes its place in the queue when its creation is committed.
+            if has_groups:  # A new consumer takes its place in the queue when its creation is committed.
                 conn("INCR", "commits")
         conn.send(b"".join([encoded(*request) for request in pipeline + reads]))
         replies = [conn.reply() for _ in pipeline + reads]
