@@ -92,4 +92,4 @@ def test_a_restore_into_a_home_is_finished_from_any_point(machines, number, once
     machines.run("a", "restore", str(BACKUP), *options)
     with Client(json.loads(machines.run("a", "token", "create", "--role=read", "--name=t", "--json"))["url"]) as client:
         assert len([*client.scan("")]) == KEYS
-    assert [*home.path.rglob("restoring"), *home.path.rglob(".*")] == []
+    assert [*home.path.rglob("restoring"), *home.path.rglob(".*")] == [home.path / ".gitignore"]
