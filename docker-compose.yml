@@ -33,6 +33,10 @@ x-environment: &environment
   RETINUE_DELAY_DISTRIBUTION: ${RETINUE_DELAY_DISTRIBUTION:-}
   RETINUE_IN_ORDER_DELIVERY: ${RETINUE_IN_ORDER_DELIVERY:-}
   DATA_DIR: /data
+  # These nodes have no secret. If one of these is set, they refuse to start rather than run unprotected.
+  RETINUE_REQUIRE_TOKEN: ${RETINUE_REQUIRE_TOKEN:-${REQUIRE_TOKEN:-}}
+  RETINUE_TOKEN_FILE: ${RETINUE_TOKEN_FILE:-${TOKEN_FILE:-}}
+  RETINUE_TLS: ${RETINUE_TLS:-${TLS:-}}
 
 # A tool depends on no node: Compose would recreate the node with the variables of the tool's command.
 x-tool: &tool

@@ -68,6 +68,13 @@ def test_the_tools_keep_the_settings_from_the_shell_and_the_report_belongs_to_th
     terminal.run("docker compose down --volumes")
 
 
+@pytest.mark.parametrize("variable", ["REQUIRE_TOKEN", "RETINUE_TLS"])
+def test_the_nodes_do_not_start_without_a_protection_that_is_set(student, variable):
+    terminal, _ = student
+    terminal.run(f"! {variable}=true docker compose up -d --build --wait")
+    assert "needs peer_secret_file" in terminal.run("docker compose logs leader && docker compose down --volumes")
+
+
 def test_the_column_of_the_readme(student):
     terminal, project = student
     printed = "".join(map(terminal.run, WITH_DOCKER))

@@ -32,7 +32,7 @@ def compare(proxied, valkey_port, seed, has_failover):
             time.sleep(turn.pause_ms / 1000)
         for listing in ([[b"SELECT", db], [b"KEYS", b"*"]] for db in DATABASES):
             _, (_, keys) = theirs.send(Round(0, listing))
-            reads = [read for _, key in keys for read in dump_of(key[1:], turns)]
+            reads = [read for _, key in keys for read in dump_of(key[1:])]
             dump = Round(0, listing + reads)
             assert [*disagreements(dump, ours.send(dump), theirs.send(dump), [], [])] == [], seed
 
