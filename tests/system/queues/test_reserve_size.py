@@ -129,7 +129,7 @@ def test_paused_jobs_and_a_refused_outcome_are_reported_with_their_cure(capsys):
         while outage.run_next():
             pass
         assert http.request("GET", "/status")["jobs_paused"]
-        assert (checks(), JOBS_PAUSED in printed("status")) == ({"data_limit", "jobs_paused"}, True)
+        assert (checks(), printed("status").count(JOBS_PAUSED)) == ({"data_limit", "jobs_paused"}, 1)
         assert "delete keys, such as old results" in printed("doctor")
         assert "raise max_data_bytes above" in printed("doctor")
         wait_until(lambda: JOBS_PAUSED in cluster.leader.log(), "the warning")

@@ -1,16 +1,19 @@
 """A store without room for outcomes hands out no jobs, and resumes when it has room."""
 
+import json
 import os
+import shlex
 import uuid
 
 import pytest
 import redis
 
 from retinue import LocalCluster
+from retinue.cli import main
 from retinue.settings import MIB
 from tests.node.writes.jobs.test_accepted_jobs import fill
 from tests.resp.execution.test_blocking import block
-from tests.serving import lone_leader
+from tests.serving import lone_leader, ports_in_a_row
 from tests.waiting import wait_until
 
 LIMIT_BYTES = 100_000
@@ -165,3 +168,38 @@ def test_a_worker_behind_the_proxy_waits_through_a_failover_and_resumes():
         client.delete(result)
         assert (worker.read_response(), client.lrange("list", 0, -1)) == ([b"list", JOB], [b"second"])
         worker.disconnect()
+
+
+def test_a_store_without_queues_reports_no_pause_until_a_pop_is_held_back(start_leader, open_client):
+    client = open_client(served := start_leader(max_data_bytes=LIMIT_BYTES))
+    client.zadd("zset", {JOB: 1})
+    pause(client)
+    assert not served("GET", "/status").json_object["jobs_paused"]
+    with pytest.raises(redis.OutOfMemoryError, match=PAUSED):
+        client.zpopmin("zset")
+    assert served("GET", "/status").json_object["jobs_paused"]
+
+
+@pytest.mark.slow
+def test_the_doctors_command_resumes_the_jobs_of_a_local_cluster(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    options = [f"--port={ports_in_a_row(2)}", "--follower-count=1", f"--max-data-bytes={LIMIT_BYTES}"]
+    assert main(["start", *options]) == 0
+    try:
+        capsys.readouterr()
+        main(["proxy-url"])
+        with redis.Redis.from_url(capsys.readouterr().out.strip()) as client:
+            add_jobs(client)
+            pause(client)
+        main(["doctor", "--json"])
+        (finding,) = [
+            each for each in json.loads(capsys.readouterr().out)["findings"] if each["check"] == "jobs_paused"
+        ]
+        (step,) = finding["cures"][-1]["steps"]
+        assert main(shlex.split(step["command"])[1:]) == 0
+        capsys.readouterr()
+        main(["proxy-url"])
+        with redis.Redis.from_url(capsys.readouterr().out.strip()) as client:
+            assert client.lpop("list") == JOB
+    finally:
+        main(["stop"])

@@ -98,10 +98,11 @@ class Reserve:
         """Only jobs take the data well above `IDLE_FRACTION`. The reserve then stays in use until it is below again."""
         fraction = IDLE_FRACTION if self._is_in_use else LIMIT_FRACTION * PAUSE_FRACTION
         is_above = self.data_limit.used_bytes > self.data_limit.max_bytes * (1 + fraction)
-        self._is_in_use = self.taken_jobs.may_be_running or (is_above and self._has_queues)
+        self._is_in_use = self.taken_jobs.may_be_running or (is_above and self.has_queues)
 
     @property
-    def _has_queues(self) -> bool:
+    def has_queues(self) -> bool:
+        """Whether the store has a list, or has had a stream."""
         rows = self.replica.log.rows
         has_lists = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
         return has_lists or self.replica.trusted_configuration.allows_groups
@@ -120,7 +121,7 @@ class Reserve:
         doubt_bytes = int(self.size_bytes * DOUBT_FRACTION)
         if self.taken_jobs.may_be_running:
             return doubt_bytes
-        if not self._has_queues or lane.reserve_bytes + size_bytes > IDLE_CONNECTION_BYTES:
+        if not self.has_queues or lane.reserve_bytes + size_bytes > IDLE_CONNECTION_BYTES:
             return 0
         lane.reserve_bytes += size_bytes
         return doubt_bytes if self._is_in_use else int(self.data_limit.max_bytes * IDLE_FRACTION)

@@ -29,11 +29,17 @@ class Workers:
         self.refusals = WorkerRefusals()
         self._taken_jobs = TakenJobs(queue.host, self.saved_jobs)
         self._reserve = Reserve(queue.replica, limits, data_limit, self._taken_jobs)
+        self._has_held_back = False
 
     @property
     def is_paused(self) -> bool:
         """Whether the store hands out no jobs, because their outcomes might not fit."""
         return self._reserve.is_paused
+
+    @property
+    def holds_jobs_back(self) -> bool:
+        """Whether the pause may concern any job. A sorted set shows only by a pop that it is a queue."""
+        return self.is_paused and (self._reserve.has_queues or self._has_held_back)
 
     def must_hold_back(self, reply: bytes, writes: Writes) -> bool:
         """Whether a command that takes elements must not take effect, because it hands out jobs during a pause.
@@ -44,7 +50,10 @@ class Workers:
         if not self.is_paused or b"$" not in reply:
             return False
         effect = effect_of(writes, self._replica)
-        return effect.has_removed or effect.changes_group or bool(effect.grown)
+        takes_job = effect.has_removed or effect.changes_group or bool(effect.grown)
+        if takes_job:
+            self._has_held_back = True
+        return takes_job
 
     def inherit(self) -> None:
         """A new leader learns the jobs that earlier leaders have handed out."""
