@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 
-from retinue.cli.local import FOLLOWER_COUNT_NAMES
+from retinue.cli.local_options import FOLLOWER_COUNT_NAMES
 from retinue.cluster.processes import restore_signals
 from retinue.settings import DEFINITIONS, PREFIX
 

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from retinue.cli.local import MAX_FOLLOWERS
+from retinue.cli.local_options import MAX_FOLLOWERS
 from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.http import admin, collections, connection, forwarding, schemas, values

@@ -81,7 +81,13 @@ Distribution = Literal["uniform", "fixed", "exponential", "lognormal"]
 RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
 """The settings that `distances_ms` excludes."""
 SIMULATED_NETWORK = (*RANDOM_DELAYS, "distances_ms", "loss", "in_order_delivery", "seed")
-PROTECTIONS = ("token_file", "require_token", "peer_secret_file", "tls", "tls_cert_file", "tls_key_file")
+FILES_BY_PROTECTION = {
+    "tls": ("peer_secret_file", "tls_cert_file", "tls_key_file"),
+    "require_token": ("peer_secret_file",),
+    "token_file": ("peer_secret_file",),
+}
+"""The settings that turn on TLS or tokens, each with the settings of the files that it uses."""
+PROTECTIONS = tuple(sorted(set(FILES_BY_PROTECTION).union(*FILES_BY_PROTECTION.values())))
 """The settings that keep others from the data, and are off by default. Their variables also work without the prefix."""
 
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command

@@ -15,7 +15,7 @@ import pytest
 
 from retinue import cli, errors, tokens
 from retinue.cli import output
-from retinue.cli.local import ClusterOptions
+from retinue.cli.local_options import ClusterOptions
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
 from retinue.cluster.ports import free_ports

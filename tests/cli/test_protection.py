@@ -1,4 +1,4 @@
-"""A local cluster keeps its protection: its settings outlast a stop, and no variable that asks for one is ignored."""
+"""A local cluster keeps its protection: its settings outlast a stop, and no variable that requests one is ignored."""
 
 import json
 import shutil
@@ -7,7 +7,8 @@ import subprocess
 import pytest
 
 from retinue import LocalCluster, cli, tokens
-from retinue.cli.local import new_cluster, read_options
+from retinue.cli.local import new_cluster
+from retinue.cli.local_options import read_options
 from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster

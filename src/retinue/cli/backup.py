@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from retinue.backup import reading, saving
 from retinue.backup.format import Header
 from retinue.backup.importing.url import PASSWORD_VARIABLES, is_url, parse_url
-from retinue.cli import destination, home, local, output
+from retinue.cli import destination, home, local, local_options, output
 from retinue.cli.changes import waiting_for
 from retinue.cli.destination import names_local_cluster
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, given_settings
@@ -85,7 +85,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     restore.set_defaults(needs_posix=True, node=None)
     add_home_option(restore, may_be_bare=True)
     home.add_node_options(restore)
-    local.add_cluster_options(restore)
+    local_options.add_cluster_options(restore)
 
 
 def _file(parsed: argparse.Namespace) -> Path:
@@ -151,7 +151,7 @@ def _restore(parsed: argparse.Namespace) -> int:
         return _restore_for_serve(parsed)
     if parsed.home is not None or has_node_option or (named_home() and not names_local_cluster(parsed)):
         return _restore_home(parsed)
-    options = local.read_options(parsed, os.environ)
+    options = local_options.read_options(parsed, os.environ)
     cluster = _cluster_to_restore(options)
     if is_url(parsed.file):
         restored, document = _import(parsed, cluster.leader_settings, len(cluster.names), cluster.restore)
@@ -180,7 +180,7 @@ def _restore(parsed: argparse.Namespace) -> int:
     return local.show_started(parsed, cluster, started, document)
 
 
-def _cluster_to_restore(options: local.ClusterOptions) -> Cluster:
+def _cluster_to_restore(options: local_options.ClusterOptions) -> Cluster:
     """An application that opens the directory later must not get the default port, on which web servers listen."""
     cluster = options.cluster_after(Cluster.load(options.data_dir))
     if options.port is None and cluster.new_application is None:

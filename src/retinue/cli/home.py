@@ -123,7 +123,7 @@ def _joined(home: Home) -> Report:
 
 
 def warn_of_ignored_protections(home: Home, flags: Mapping[str, object]) -> None:
-    """Warn of each variable that asks for a protection which the home's node lacks."""
+    """Warn of each variable that requests a protection which the home's node lacks."""
     with suppress(SettingsError):  # The start reports that.
         for name, variable in ignored_protections(home.settings(home.identity(), flags), os.environ).items():
             reason = "a home takes no setting from the environment"

@@ -30,7 +30,7 @@ If two variables give one setting different values, the node does not start. An 
 
 The variables of the settings for tokens, TLS and the peer secret all work without the prefix too, as `REQUIRE_TOKEN`
 does. A [home](deployment.md) and a `LocalCluster` take no setting from the environment. If their nodes lack a
-protection that such a variable asks for, they warn of it.
+protection that such a variable requests, they warn of it.
 
 ## Values
 

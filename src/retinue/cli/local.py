@@ -10,17 +10,23 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeVar
-
-import msgspec
 
 from retinue.cli import output, precedence
 from retinue.cli.changes import stop_node
 from retinue.cli.destination import chosen_home, names_local_cluster, note_passed_over
 from retinue.cli.home import start as start_home
 from retinue.cli.home import started_with_summary, warn_of_ignored_protections
+from retinue.cli.local_options import (
+    FOLLOWER_COUNT_NAMES,
+    ClusterOptions,
+    add_cluster_options,
+    checked_directory,
+    read_options,
+    whole_number,
+)
 from retinue.cli.local_output import Sidecars, note_other_cluster, show_nodes, show_start_result
 from retinue.cli.options import (
     Subparsers,
@@ -34,38 +40,28 @@ from retinue.cli.progress import spinner
 from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.client.databases import database_number
 from retinue.cluster import holders, served
-from retinue.cluster import state as cluster_state
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
-from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS, data_dir_from
+from retinue.cluster.lookup import data_dir_from
 from retinue.cluster.proxy import PROXY, start_proxy
-from retinue.cluster.supervisor import PER_NODE
 from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard
 from retinue.embedded.addresses import settle_closed_store
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.home import process, systemd
 from retinue.home.files import Home, default_home, image_home, named_home
-from retinue.parsing import acknowledgements, cleaned, integer, path, quorum
+from retinue.parsing import acknowledgements, cleaned, quorum
 from retinue.settings import (
-    DEFINITIONS,
     HTTP_PORT_MAX,
     PREFIX,
-    RANDOM_DELAYS,
-    SIMULATED_NETWORK,
     collect,
-    named,
-    suggestion_for,
 )
 
-MAX_FOLLOWERS = 99
-FOLLOWER_COUNT_NAMES = (f"{PREFIX}FOLLOWER_COUNT", "FOLLOWER_COUNT")
 LOG_LINES = 100
 _FOLLOW_POLL_S = 0.2
 
-_GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
 
 T = TypeVar("T")
 
@@ -108,166 +104,6 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         )
 
 
-def add_cluster_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options of a local cluster: size, location and shared settings."""
-    parser.add_argument(
-        "--follower-count",
-        metavar="N",
-        help=f"followers (default: FOLLOWER_COUNT, else as many as the data has, else {DEFAULT_FOLLOWERS})",
-    )
-    parser.add_argument(
-        "--unset", metavar="NAME", action="append", help="give a setting that the directory has kept its default again"
-    )
-    add_setting_options(parser, exclude=_GIVEN_BY_CLUSTER)
-
-
-@dataclass(frozen=True)
-class ClusterOptions:
-    """The options of a local cluster, from flags and the environment. Those not given are `None` or absent."""
-
-    data_dir: Path
-    port: int | None
-    followers: int | None
-    settings: dict[str, str]
-    names: dict[str, str]
-    """The flag or variable that each setting came from, for error messages."""
-    unset: frozenset[str] = frozenset()
-    """The settings that do not keep their earlier values."""
-
-    def cluster(self, before: Cluster | None = None) -> Cluster:
-        """The cluster to start. Options that were not given keep their values from `before`. Raises `SettingsError`."""
-        old_ports = before.ports if before else tuple(range(DEFAULT_PORT, DEFAULT_PORT + DEFAULT_FOLLOWERS + 1))
-        count = len(old_ports) - 1 if self.followers is None else self.followers
-        port = old_ports[0] if self.port is None else self.port
-        if port > HTTP_PORT_MAX - count:
-            raise SettingsError(f"PORT={port} is not allowed: use a number from 1 to {HTTP_PORT_MAX - count}.")
-        unchanged = before is not None and self.port is None and count == len(old_ports) - 1
-        ports = old_ports if unchanged else tuple(range(port, port + count + 1))
-        cluster = self._with_kept(ports, before.settings if before else {})
-        if cluster.members_changed and (different := self.difference(cluster)):
-            raise SettingsError(
-                f"{different} cannot change, because the members of the cluster in {self.data_dir} have: use "
-                "`retinue member`, or another DATA_DIR."
-            )
-        return cluster
-
-    def cluster_after(self, before: Cluster | None) -> Cluster:
-        """The cluster to start after `before` was stopped. It keeps all settings but those of the simulated network.
-
-        An application's store moves to the default ports, unless programs hold it, and gets its own ports and settings
-        back later.
-        """
-        state = cluster_state.read(self.data_dir)
-        if state is None or before is None:
-            return self.cluster()
-        if holders.is_held(self.data_dir):
-            return self.cluster(before)
-        options = replace(self, unset=self.unset | set(SIMULATED_NETWORK))
-        if not before.is_embedded:
-            return options.cluster(before)
-        cluster = replace(self, settings=options._kept(state.settings) | self.settings).cluster()
-        cluster.new_application = msgspec.structs.replace(
-            state.application, ports=state.own_ports, settings=state.own_settings
-        )
-        return cluster
-
-    def _with_kept(self, ports: Sequence[int], before: Mapping[str, str]) -> Cluster:
-        kept = self._kept(before)
-        try:
-            return Cluster(self.data_dir, ports, kept | self.settings, self.names)
-        except SettingsError as error:
-            for name in kept:
-                if error.detail.startswith(f"{name}="):
-                    advice = f"{self.data_dir} has kept that value: give another one, or --unset {name}."
-                    raise SettingsError(f"{error.detail} {advice}") from None
-            raise
-
-    def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
-        """The settings of `before` to keep: fixed distances replace random delays, and vice versa."""
-        replaced = {*self.settings, *self.unset}
-        if "distances_ms" in self.settings:
-            replaced.update(RANDOM_DELAYS)
-        if self.settings.keys() & set(RANDOM_DELAYS):
-            replaced.add("distances_ms")
-        return {name: text for name, text in before.items() if name not in replaced}
-
-    def note_kept(self, cluster: Cluster) -> None:
-        """Print the settings of a cluster that come from its directory, and differ from their defaults."""
-        kept = {} if self.port is not None or cluster.ports[0] == DEFAULT_PORT else {"port": str(cluster.ports[0])}
-        for setting in DEFINITIONS:
-            text = cluster.settings.get(setting.name)
-            # The write quorum may have changed at run time, and the summary shows the present one.
-            is_kept = text is not None and setting.name not in (*self.settings, "write_quorum")
-            if is_kept and setting.parse(text) != setting.default:
-                kept[setting.name] = str(text).lower() if setting.is_switch else str(text)
-        if kept:
-            listed = ", ".join(f"{name}={text}" for name, text in kept.items())
-            output.note(f"Kept from the last start: {listed}. To drop one, restart with --unset NAME.")
-
-    def difference(self, running: Cluster) -> str:
-        """The first flag or variable that differs from a running cluster; empty if none does."""
-        if self.port is not None and self.port != running.ports[0]:
-            return self.names["port"]
-        if self.followers is not None and self.followers != len(running.ports) - 1:
-            return "FOLLOWER_COUNT"
-        for setting in DEFINITIONS:
-            text, before = self.settings.get(setting.name), running.settings.get(setting.name)
-            if text not in (None, before) and (before is None or setting.parse(before) != setting.parse(text)):
-                return self.names[setting.name]
-            if setting.name in self.unset and text is None and before is not None:
-                return f"--unset {setting.name}"
-        return ""
-
-
-def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> ClusterOptions:
-    """Read the options from flags and the environment. Raises `SettingsError`."""
-    warn_of_unknown_variables(environ)
-    values, names = collect(given_settings(parsed), environ)
-    unset = frozenset(_setting_to_unset(parsed, name) for name in parsed.unset or ())
-    values = {name: value for name, value in values.items() if name not in unset}
-    if "port" in unset:
-        values["port"], names["port"] = DEFAULT_PORT, "--unset port"
-    for setting in DEFINITIONS:
-        if setting.name in values and (warning := setting.warning(names[setting.name], values[setting.name])):
-            output.warn(warning)
-    counts = [
-        ("--follower-count", parsed.follower_count),
-        *((name, cleaned(environ.get(name, ""))) for name in FOLLOWER_COUNT_NAMES),
-    ]
-    count_name, count = next((pair for pair in counts if pair[1]), ("FOLLOWER_COUNT", None))
-    followers = _whole_number(count_name, count, 0, MAX_FOLLOWERS)
-    port = _whole_number(names.get("port", "PORT"), values.pop("port", None), 1, HTTP_PORT_MAX)
-    data_dir = _directory(values.pop("data_dir", DEFAULT_DATA_DIR))
-    shared = {name: _as_text(value) for name, value in values.items() if name not in _GIVEN_BY_CLUSTER}
-    shared_names = {name: source for name, source in names.items() if name in shared or name == "port"}
-    return ClusterOptions(data_dir, port, followers, shared, shared_names, unset)
-
-
-def _setting_to_unset(parsed: argparse.Namespace, name: str) -> str:
-    setting = named(name)
-    if setting is None or setting.name in PER_NODE - {"port"}:
-        advice = suggestion_for(name) if setting is None else "it is none that a directory keeps."
-        raise SettingsError(f"--unset {name} is not allowed: {advice}")
-    if setting.name in given_settings(parsed):
-        raise SettingsError(f"--unset {name} and {setting.flag} conflict: leave one out.")
-    return setting.name
-
-
-def _whole_number(name: str, value: object, low: int, high: int) -> int | None:
-    try:
-        return None if value is None else int(str(integer(low, high)(value)))
-    except ValueError as error:
-        raise SettingsError(f"{name}={value} is not allowed: {error}.") from None
-
-
-def _as_text(value: object) -> str:
-    if isinstance(value, Path):
-        return str(value.absolute())
-    if isinstance(value, tuple):
-        return ",".join(map(str, value))
-    return "" if value is None else str(value)
-
-
 def _serve(parsed: argparse.Namespace) -> int:
     from retinue import server
     from retinue.cli.role import load_with_role
@@ -307,7 +143,7 @@ def _home(parsed: argparse.Namespace) -> Home | None:
     if not parsed.home and hasattr(parsed, "follower_count") and _environment_has_settings():
         note_passed_over(f"{next(iter(collect({}, os.environ)[1].values()), 'FOLLOWER_COUNT')} is set")
         return None
-    has_local_cluster = (_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
+    has_local_cluster = (checked_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
     if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:
         home.identity()  # Raises unless it is one.
     return home
@@ -482,7 +318,7 @@ def _leader_port(cluster: Cluster | None) -> int:
     """The leader's port: a valid `PORT`, else the port that the cluster had, else the default."""
     for name in (f"{PREFIX}PORT", "PORT"):
         with suppress(SettingsError):
-            if port := _whole_number(name, cleaned(os.environ.get(name, "")), 1, HTTP_PORT_MAX):
+            if port := whole_number(name, cleaned(os.environ.get(name, "")), 1, HTTP_PORT_MAX):
                 return port
     return DEFAULT_PORT if cluster is None else cluster.ports[0]
 
@@ -543,14 +379,7 @@ def _chosen(parsed: argparse.Namespace) -> list[str] | None:
 
 
 def _existing(parsed: argparse.Namespace) -> Cluster | None:
-    return Cluster.load(_directory(parsed.data_dir or data_dir_from(os.environ)))
-
-
-def _directory(value: object) -> Path:
-    try:
-        return Path(str(path(value)))
-    except ValueError as error:
-        raise SettingsError(f"DATA_DIR={value} is not allowed: {error}.") from None
+    return Cluster.load(checked_directory(parsed.data_dir or data_dir_from(os.environ)))
 
 
 def _start_sidecars(cluster: Cluster) -> Sidecars:

@@ -15,7 +15,8 @@ from types import FrameType
 import msgspec
 
 from retinue.cli import output
-from retinue.cli.local import add_cluster_options, load_for_start, new_cluster, read_options
+from retinue.cli.local import load_for_start, new_cluster
+from retinue.cli.local_options import add_cluster_options, read_options
 from retinue.cli.local_output import json_role
 from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes

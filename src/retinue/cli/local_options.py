@@ -1,0 +1,209 @@
+"""The options of a local cluster: from flags and the environment, and from what its directory has kept."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import msgspec
+
+from retinue.cli import output
+from retinue.cli.options import (
+    add_setting_options,
+    given_settings,
+    warn_of_unknown_variables,
+)
+from retinue.client.cluster_url import DEFAULT_PORT
+from retinue.cluster import holders
+from retinue.cluster import state as cluster_state
+from retinue.cluster.local import Cluster
+from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS
+from retinue.cluster.supervisor import PER_NODE
+from retinue.errors import SettingsError
+from retinue.parsing import cleaned, integer, path
+from retinue.settings import (
+    DEFINITIONS,
+    HTTP_PORT_MAX,
+    PREFIX,
+    RANDOM_DELAYS,
+    SIMULATED_NETWORK,
+    collect,
+    named,
+    suggestion_for,
+)
+
+MAX_FOLLOWERS = 99
+FOLLOWER_COUNT_NAMES = (f"{PREFIX}FOLLOWER_COUNT", "FOLLOWER_COUNT")
+
+_GIVEN_BY_CLUSTER = PER_NODE - {"port", "data_dir"}
+
+
+def add_cluster_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options of a local cluster: size, location and shared settings."""
+    parser.add_argument(
+        "--follower-count",
+        metavar="N",
+        help=f"followers (default: FOLLOWER_COUNT, else as many as the data has, else {DEFAULT_FOLLOWERS})",
+    )
+    parser.add_argument(
+        "--unset", metavar="NAME", action="append", help="give a setting that the directory has kept its default again"
+    )
+    add_setting_options(parser, exclude=_GIVEN_BY_CLUSTER)
+
+
+@dataclass(frozen=True)
+class ClusterOptions:
+    """The options of a local cluster, from flags and the environment. Those not given are `None` or absent."""
+
+    data_dir: Path
+    port: int | None
+    followers: int | None
+    settings: dict[str, str]
+    names: dict[str, str]
+    """The flag or variable that each setting came from, for error messages."""
+    unset: frozenset[str] = frozenset()
+    """The settings that do not keep their earlier values."""
+
+    def cluster(self, before: Cluster | None = None) -> Cluster:
+        """The cluster to start. Options that were not given keep their values from `before`. Raises `SettingsError`."""
+        old_ports = before.ports if before else tuple(range(DEFAULT_PORT, DEFAULT_PORT + DEFAULT_FOLLOWERS + 1))
+        count = len(old_ports) - 1 if self.followers is None else self.followers
+        port = old_ports[0] if self.port is None else self.port
+        if port > HTTP_PORT_MAX - count:
+            raise SettingsError(f"PORT={port} is not allowed: use a number from 1 to {HTTP_PORT_MAX - count}.")
+        unchanged = before is not None and self.port is None and count == len(old_ports) - 1
+        ports = old_ports if unchanged else tuple(range(port, port + count + 1))
+        cluster = self._with_kept(ports, before.settings if before else {})
+        if cluster.members_changed and (different := self.difference(cluster)):
+            raise SettingsError(
+                f"{different} cannot change, because the members of the cluster in {self.data_dir} have: use "
+                "`retinue member`, or another DATA_DIR."
+            )
+        return cluster
+
+    def cluster_after(self, before: Cluster | None) -> Cluster:
+        """The cluster to start after `before` was stopped. It keeps all settings but those of the simulated network.
+
+        An application's store moves to the default ports, unless programs hold it, and gets its own ports and settings
+        back later.
+        """
+        state = cluster_state.read(self.data_dir)
+        if state is None or before is None:
+            return self.cluster()
+        if holders.is_held(self.data_dir):
+            return self.cluster(before)
+        options = replace(self, unset=self.unset | set(SIMULATED_NETWORK))
+        if not before.is_embedded:
+            return options.cluster(before)
+        cluster = replace(self, settings=options._kept(state.settings) | self.settings).cluster()
+        cluster.new_application = msgspec.structs.replace(
+            state.application, ports=state.own_ports, settings=state.own_settings
+        )
+        return cluster
+
+    def _with_kept(self, ports: Sequence[int], before: Mapping[str, str]) -> Cluster:
+        kept = self._kept(before)
+        try:
+            return Cluster(self.data_dir, ports, kept | self.settings, self.names)
+        except SettingsError as error:
+            for name in kept:
+                if error.detail.startswith(f"{name}="):
+                    advice = f"{self.data_dir} has kept that value: give another one, or --unset {name}."
+                    raise SettingsError(f"{error.detail} {advice}") from None
+            raise
+
+    def _kept(self, before: Mapping[str, str]) -> dict[str, str]:
+        """The settings of `before` to keep: fixed distances replace random delays, and vice versa."""
+        replaced = {*self.settings, *self.unset}
+        if "distances_ms" in self.settings:
+            replaced.update(RANDOM_DELAYS)
+        if self.settings.keys() & set(RANDOM_DELAYS):
+            replaced.add("distances_ms")
+        return {name: text for name, text in before.items() if name not in replaced}
+
+    def note_kept(self, cluster: Cluster) -> None:
+        """Print the settings of a cluster that come from its directory, and differ from their defaults."""
+        kept = {} if self.port is not None or cluster.ports[0] == DEFAULT_PORT else {"port": str(cluster.ports[0])}
+        for setting in DEFINITIONS:
+            text = cluster.settings.get(setting.name)
+            # The write quorum may have changed at run time, and the summary shows the present one.
+            is_kept = text is not None and setting.name not in (*self.settings, "write_quorum")
+            if is_kept and setting.parse(text) != setting.default:
+                kept[setting.name] = str(text).lower() if setting.is_switch else str(text)
+        if kept:
+            listed = ", ".join(f"{name}={text}" for name, text in kept.items())
+            output.note(f"Kept from the last start: {listed}. To drop one, restart with --unset NAME.")
+
+    def difference(self, running: Cluster) -> str:
+        """The first flag or variable that differs from a running cluster; empty if none does."""
+        if self.port is not None and self.port != running.ports[0]:
+            return self.names["port"]
+        if self.followers is not None and self.followers != len(running.ports) - 1:
+            return "FOLLOWER_COUNT"
+        for setting in DEFINITIONS:
+            text, before = self.settings.get(setting.name), running.settings.get(setting.name)
+            if text not in (None, before) and (before is None or setting.parse(before) != setting.parse(text)):
+                return self.names[setting.name]
+            if setting.name in self.unset and text is None and before is not None:
+                return f"--unset {setting.name}"
+        return ""
+
+
+def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> ClusterOptions:
+    """Read the options from flags and the environment. Raises `SettingsError`."""
+    warn_of_unknown_variables(environ)
+    values, names = collect(given_settings(parsed), environ)
+    unset = frozenset(_setting_to_unset(parsed, name) for name in parsed.unset or ())
+    values = {name: value for name, value in values.items() if name not in unset}
+    if "port" in unset:
+        values["port"], names["port"] = DEFAULT_PORT, "--unset port"
+    for setting in DEFINITIONS:
+        if setting.name in values and (warning := setting.warning(names[setting.name], values[setting.name])):
+            output.warn(warning)
+    counts = [
+        ("--follower-count", parsed.follower_count),
+        *((name, cleaned(environ.get(name, ""))) for name in FOLLOWER_COUNT_NAMES),
+    ]
+    count_name, count = next((pair for pair in counts if pair[1]), ("FOLLOWER_COUNT", None))
+    followers = whole_number(count_name, count, 0, MAX_FOLLOWERS)
+    port = whole_number(names.get("port", "PORT"), values.pop("port", None), 1, HTTP_PORT_MAX)
+    data_dir = checked_directory(values.pop("data_dir", DEFAULT_DATA_DIR))
+    shared = {name: _as_text(value) for name, value in values.items() if name not in _GIVEN_BY_CLUSTER}
+    shared_names = {name: source for name, source in names.items() if name in shared or name == "port"}
+    return ClusterOptions(data_dir, port, followers, shared, shared_names, unset)
+
+
+def _setting_to_unset(parsed: argparse.Namespace, name: str) -> str:
+    setting = named(name)
+    if setting is None or setting.name in PER_NODE - {"port"}:
+        advice = suggestion_for(name) if setting is None else "it is none that a directory keeps."
+        raise SettingsError(f"--unset {name} is not allowed: {advice}")
+    if setting.name in given_settings(parsed):
+        raise SettingsError(f"--unset {name} and {setting.flag} conflict: leave one out.")
+    return setting.name
+
+
+def whole_number(name: str, value: object, low: int, high: int) -> int | None:
+    """The value of a flag or variable as a number; `None` if it was not given. Raises `SettingsError`."""
+    try:
+        return None if value is None else int(str(integer(low, high)(value)))
+    except ValueError as error:
+        raise SettingsError(f"{name}={value} is not allowed: {error}.") from None
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, Path):
+        return str(value.absolute())
+    if isinstance(value, tuple):
+        return ",".join(map(str, value))
+    return "" if value is None else str(value)
+
+
+def checked_directory(value: object) -> Path:
+    """The value of `DATA_DIR` as a path. Raises `SettingsError`."""
+    try:
+        return Path(str(path(value)))
+    except ValueError as error:
+        raise SettingsError(f"DATA_DIR={value} is not allowed: {error}.") from None
