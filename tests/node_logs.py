@@ -1,6 +1,8 @@
 """A plugin that fails a test if a node's log says that an invariant is broken.
 
 Such a node stops, and its cluster goes on without it, so the test's own assertions may all hold.
+
+Fixtures may import this module before pytest loads it, which PYTEST_DONT_REWRITE allows.
 """
 
 import os
@@ -18,6 +20,9 @@ EXCERPT_CHARACTERS = 4000
 
 _spawned_logs = {}
 """The log of each spawned process. It stays open, because a temporary cluster deletes it before the test ends."""
+
+_read_early = []
+"""The name and the text of each log that was closed during the current test."""
 
 _reported = set()
 """The log and the line of each finding, so that a shared cluster fails only one test with it."""
@@ -52,6 +57,15 @@ def _read_spawned_logs():
             _spawned_logs.pop(process).close()
 
 
+def release_logs_below(top):
+    """Close the logs on a file system that is to be unmounted. After a power cut, they may be unreadable."""
+    for process, log in _spawned_logs.copy().items():
+        if Path(log.name).is_relative_to(top):
+            with suppress(OSError), _spawned_logs.pop(process):
+                log.seek(0)
+                _read_early.append((log.name, log.read()))
+
+
 def logs_below(top):
     """The name and the text of each log in a folder and its subfolders."""
     for folder, _, names in os.walk(top):
@@ -64,6 +78,8 @@ def _logs_of(item, report):
     """Each log that a test may have written to, as its name and its text."""
     yield item.nodeid, report.caplog + report.capstderr
     yield from _read_spawned_logs()
+    while _read_early:
+        yield _read_early.pop()
     if "tmp_path" in item.funcargs:  # A subprocess may have started nodes there.
         yield from logs_below(item.funcargs["tmp_path"])
 

@@ -7,6 +7,7 @@ import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.node_logs import release_logs_below
 from tests.waiting import wait_until
 
 IMAGE_BYTES = 2 << 30
@@ -60,6 +61,7 @@ class Disk:
 
     def bring_back(self) -> None:
         """Mount what the image has. The nodes must have ended. Their watchers may hold a log for a moment longer."""
+        release_logs_below(self.path)
         wait_until(lambda: subprocess.call(["umount", self.path]) == 0, "the disk is unused")
         if subprocess.check_output(["losetup", "--associated", self.image]):
             # Another mount namespace has inherited the stopped file system, which the same image would bring back.
