@@ -61,10 +61,25 @@ def test_a_node_notices_that_its_directory_was_emptied_with_a_wildcard():
     directory.release()
 
 
-@pytest.mark.parametrize("name", ["notes.txt", ".gitignore"])
-def test_a_directory_with_a_file_of_the_user_keeps_its_rules(name):
+@pytest.mark.parametrize("kind", ["cluster", "node", "secrets"])
+def test_git_sees_only_the_files_of_the_user(kind):
+    Path("data").mkdir(0o700)
+    Path("data/.gitkeep").touch()
+    CREATORS[kind](Path("data"))
+    Path("data/leader.py").touch()
+    assert git("ls-files", "--others", "--exclude-standard") == ["data/.gitkeep", "data/leader.py"]
+
+
+def test_the_rules_of_the_user_are_kept():
     Path("data").mkdir()
-    Path("data", name).write_text("mine\n")
+    Path("data/.gitignore").write_text("mine\n")
     DataDirectory(Path("data")).release()
-    assert Path("data", name).read_text() == "mine\n"
-    assert f"data/{name}" in git("ls-files", "--others", "--exclude-standard")
+    assert Path("data/.gitignore").read_text() == "mine\n"
+
+
+def test_a_directory_that_gets_another_use_gets_its_rules_too():
+    CREATORS["node"](Path("data"))
+    subprocess.run("rm -r data/*; echo mine >> data/.gitignore", shell=True, check=True)
+    create_home(Path("data"))
+    assert git("add", "--verbose", ".") == []
+    assert "mine" in Path("data/.gitignore").read_text().split()

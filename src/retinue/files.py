@@ -9,8 +9,9 @@ import errno
 import io
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import IO, Any, BinaryIO
 
@@ -20,7 +21,7 @@ PRIVATE = 0o600
 PRIVATE_DIRECTORY = 0o700
 SMALL_BYTES = 16 << 20
 """More than any file of settings, tokens or certificates has."""
-GIT_RULES, _IGNORE_ALL = ".gitignore", b"# Created by retinue, to keep data and secrets out of git.\n*\n"
+GIT_RULES, _GIT_HEADER = ".gitignore", "# Created by retinue, to keep data and secrets out of git."
 _DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 
@@ -104,24 +105,33 @@ def make_directory(directory: Path, mode: int | None = PRIVATE_DIRECTORY, *, exi
         sync_directory(each.parent)
 
 
-def hide_from_git(directory: Path) -> None:
-    """Make git ignore all of an empty directory. One that has other files keeps its rules: they may be the user's."""
-    if not (_is_hidden_from_git(directory) or _is_hidden_from_git(directory.parent) or entries(directory)):
-        replace_file(directory / GIT_RULES, _IGNORE_ALL)
+def hide_from_git(directory: Path, patterns: Iterable[str]) -> None:
+    """Make git ignore the entries of a directory that match these patterns. The user's own rules are left alone."""
+    if any(fnmatchcase(f"/{directory.name}", rule) for rule in _own_git_rules(directory.parent)):
+        return
+    rules = _own_git_rules(directory)
+    if not rules and os.path.lexists(directory / GIT_RULES):
+        return
+    wanted = [_GIT_HEADER, *(f"/{each}" for each in (GIT_RULES, _beside(Path("*")).name, *patterns))]
+    if missing := [rule for rule in wanted if rule not in rules]:
+        with suppress(OSError):  # A store must also open on a full disk.
+            replace_file(directory / GIT_RULES, os.fsencode("\n".join([*rules, *missing, ""])))
 
 
 def entries(directory: Path) -> list[Path]:
     """The entries of a directory, except those of `hide_from_git` and the file system. `rm DIR/*` leaves these."""
     left_out = {_beside(directory / GIT_RULES).name, "lost+found"}
     found = [each for each in directory.iterdir() if each.name not in left_out]
-    return [each for each in found if each.name != GIT_RULES or not _is_hidden_from_git(directory)]
+    return [each for each in found if each.name != GIT_RULES or not _own_git_rules(directory)]
 
 
-def _is_hidden_from_git(directory: Path) -> bool:
+def _own_git_rules(directory: Path) -> list[str]:
+    """The lines of the file that `hide_from_git` has created; empty if the directory has none."""
     with suppress(OSError):
-        rules = directory / GIT_RULES
-        return rules.stat().st_size == len(_IGNORE_ALL) and rules.read_bytes() == _IGNORE_ALL
-    return False
+        if stat.S_ISREG((file := directory / GIT_RULES).lstat().st_mode):
+            lines = os.fsdecode(file.read_bytes()).splitlines()
+            return lines if lines[:1] == [_GIT_HEADER] else []
+    return []
 
 
 def directory_id(directory: Path) -> str:

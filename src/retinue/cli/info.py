@@ -89,8 +89,8 @@ A node keeps its data in one SQLite file, `retinue.db`. Beside it are SQLite's w
 with which the node detects lost commits. [Copy, move](repair.md#copies-and-rollbacks) or delete only the whole
 directory.
 
-retinue writes a `.gitignore` into each new or empty directory for its data or secrets, so `git add` and `git clean -fd`
-leave that directory alone. A directory that already has files keeps its rules.
+retinue writes a `.gitignore` that lists its own files into each directory for its data or secrets, so `git add` and
+`git clean -fd` leave those files alone. A `.gitignore` of your own in that directory is not changed.
 
 Use a local disk or a network-attached block device. SQLite's write-ahead log does not work on a network file system
 such as NFS, SMB, CephFS or sshfs.

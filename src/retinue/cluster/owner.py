@@ -3,26 +3,38 @@
 from __future__ import annotations
 
 import os
-import re
 import stat
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
 
 import psutil
 
 from retinue.cluster import interpreter, processes
-from retinue.files import replacing
+from retinue.files import GIT_RULES, replacing
 
 LOCK_FILE = "cluster.lock"
 
-_OWN_NAMES = re.compile(
-    r"(leader|follower\d+|holders|cluster|supervisor|proxy|dashboard)\.(log|lock|json)"
-    r"|leader|follower\d+|holders|peer-secret(\.rotation)?|ca\.pem|has-served|\.gitignore"
+_NODES = ("leader", "follower[0-9]", "follower[0-9]*[0-9]")
+OWN_NAMES = (
+    *(node + ending for node in _NODES for ending in ("", ".log")),
+    *(f"{sidecar}.{ending}" for sidecar in ("supervisor", "proxy", "dashboard") for ending in ("json", "log")),
+    "leader.aside-*",
+    "cluster.json",
+    LOCK_FILE,
+    "holders",
+    "holders.lock",
+    "simulated-network.json",
+    "peer-secret",
+    "peer-secret.rotation",
+    "ca.pem",
+    "has-served",
+    GIT_RULES,
 )
-"""The directory may also have files that are not the cluster's."""
+"""The patterns of the cluster's files. The directory may also have files that are not the cluster's."""
 
 _PASSED_VARIABLES = ("RETINUE_", "PYTHON", "LANG", "LC_", "LD_LIBRARY_PATH", "PATH", "TZ")
 """The owner can read the environment of its processes, so they get no other variables of root."""
@@ -66,7 +78,7 @@ def hand_over_files(data_dir: Path) -> None:
     if owner := _other_owner(data_dir):
         with suppress(OSError):
             for entry in data_dir.iterdir():
-                if _OWN_NAMES.fullmatch(entry.name):
+                if any(fnmatchcase(entry.name, pattern) for pattern in OWN_NAMES):
                     _hand_over(str(entry), None, owner)
 
 

@@ -246,7 +246,7 @@ class Home:
                 raise DataDirError(f"{self.path} is not empty: move it away, or choose another --home.")
             self._empty()
             self._restrict()
-            hide_from_git(self.path)
+            hide_from_git(self.path, ["*"])  # A home has no files of the user.
             marker.touch(0o600)  # A temporary file would pass for the user's if this were killed.
             sync_directory(self.path)
         except OSError as error:

@@ -48,7 +48,7 @@ def create(directory: Path, roles: Mapping[str, str]) -> list[str]:
             make_directory(directory)
             with locked(os.open(directory, os.O_RDONLY), f"Another command is writing {directory}: wait for it."):
                 _restrict(directory)
-                hide_from_git(directory)
+                hide_from_git(directory, [SECRET_FILE, HASHES_FILE, CA_FILE, "*.token"])
                 return [*_create_for_nodes(directory), *_create_for_clients(directory, roles)]
     except OSError as error:
         raise SettingsError(
