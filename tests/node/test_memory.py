@@ -101,7 +101,7 @@ def test_each_node_of_the_compose_file_has_the_memory_of_its_container():
 
     def settings_of(name):
         environment = services[name]["environment"]
-        return load({}, {key: re.sub(r"\$\{\w+:-(.*?)\}", r"\1", str(text)) for key, text in environment.items()})
+        return load({}, {key: re.sub(r"(?:\$\{\w+:-)+(.*?)\}+", r"\1", str(text)) for key, text in environment.items()})
 
     founders = members_of(settings_of("leader"))
     known = {each.name: with_own_url(settings_of(each.name), each.name, founders) for each in founders}

@@ -96,9 +96,8 @@ def restore(directory, files):
 
 
 def outcome(directory, whole):
-    found = {
-        name: data for name, data in read_files(directory).items() if data and name not in ("lock", "retinue.db-shm")
-    }
+    no_evidence = "lock", "retinue.db-shm", ".gitignore"
+    found = {name: data for name, data in read_files(directory).items() if data and name not in no_evidence}
     try:
         image = load(directory, synchronous="OFF")
     except StoreDamaged:
