@@ -820,6 +820,11 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
     return messages
 
 
+def selecting_settings(environ: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, str]]:
+    """Like `collect`, for the variables that choose a local node over a home. An unprefixed protection does not."""
+    return collect({}, {variable: text for variable, text in environ.items() if variable.lower() not in PROTECTIONS})
+
+
 def ignored_protections(settings: Settings, environ: Mapping[str, str]) -> dict[str, str]:
     """For nodes that take no setting from the environment: each protection that they lack, with its variable there."""
     ignored = {}

@@ -13,6 +13,7 @@ from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
+from retinue.errors import RetinueError, SettingsError
 from retinue.home.files import NEW_SETTINGS, Home, Identity
 from retinue.settings import PROTECTIONS, collect
 
@@ -127,3 +128,84 @@ def test_a_home_warns_of_a_variable_that_it_ignores(tmp_path, monkeypatch):
     command = [*processes.RETINUE, "serve", "--home", tmp_path]  # It ends at once, because the home has no secret.
     warning = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60).stderr
     assert (warning.count("is ignored"), warning.split()[1]) == (1, "RETINUE_TLS_CERT_FILE")
+
+
+@pytest.mark.parametrize("subcommand", ["start", "serve"])
+def test_an_unprefixed_protection_does_not_displace_a_home(tmp_path, monkeypatch, subcommand):
+    home = Home(tmp_path)
+    home.write_settings(NEW_SETTINGS)
+    home.write_identity(Identity("a", "127.0.0.1", free_ports(1)[0], "127.0.0.1"))
+    monkeypatch.setenv("RETINUE_HOME", str(tmp_path))
+    monkeypatch.setenv("TOKEN_FILE", "/tokens")
+    command = [*processes.RETINUE, subcommand, *(["--background"] if subcommand == "start" else [])]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60, cwd=tmp_path)
+    assert "TOKEN_FILE is ignored, because a home" in done.stderr
+
+
+def start_arguments(followers=0):
+    return "start", "--follower-count", str(followers), "--port", str(free_ports(followers + 1)[0])
+
+
+@pytest.mark.main
+def test_a_failed_start_leaves_the_earlier_settings(directory, run):
+    run(*start_arguments(), "--token-file", "/missing", code=1)
+    run("start", "--follower-count", "0", "--require-token")
+    run("restart", "--no-require-token", "--token-file", "/missing", code=1)
+    assert Cluster.load(directory).settings == {"require_token": "True"}
+
+
+def test_a_failed_opening_leaves_the_earlier_settings(directory):
+    LocalCluster(directory=directory).start().stop()
+    with pytest.raises(RetinueError, match="/missing"):
+        LocalCluster(directory=directory, token_file="/missing").start()
+    LocalCluster(directory=directory).start().stop()
+
+
+def test_a_store_that_has_lost_its_settings_needs_its_protection_named(directory, run):
+    LocalCluster(2, directory=directory, require_token=True).start().stop()
+    (directory / "cluster.json").unlink()
+    for subcommand in "start", "restart", "up":
+        assert "--no-require-token" in run(subcommand, code=2).err
+    with pytest.raises(SettingsError, match="require_token=False"):
+        LocalCluster(directory=directory).start()
+    assert len(next_start(directory, "--no-require-token").names) == 2
+    with pytest.raises(RetinueError, match="/missing"):
+        Cluster(directory, free_ports(1), {"token_file": "/missing"}).start()
+    assert Cluster.load(directory) is None
+
+
+def test_the_protection_of_a_subcommand_outlasts_the_application(directory):
+    LocalCluster(directory=directory).start().stop()
+    for arguments, is_required in (["--require-token"], True), ([], True), (["--unset", "require_token"], False):
+        next_start(directory, *arguments).stop()
+        with LocalCluster(directory=directory) as store:
+            assert not store.token
+        assert next_start(directory).leader_settings.require_token == is_required
+
+
+@pytest.mark.main
+def test_a_restart_resets_the_write_quorum_and_after_a_stop_the_delays(directory, run):
+    run(*start_arguments(1), "--write-quorum", "0", "--max-delay-ms", "1")
+    run("stop")
+    assert "use `retinue start`" in run("up", "--unset", "write_quorum", code=2).err
+    run("restart", "--unset", "write_quorum")
+    cluster = Cluster.load(directory)
+    assert (cluster.settings, cluster.request("leader", "GET", "/health").json_object["write_quorum"]) == ({}, 1)
+
+
+def test_a_cluster_is_managed_with_its_own_token_whatever_the_environment_has(directory, monkeypatch):
+    monkeypatch.setenv("RETINUE_TOKEN", "of-another-cluster")
+    stopped_with(directory, require_token="True")
+    cluster = Cluster.load(directory)
+    assert cluster.health.token == "of-another-cluster"  # The secret cannot be read.
+    tokens.create_secret(directory / "peer-secret")
+    assert cluster.health.token == cluster.admin_token
+
+
+def test_the_temporary_cluster_of_the_dashboard_warns_of_a_variable_that_it_ignores(monkeypatch):
+    monkeypatch.setenv("REQUIRE_TOKEN", "true")
+    command = [*processes.RETINUE, "dashboard", "--port", str(free_ports(1)[0])]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as dashboard:
+        first_line = dashboard.stdout.readline()
+        dashboard.terminate()
+    assert "REQUIRE_TOKEN is ignored" in first_line

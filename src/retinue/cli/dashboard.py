@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import signal
 import sys
 from pathlib import Path
@@ -16,7 +17,7 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_FOLLOWERS, addresses
 from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, SettingsError
-from retinue.settings import PORT_MAX, names_of
+from retinue.settings import PORT_MAX, ignored_protections, names_of
 
 if TYPE_CHECKING:
     from retinue.dashboard.process import DashboardRecord
@@ -102,6 +103,8 @@ def _show_new_cluster(port: int | None) -> None:
         signal.signal(number, signal.default_int_handler)
     cluster = HeldCluster(temporary_directory(), free_ports(DEFAULT_FOLLOWERS + 1), is_temporary=True)
     try:
+        for variable in ignored_protections(cluster.leader_settings, os.environ).values():
+            output.warn(f"{variable} is ignored, because a temporary cluster takes no settings: use `retinue start`.")
         cluster.launch()
         run(DashboardOptions(_urls(cluster), cluster, allow_faults=True, port=port), _print_address)
     finally:

@@ -88,7 +88,7 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
     urls, token = addresses(text, os.environ), tokens.from_environment()
     if cluster is not None:
         PROCESS_DIRECTORIES.update(cluster.health.directories)
-        token = cluster.health.token
+        token = token or cluster.health.token
     if home is not None and home.exists() and {*urls} <= {*home.member_urls()}:
         return replace(of_home(home, token), urls=urls)
     return ChosenCluster(urls, token, str(cluster.ca_file) if cluster is not None and cluster.ca_file else None)

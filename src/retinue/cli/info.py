@@ -29,8 +29,9 @@ A node takes each setting from the first of these places that has it:
 If two variables give one setting different values, the node does not start. An empty variable counts as unset.
 
 The variables of the settings for tokens, TLS and the peer secret all work without the prefix too, as `REQUIRE_TOKEN`
-does. A [home](deployment.md) and a `LocalCluster` take no setting from the environment. If their nodes lack a
-protection that such a variable requests, they warn of it.
+does. A [home](deployment.md), a `LocalCluster` and the temporary cluster of `retinue dashboard` take no setting from
+the environment. If their nodes lack a protection that such a variable requests, they warn of it. Without the prefix,
+these variables never make a subcommand choose the local cluster in place of a home.
 
 ## Values
 
@@ -63,7 +64,11 @@ describe the cluster:
 
 The directory keeps the port and the settings through `restart`, and through `stop` and `start`. Only the simulated
 network ends with a `stop`. `start` lists the settings that it has kept. To change one, give another value, such as
-`--no-tls`. `--unset NAME` gives a setting its default again, as in `retinue restart --unset token_file`.
+`--no-tls`. `--unset NAME` gives a setting its default again, as in `retinue restart --unset token_file`. A start
+whose nodes exit leaves the earlier settings in place.
+
+The settings are in `cluster.json`. If a store with a generated `peer-secret` has lost that file, it starts only once
+you give `require_token`, `token_file` or `tls` again, or turn one of them off.
 
 A directory that has served does not start once all its nodes have lost their `retinue.db`. Put the files back, or
 [restore a backup](backup.md#restoring) into the directory. To begin afresh, delete the whole directory.

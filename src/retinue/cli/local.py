@@ -39,7 +39,8 @@ from retinue.cli.options import (
 from retinue.cli.progress import spinner
 from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.client.databases import database_number
-from retinue.cluster import holders, served
+from retinue.cluster import holders, protections, served
+from retinue.cluster import state as cluster_state
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
@@ -56,7 +57,7 @@ from retinue.parsing import acknowledgements, cleaned, quorum
 from retinue.settings import (
     HTTP_PORT_MAX,
     PREFIX,
-    collect,
+    selecting_settings,
 )
 
 LOG_LINES = 100
@@ -125,7 +126,7 @@ def _serve(parsed: argparse.Namespace) -> int:
 
 
 def _environment_has_settings() -> bool:
-    return bool(collect({}, os.environ)[0]) or any(os.environ.get(name) for name in FOLLOWER_COUNT_NAMES)
+    return bool(selecting_settings(os.environ)[0]) or any(os.environ.get(name) for name in FOLLOWER_COUNT_NAMES)
 
 
 def _home(parsed: argparse.Namespace) -> Home | None:
@@ -141,7 +142,7 @@ def _home(parsed: argparse.Namespace) -> Home | None:
     if for_cluster:
         return None
     if not parsed.home and hasattr(parsed, "follower_count") and _environment_has_settings():
-        note_passed_over(f"{next(iter(collect({}, os.environ)[1].values()), 'FOLLOWER_COUNT')} is set")
+        note_passed_over(f"{next(iter(selecting_settings(os.environ)[1].values()), 'FOLLOWER_COUNT')} is set")
         return None
     has_local_cluster = (checked_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
     if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:
@@ -163,8 +164,7 @@ def _start(parsed: argparse.Namespace) -> int:
         return start_home(parsed, home, lambda: started_with_summary(home))
     options = read_options(parsed, os.environ)
     before = load_for_start(options.data_dir)
-    # The programs that hold a stopped store open still expect its ports and settings.
-    if before is not None and (not before.stopped or holders.is_held(options.data_dir)):
+    if before is not None and _is_in_use(before):
         different = options.difference(before)
         if different:
             raise SettingsError(
@@ -180,15 +180,21 @@ def _start(parsed: argparse.Namespace) -> int:
     return show_started(parsed, cluster, started)
 
 
+def _is_in_use(cluster: Cluster) -> bool:
+    """The programs that hold a stopped store open still expect its ports and settings."""
+    return not cluster.stopped or holders.is_held(cluster.data_dir)
+
+
 def _start_nodes(parsed: argparse.Namespace, cluster: Cluster, options: ClusterOptions) -> list[str]:
-    """Start the named node, or all nodes. An explicit write quorum is applied to the leader."""
+    """Start the named node, or all nodes. A write quorum that is given or unset is applied to the leader."""
     try:
         started = cluster.start(_chosen(parsed))
     except SettingsError as error:
         if "taken_port" in error.fields:
             note_other_cluster(cluster, cluster.ports[0])
         raise
-    given = options.settings.get("write_quorum")
+    default = str(cluster.leader_settings.write_quorum) if "write_quorum" in options.unset else None
+    given = options.settings.get("write_quorum", default)
     leader = cluster.leader() if given else None
     wanted = acknowledgements(quorum(given or 0), len(cluster.names) - 1)
     if leader and cluster.request(leader, "GET", "/health").json_object.get("write_quorum") != wanted:
@@ -208,9 +214,13 @@ def load_for_start(data_dir: Path) -> Cluster | None:
 def new_cluster(options: ClusterOptions, before: Cluster | None) -> Cluster:
     """The cluster to start if none is running. If there is data, the number of nodes must match `before`."""
     if options.followers is None:
-        options = replace(options, followers=_followers_of_data(before))
+        followers = _followers_of_data(before) if before else cluster_state.followers_on_disk(options.data_dir)
+        options = replace(options, followers=followers)
     cluster = options.cluster_after(before)
     _check_data(before, cluster)
+    protections.check_known(
+        options.data_dir, {*options.settings, *options.unset}, "--require-token or --tls", "--no-require-token"
+    )
     options.note_kept(cluster)
     return cluster
 
@@ -242,14 +252,18 @@ def _restart(parsed: argparse.Namespace) -> int:
         return _restart_home(parsed, home)
     options = read_options(parsed, os.environ)
     before = load_for_start(options.data_dir)
-    cluster = options.cluster(before)
-    _check_data(before, cluster)
     if parsed.node and before is not None and options.difference(before):
         raise SettingsError("The nodes of a cluster share their settings: restart all of them to change one.")
+    if before is not None and _is_in_use(before):
+        cluster = options.cluster(before)
+        _check_data(before, cluster)
+    else:
+        cluster = new_cluster(options, before)
     with spinner("restarting"):
         if parsed.node is None:
             _stop_sidecars(options.data_dir)
-        (before or cluster).stop(_chosen(parsed))
+        if before is not None:
+            before.stop(_chosen(parsed))
         started = _start_nodes(parsed, cluster, options)
     return show_started(parsed, cluster, started)
 

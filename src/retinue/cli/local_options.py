@@ -97,9 +97,10 @@ class ClusterOptions:
         options = replace(self, unset=self.unset | set(SIMULATED_NETWORK))
         if not before.is_embedded:
             return options.cluster(before)
-        cluster = replace(self, settings=options._kept(state.settings) | self.settings).cluster()
+        kept = options._kept(state.settings | state.application.subcommand_protections)
+        cluster = replace(self, settings=kept | self.settings).cluster()
         cluster.new_application = msgspec.structs.replace(
-            state.application, ports=state.own_ports, settings=state.own_settings
+            state.application, ports=state.own_ports, settings=state.own_settings, subcommand_protections={}
         )
         return cluster
 

@@ -22,7 +22,8 @@ from retinue.cli.options import Subparsers, add_subcommand
 from retinue.cluster import processes
 from retinue.cluster.health import NodeStatus
 from retinue.cluster.local import Cluster
-from retinue.errors import EXIT_DONE, ClusterError, RetinueError
+from retinue.cluster.state import has_had_data
+from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 
 REFRESH_S = 0.25
 COLUMNS = ("", "node", "role", "state", "T", "lag", "url", "pid")
@@ -39,6 +40,8 @@ def _up(parsed: argparse.Namespace) -> int:
     before = load_for_start(options.data_dir)
     if before is not None and any(before.running(name) for name in before.names):
         raise ClusterError(f"A cluster is already running in {options.data_dir}: stop it, or use another --data-dir.")
+    if "write_quorum" in options.unset and has_had_data(options.data_dir):
+        raise SettingsError("--unset write_quorum is not allowed with `up` once there is data: use `retinue start`.")
     cluster = new_cluster(options, before)
     with _stop_signals() as stop:
         try:

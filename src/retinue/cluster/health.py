@@ -80,12 +80,10 @@ class Health:
 
     @property
     def token(self) -> str:
-        """The token that was given, or else the cluster's own if this user can read its secret."""
-        if given := self._supervisor.token or tokens.from_environment():
-            return given
+        """The token that was given, else the cluster's own if this user can read its secret, else the environment's."""
         with suppress(SettingsError):
-            return self._supervisor.admin_token
-        return ""
+            return self._supervisor.token or self._supervisor.admin_token
+        return tokens.from_environment()
 
     @property
     def directories(self) -> Directories:

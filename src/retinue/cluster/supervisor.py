@@ -16,14 +16,15 @@ from retinue import tokens
 from retinue.clock import now_s
 from retinue.cluster import holders, owner, processes, served
 from retinue.cluster import state as cluster_state
+from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.interpreter import PYTHON
 from retinue.cluster.logs import read_end
 from retinue.cluster.ports import PortClaims, taken_port
 from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
 from retinue.cluster.state import Application, ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
-from retinue.errors import ClusterError, SettingsError
-from retinue.files import directory_id, make_directory, move, replace_file
+from retinue.errors import ClusterError, RetinueError, SettingsError
+from retinue.files import delete_file, directory_id, make_directory, move, replace_file
 from retinue.parsing import join_address, switch
 from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, names_of
 from retinue.tls.credentials import Credentials
@@ -253,6 +254,31 @@ class Supervisor:
         state = cluster_state.read(self.data_dir)
         record = state.record(self._check_name(name)) if state else None
         return record.process() if record else None
+
+    @contextmanager
+    def undoing_failed_start(self) -> Iterator[None]:
+        """If the block raises and leaves no node running, put the earlier state back, so that the next start works.
+
+        Call this inside `locked` or `holders.locked`.
+        """
+        earlier, had_data = cluster_state.read(self.data_dir), cluster_state.has_had_data(self.data_dir)
+        try:
+            yield
+        except RetinueError:
+            with suppress(OSError, RetinueError):
+                self._put_back(earlier, had_data=had_data)
+            raise
+
+    def _put_back(self, earlier: ClusterState | None, *, had_data: bool) -> None:
+        failed = cluster_state.read(self.data_dir)
+        if failed is None or any(node.process() for node in failed.nodes):
+            return
+        if earlier is not None:
+            cluster_state.write(self.data_dir, earlier)
+        elif had_data:
+            delete_file(self.data_dir / STATE_FILE)
+        else:  # The nodes of a first start may have created their databases, and have logs.
+            cluster_state.write(self.data_dir, ClusterState({}, failed.nodes, stopped=True))
 
     def spawn_missing(self, names: Sequence[str] | None) -> dict[str, psutil.Process]:
         """Start those of these nodes that do not run, and return their processes. Call this inside `locked`."""

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Self
 
 from msgspec.structs import replace
 
-from retinue.cluster import holders, lifetime, owner, served
+from retinue.cluster import holders, lifetime, owner, protections, served
 from retinue.cluster.held import HeldCluster
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.cluster.state import Application
@@ -37,17 +38,21 @@ class SharedCluster(ControlledCluster):
                 nodes = HeldCluster(data_dir, running.ports, running.settings, is_temporary=False)
             else:
                 served.check_not_lost(data_dir)
+                protections.check_known(
+                    data_dir, options.given, "require_token=True or tls=True", "require_token=False"
+                )
                 ports = addresses.choose_ports(data_dir, options)
                 nodes = HeldCluster(data_dir, ports, options.with_protections(), is_temporary=False)
             cluster = cls(nodes)
-            try:
-                if running:
-                    cluster._join(options)
-                else:
-                    cluster._start(options)
-            except BaseException:
-                nodes.end_while_locked()
-                raise
+            with nullcontext() if running else nodes.undoing_failed_start():
+                try:
+                    if running:
+                        cluster._join(options)
+                    else:
+                        cluster._start(options)
+                except BaseException:
+                    nodes.end_while_locked()
+                    raise
         try:
             nodes.follows_record = True
             holder_thread.start(nodes)
@@ -61,7 +66,8 @@ class SharedCluster(ControlledCluster):
 
     def _start(self, options: ClusterArguments) -> None:
         self.forget_faults()
-        addresses.launch(self.nodes, options, Application(arguments=options.chosen))
+        kept = protections.of_subcommands(self.nodes)
+        addresses.launch(self.nodes, options, Application(arguments=options.chosen, subcommand_protections=kept))
         self.wait_until_started()
         served.record(self.nodes.data_dir)
 

@@ -30,7 +30,7 @@ from retinue.files import (
 from retinue.home import aside
 from retinue.parsing import cleaned, join_address, path
 from retinue.platforms import IS_WINDOWS
-from retinue.settings import HOME_IDENTITY_FILE, Settings, collect, load
+from retinue.settings import HOME_IDENTITY_FILE, Settings, collect, load, selecting_settings
 from retinue.tls import secret_files
 
 HOME_VARIABLE = "RETINUE_HOME"
@@ -293,7 +293,7 @@ def image_home() -> Home | None:
     """The existing home that the image's `serve` means, although the image itself sets `PORT` and `DATA_DIR`."""
     from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
 
-    given = collect({}, os.environ)[0] if "RETINUE_IN_IMAGE" in os.environ else {}
+    given = selecting_settings(os.environ)[0] if "RETINUE_IN_IMAGE" in os.environ else {}
     if given.keys() != {"port", "data_dir"} or os.access(given["data_dir"] / DATABASE_NAME, os.F_OK):
         return None
     home = named_home() or Home(given["data_dir"].absolute())
