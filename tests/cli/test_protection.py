@@ -169,8 +169,8 @@ def test_a_store_that_has_lost_its_settings_needs_its_protection_named(directory
     with pytest.raises(SettingsError, match="require_token=False"):
         LocalCluster(directory=directory).start()
     assert len(next_start(directory, "--no-require-token").names) == 2
-    with pytest.raises(RetinueError, match="/missing"):
-        Cluster(directory, free_ports(1), {"token_file": "/missing"}).start()
+    with pytest.raises(RetinueError, match="belongs to a cluster with 1"):
+        Cluster(directory, free_ports(1)).start()
     assert Cluster.load(directory) is None
 
 

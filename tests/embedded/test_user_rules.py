@@ -24,6 +24,29 @@ os.setgroups([]), os.setgid(int(sys.argv[1])), os.setuid(int(sys.argv[1]))
 print(flush=True), sys.stdin.read()
 """
 
+USES_THE_LAST_DESCRIPTOR = """
+import asyncio, contextlib, os, resource, socket, sys
+from retinue.local_users import gate, users
+
+class Greeter(asyncio.Protocol):
+    def connection_made(self, transport):
+        transport.write(b"admitted")
+
+async def main():
+    port = await gate.listen(users.users_of(sys.argv[1]), gate.PortProtocols(Greeter, b""), "127.0.0.1", 0)
+    client = socket.socket()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+    with contextlib.suppress(OSError):
+        while True:
+            last = os.dup(0)
+    os.close(last)
+    client.connect(port.sockets[0].getsockname())
+    client.setblocking(False)
+    print(await asyncio.get_running_loop().sock_recv(client, 100))
+
+asyncio.run(main())
+"""
+
 ASKS_FOR_NOBODY = """
 import os, sys
 from retinue.local_users.users import Users
@@ -96,20 +119,31 @@ def test_a_hold_belongs_only_to_the_process_that_has_made_it(tmp_path):
     assert not users._has_inherited(process, [own])
 
 
-def test_neither_a_listener_nor_an_error_passes_for_a_missing_client():
+@pytest.fixture
+def sock_diag():
+    with sockets.open_sock_diag() as opened:
+        yield opened
+
+
+def test_neither_a_listener_nor_an_error_passes_for_a_missing_client(sock_diag):
     with socket.create_server(("127.0.0.1", 0)) as server:
         with socket.create_server(("127.0.0.1", 0)) as listener:
-            assert sockets.find_client(address := listener.getsockname(), server.getsockname()) is None
-        assert sockets.find_client(address, server.getsockname()) is None
+            assert sockets.find_client(sock_diag, address := listener.getsockname(), server.getsockname()) is None
+        assert sockets.find_client(sock_diag, address, server.getsockname()) is None
 
 
-def test_an_orphan_has_no_user_on_a_kernel_that_reports_it_as_roots(tmp_path):
+def test_an_orphan_has_no_user_on_a_kernel_that_reports_it_as_roots(tmp_path, sock_diag):
     with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as stack:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         with socket.create_connection(server.getsockname()) as client:
             ends = client.getsockname(), server.getsockname()
             stack.callback(os.close, descriptor := os.open(tmp_path, os.O_PATH))
             on_old_kernel = users.Users(descriptor, names_orphans=False)
-            assert on_old_kernel.user_of(*ends) == os.geteuid()
+            assert on_old_kernel.user_of(sock_diag, *ends) == os.geteuid()
             client.send(bytes(1 << 16), socket.MSG_DONTWAIT)  # The orphan lasts while it has unsent data.
-        assert on_old_kernel.user_of(*ends) is None
+        assert on_old_kernel.user_of(sock_diag, *ends) is None
+
+
+def test_the_owner_is_admitted_on_the_last_file_descriptor(directory):
+    command = [sys.executable, "-c", USES_THE_LAST_DESCRIPTOR, directory]
+    assert subprocess.check_output(command, text=True, timeout=60) == "b'admitted'\n"

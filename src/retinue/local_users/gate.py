@@ -72,6 +72,8 @@ class Gate:
         self.sockets = listeners
         self._users, self._protocols = users, protocols
         self._loop = asyncio.get_running_loop()
+        self._sock_diag = sockets.open_sock_diag()
+        """It stays open, because a connection may take the last file descriptor."""
         self._waiting: deque[tuple[int, int | None]] = deque()
         """The descriptor of each accepted connection, with its user if that is known."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -88,6 +90,7 @@ class Gate:
             with suppress(OSError):
                 listener.shutdown(socket.SHUT_RDWR)  # This wakes the thread.
         self._thread.join()
+        self._sock_diag.close()
         for listener in self.sockets:
             listener.close()
         self._take_waiting()
@@ -114,7 +117,7 @@ class Gate:
                 descriptor, client = sockets.accept(listener)
             except OSError as error:  # The file descriptors may have run out.
                 return isinstance(error, BlockingIOError)
-            self._waiting.append((descriptor, self._users.user_of(client, address)))
+            self._waiting.append((descriptor, self._users.user_of(self._sock_diag, client, address)))
         return False
 
     def _take_waiting(self) -> None:

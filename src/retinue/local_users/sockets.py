@@ -55,43 +55,45 @@ def accept(listener: socket.socket) -> tuple[int, Address]:
     return descriptor, (socket.inet_ntoa(host), port)
 
 
-def find_client(client: Address, server: Address) -> ClientSocket | None:
+def open_sock_diag() -> socket.socket:
+    """The socket through which `find_client` queries the kernel. One thread at a time may use it. Raises `OSError`."""
+    return socket.socket(_AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG)
+
+
+def find_client(sock_diag: socket.socket, client: Address, server: Address) -> ClientSocket | None:
     """The client's socket; `None` if it is gone, or has only a remainder without a user. Raises `OSError`."""
     header = _REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST
     ends = struct.pack("!HH", client[1], server[1]), socket.inet_aton(client[0]), socket.inet_aton(server[0])
     any_state = any_cookie = -1
     request = _REQUEST.pack(*header, socket.AF_INET, socket.IPPROTO_TCP, any_state, *ends, _LOOPBACK_DEVICE, any_cookie)
-    kind, state, uid, inode = _RESPONSE.unpack(_query_sock_diag(request))
+    kind, state, uid, inode = _RESPONSE.unpack(_query(sock_diag, request))
     # In place of a missing socket, Linux reports a listener.
     if kind != _SOCK_DIAG_BY_FAMILY or state == _LISTEN or not (inode or state == _FIN_WAIT1):
         return None
     return ClientSocket(uid, is_orphan=not inode)
 
 
-def _query_sock_diag(request: bytes) -> bytes:
+def _query(sock_diag: socket.socket, request: bytes) -> bytes:
+    """The kernel queues its one response before `send` returns."""
     libc, response = _libc(), ctypes.create_string_buffer(_RESPONSE.size)
-    kernel = _checked(libc.socket(_AF_NETLINK, socket.SOCK_DGRAM | os.O_CLOEXEC, _NETLINK_SOCK_DIAG))
-    try:
-        _checked(libc.send(kernel, request, ctypes.c_size_t(len(request)), socket.MSG_DONTWAIT))
-        _checked(libc.recv(kernel, response, ctypes.c_size_t(len(response)), socket.MSG_DONTWAIT))
-    finally:
-        libc.close(kernel)
+    _checked(libc.send(sock_diag.fileno(), request, ctypes.c_size_t(len(request)), socket.MSG_DONTWAIT))
+    _checked(libc.recv(sock_diag.fileno(), response, ctypes.c_size_t(len(response)), socket.MSG_DONTWAIT))
     return response.raw
 
 
 def names_orphans() -> bool:
     """Whether this kernel reports an orphan's user, or else root. Raises `OSError` if it reports no sockets at all."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+    with open_sock_diag() as sock_diag, socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         with socket.create_connection(listener.getsockname()) as client:
             ends = client.getsockname(), listener.getsockname()
-            if (found := find_client(*ends)) is None:
+            if (found := find_client(sock_diag, *ends)) is None:
                 raise ConnectionError("sock_diag has not found an open socket")
             if found.uid == 0:
                 with suppress(OSError):
                     os.fchown(client.fileno(), 1, -1)
             client.send(bytes(1 << 16), socket.MSG_DONTWAIT)  # The orphan lasts while it has unsent data.
-        orphan = find_client(*ends)
+        orphan = find_client(sock_diag, *ends)
     return orphan is not None and orphan.uid != 0
 
 

@@ -55,10 +55,10 @@ class Users:
         self._scans: dict[int, tuple[float, bool, set[int]]] = {}
         self._logged_s: dict[bool, float] = {}
 
-    def user_of(self, client: sockets.Address, server: sockets.Address) -> int | None:
+    def user_of(self, sock_diag: socket.socket, client: sockets.Address, server: sockets.Address) -> int | None:
         """The user at the other end of a connection; `None` if that is unknown. Any thread may call this."""
         with suppress(OSError):
-            found = sockets.find_client(client, server)
+            found = sockets.find_client(sock_diag, client, server)
             if found is not None and (self.names_orphans or not found.is_orphan):
                 return found.uid
         return None
