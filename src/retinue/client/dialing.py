@@ -45,39 +45,46 @@ def dial(host: str, port: int, timeout_s: float) -> socket.socket:
     untried = list(resolver.addresses(host, timeout_s))
     if now_s() >= ends_s:
         raise TimeoutError(resolver.TIMED_OUT)
-    attempts = selectors.DefaultSelector()
+    attempts: list[socket.socket] = []
     try:
         while now_s() < ends_s:
             try:
                 if untried:
-                    _begin(attempts, untried.pop(0), port)
-                for key, _ in attempts.select(min(ends_s - now_s(), resolver.NEXT_ADDRESS_S)):
-                    return _finish(attempts, key.data, timeout_s)
+                    attempts.append(_begin(untried.pop(0), port))
+                if sock := _first_ended(attempts, min(ends_s - now_s(), resolver.NEXT_ADDRESS_S)):
+                    attempts.remove(sock)
+                    return _finish(sock, timeout_s)
             except OSError as error:
                 reraise_interruption(error)
-                if not (untried or attempts.get_map()):
+                if not (untried or attempts):
                     raise
         raise TimeoutError("timed out")
     finally:
-        for key in attempts.get_map().values():
-            key.data.close()
-        attempts.close()
+        for sock in attempts:
+            sock.close()
 
 
-def _begin(attempts: selectors.BaseSelector, address: resolver.IpAddress, port: int) -> None:
+def _begin(address: resolver.IpAddress, port: int) -> socket.socket:
     with ExitStack() as on_failure:
         sock = on_failure.enter_context(address.new_socket())
         with suppress_own(BlockingIOError):
             sock.connect(address.at(port))
-        attempts.register(sock, selectors.EVENT_WRITE, sock)
         on_failure.pop_all()
+    return sock
 
 
-def _finish(attempts: selectors.BaseSelector, sock: socket.socket, timeout_s: float) -> socket.socket:
-    """Take a socket whose attempt has ended. Raises `OSError` if it has failed."""
+def _first_ended(attempts: list[socket.socket], timeout_s: float) -> socket.socket | None:
+    """Wait until an attempt ends. The selector is new, as `unregister` would drop an `OSError` of the application."""
+    with selectors.DefaultSelector() as selector:
+        for sock in attempts:
+            selector.register(sock, selectors.EVENT_WRITE, sock)
+        return next((key.data for key, _ in selector.select(timeout_s)), None)
+
+
+def _finish(sock: socket.socket, timeout_s: float) -> socket.socket:
+    """Prepare a socket whose attempt has ended. Raises `OSError` if it has failed."""
     with ExitStack() as on_failure:
         on_failure.enter_context(sock)
-        attempts.unregister(sock)
         if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(code, os.strerror(code))
         sock.settimeout(timeout_s)
