@@ -6,12 +6,14 @@ import json
 import socket
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
-from retinue.cluster.ports import BLOCK, FREE_FROM, FREE_UPTO, free_ports, taken_port
+from retinue.cluster.ports import BLOCK, FREE_FROM, FREE_UPTO, PortClaims, free_ports, next_free_port, taken_port
 from retinue.errors import ClusterError
 from retinue.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
+from tests.serving import ports_in_a_row
 
 FIND = (
     "import json; from retinue.cluster.ports import free_ports; print(json.dumps(free_ports({})), flush=True); input()"
@@ -65,3 +67,10 @@ def test_a_port_is_skipped_if_a_derived_port_is_in_use() -> None:
     assert not {first, second} & set(found)
     for listener in taken:
         listener.close()
+
+
+def test_a_new_member_gets_no_port_that_another_directory_has_claimed() -> None:
+    first = ports_in_a_row(3)
+    with closing(PortClaims()) as claims:
+        claims.take("127.0.0.1", [first + 1])
+        assert next_free_port("127.0.0.1", first) == first + 2

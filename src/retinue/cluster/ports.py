@@ -97,7 +97,7 @@ def _is_unused(host: str, port: int) -> bool:
 def next_free_port(host: str, after: int) -> int:
     """The first HTTP port above `after` that is free, with its Redis and peer ports. Raises `ClusterError`."""
     for port in range(after + 1, min(after + BLOCK, HTTP_PORT_MAX + 1)):
-        if _is_unused(host, port):  # The cluster itself may still claim the port of a removed member.
+        if are_free(host, [port]):
             return port
     raise ClusterError(f"There is no free port for another node above {after}: stop other programs.")
 
