@@ -67,7 +67,7 @@ network ends with a `stop`. `start` lists the settings that it has kept. To chan
 `--no-tls`. `--unset NAME` gives a setting its default again, as in `retinue restart --unset token_file`. A start
 whose nodes exit leaves the earlier settings in place.
 
-The settings are in `cluster.json`. If a store with a generated `peer-secret` has lost that file, it starts only once
+The settings are in `cluster.json`. Without them, a store that has a generated `peer-secret` starts only once
 you give `require_token`, `token_file` or `tls` again, or turn one of them off.
 
 A directory that has served does not start once all its nodes have lost their `retinue.db`. Put the files back, or

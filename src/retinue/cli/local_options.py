@@ -179,7 +179,7 @@ def read_options(parsed: argparse.Namespace, environ: Mapping[str, str]) -> Clus
 def _setting_to_unset(parsed: argparse.Namespace, name: str) -> str:
     setting = named(name)
     if setting is None or setting.name in PER_NODE - {"port"}:
-        advice = suggestion_for(name) if setting is None else "it is none that a directory keeps."
+        advice = suggestion_for(name) if setting is None else "a directory does not keep this setting, so leave it out."
         raise SettingsError(f"--unset {name} is not allowed: {advice}")
     if setting.name in given_settings(parsed):
         raise SettingsError(f"--unset {name} and {setting.flag} conflict: leave one out.")
