@@ -87,11 +87,8 @@ def _claim(host: str, port: int) -> socket.socket:
 def are_free(host: str, ports: Sequence[int]) -> bool:
     """Whether these HTTP ports are unclaimed and free now, with their Redis and peer ports."""
     with closing(PortClaims()) as claims:
-        return claims.take(host, ports) is None and all(_is_unused(host, port) for port in ports)
-
-
-def _is_unused(host: str, port: int) -> bool:
-    return taken_port(host, (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)) is None
+        needed = [each for port in ports for each in (max(port - RESP_PORT_OFFSET, 0), port, port + PEER_PORT_OFFSET)]
+        return claims.take(host, ports) is None and taken_port(host, needed) is None
 
 
 def next_free_port(host: str, after: int) -> int:
