@@ -158,7 +158,8 @@ class _Count:
 
     def has_gaps_from(self, id_: bytes) -> bool:
         """Whether `XDEL` may have removed an entry from this id on."""
-        return NO_ID < self.head.max_deleted_id >= id_
+        max_deleted_id = self.head.max_deleted_id
+        return max_deleted_id > NO_ID and max_deleted_id >= id_
 
     def up_to(self, id_: bytes) -> int:
         """How many entries were ever added up to this id; `UNKNOWN` if the counters cannot tell."""

@@ -152,7 +152,8 @@ class _Attempt:
             return ()
         found = None if waiter.command.is_abandoned else waiter.command.attempt(state)
         if found is None or found is NO_ROOM or (found.popped is not None and pop_receipts.is_draining):
-            waiter.waiters.awaits_room |= found is NO_ROOM
+            if found is NO_ROOM:
+                waiter.waiters.awaits_room = True
             waiter.attempt = None
             waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
             return ()
