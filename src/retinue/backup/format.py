@@ -166,7 +166,7 @@ class Encoder:
         has_counters: bool = False,
         nodes: int = 0,
     ) -> bytes:
-        """The first line. `has_databases`: see `Names.needs_databases`. `has_counters` is about streams."""
+        """The first line. `has_databases`: see `Names.needs_databases`. `has_counters`: a stream may have them."""
         needs = {COLLECTIONS_VERSION: has_collections, DATABASES_VERSION: has_databases, GROUPS_VERSION: has_counters}
         format_version = max([number for number, is_needed in needs.items() if is_needed], default=FORMAT_VERSION)
         return self._lines(

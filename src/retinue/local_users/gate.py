@@ -111,7 +111,7 @@ class Gate:
                 time.sleep(_RETRY_S)
 
     def _accept_all(self, listener: socket.socket, address: sockets.Address) -> bool:
-        """Returns false if connections are left in the backlog."""
+        """Accept the waiting connections and look up their users. Returns false if some are left in the backlog."""
         while len(self._waiting) < WAITING_LIMIT:
             try:
                 descriptor, client = sockets.accept(listener)
