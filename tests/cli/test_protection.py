@@ -87,7 +87,7 @@ def test_a_kept_setting_is_turned_off_by_name(directory, capsys):
     ("arguments", "message"),
     [
         (["--unset", "tokenfile"], "did you mean token_file?"),
-        (["--unset", "role"], "none that a directory keeps"),
+        (["--unset", "role"], "so leave it out"),
         (["--unset", "tls", "--tls"], "conflict"),
         (["--follower-count", "1"], "has kept that value: give another one, or --unset write_quorum"),
     ],
