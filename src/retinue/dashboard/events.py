@@ -67,8 +67,8 @@ class Events:
         return bool(self._viewers)
 
     def stream(self, *, authenticated: bool) -> StreamResponse:
-        """Open an event stream for a new viewer. Raises `Overloaded`."""
-        if len(self._viewers) >= VIEWERS:
+        """Open an event stream for a new viewer. Raises `Overloaded`; viewers without the token are counted apart."""
+        if list(self._viewers.values()).count(authenticated) >= VIEWERS:
             raise Overloaded(f"Too many viewers (limit {VIEWERS}): close a page.")
         self._nodes.poll_soon()
         # Only the leader knows its clients' permissions. Until its hello event has arrived, the viewer gets none.
@@ -101,6 +101,8 @@ class Events:
                 await self._writes.check(leader)
                 with suppress(NotSent, ResponseLost, TimeoutError):
                     await self._follow(leader)
+                if self._hello is None:
+                    self._send_hello()  # The viewers have waited for that of this leader.
                 self._nodes.poll_soon()
             await asyncio.sleep(TICK_S)
 

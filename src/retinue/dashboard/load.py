@@ -36,27 +36,32 @@ class LoadGenerator:
         self._writes = writes
         self._shades = [-1] * len(KEYS)
         """Unknown at first, so that the background is painted too: other keys may be shown there."""
-        self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self, watched: Callable[[], bool]) -> None:
         """Write until cancelled; pause while there are no viewers."""
         due_s = time.monotonic()
-        while True:
-            now_s = time.monotonic()
-            if self.rate <= 0 or not watched():
-                due_s = now_s + PAUSE_S
-            while due_s <= now_s and self.rate > 0:
-                # A busy machine skips writes that are more than a tenth of a second overdue.
-                due_s = max(due_s, now_s - PAUSE_S) + random.uniform(0.7, 1.3) / self.rate  # noqa: S311 - a load
-                if self._writes.in_flight < MAX_IN_FLIGHT:
-                    task = asyncio.create_task(self._paint())
-                    self._tasks.add(task)
-                    task.add_done_callback(self._tasks.discard)
-            await asyncio.sleep(min(PAUSE_S, due_s - now_s))
+        async with asyncio.TaskGroup() as in_flight:
+            while True:
+                now_s = time.monotonic()
+                if self.rate <= 0 or not watched():
+                    due_s = now_s + PAUSE_S
+                while due_s <= now_s and self.rate > 0:
+                    # A busy machine skips writes that are more than a tenth of a second overdue.
+                    due_s = max(due_s, now_s - PAUSE_S) + random.uniform(0.7, 1.3) / self.rate  # noqa: S311 - a load
+                    if self._writes.in_flight < MAX_IN_FLIGHT:
+                        in_flight.create_task(self._paint())
+                await asyncio.sleep(min(PAUSE_S, due_s - now_s))
+
+    async def paint_picture(self) -> None:
+        """Write all keys at once, with the picture before the current one. Raises the errors of a write."""
+        picture = PICTURES[(_picture_number() - 1) % len(PICTURES)]
+        writes = [{"key": key, "value": shade} for key, shade in zip(KEYS, picture, strict=True)]
+        (await self._writes.send("POST", "/batch", {"writes": writes})).checked()
+        self._shades = list(picture)
 
     async def _paint(self) -> None:
         """Write a key whose shade differs from the current picture, or any key if none does."""
-        picture = PICTURES[int(time.time() / PICTURE_S) % len(PICTURES)]
+        picture = PICTURES[_picture_number() % len(PICTURES)]
         wrong = [cell for cell, shade in enumerate(picture) if self._shades[cell] != shade]
         cell = random.choice(wrong or range(len(picture)))  # noqa: S311 - a load
         before, self._shades[cell] = self._shades[cell], picture[cell]
@@ -68,3 +73,7 @@ class LoadGenerator:
             written = response.status == 200
         if not written:
             self._shades[cell] = before
+
+
+def _picture_number() -> int:
+    return int(time.time() / PICTURE_S)

@@ -86,7 +86,8 @@ class TemporaryCluster(ControlledCluster):
         processes.send(stuck, signal.SIGKILL)
         processes.wait(stuck, _RESET_TIMEOUT_S)
         for name in self.nodes.names:
-            shutil.rmtree(self.nodes.node_dir(name), ignore_errors=True)
+            for directory in self.nodes.node_dir(name), *self.nodes.data_dir.glob(f"{name}.aside-*"):
+                shutil.rmtree(directory, ignore_errors=True)
             self.nodes.log_file(name).write_bytes(b"")
         (self.nodes.data_dir / PROXY.log_name).write_bytes(b"")
 

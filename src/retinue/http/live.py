@@ -30,14 +30,16 @@ async def events(request: NodeRequest) -> Response:
     # A page cannot read events of another origin, but it could occupy all viewer slots.
     request.app.guard.refuse_cross_origin(request)
     feed = request.app.feed
-    feed.check_can_subscribe()
+    can = _abilities(request)
+    is_admin = "config" in can
+    feed.check_can_subscribe(is_admin=is_admin)
     viewer = Viewer(request.connection.transport.abort)
-    return EventStreamResponse(request, _events(request, viewer), feed.subscribe(viewer))
+    return EventStreamResponse(request, _events(request, viewer, can), feed.subscribe(viewer, is_admin=is_admin))
 
 
-async def _events(request: NodeRequest, viewer: Viewer) -> AsyncGenerator[bytes, None]:
+async def _events(request: NodeRequest, viewer: Viewer, can: list[Ability]) -> AsyncGenerator[bytes, None]:
     """Stream events until this node stops or loses leadership, or the token is revoked."""
-    yield encoded(request.app.feed.hello(_abilities(request)))
+    yield encoded(request.app.feed.hello(can))
     try:
         async for chunk in viewer.chunks():
             request.app.guard.check_role(Role.READ, request)

@@ -42,7 +42,9 @@ from retinue.node.view import ClusterView
 log = logging.getLogger(__name__)
 
 TICK_S = 0.1
-VIEWERS = 8
+VIEWERS = 64
+"""The limit of viewers that may change the cluster, and that of all others. So these cannot lock out those."""
+
 UNREAD_LIMIT_BYTES = 256 << 10
 """Buffer limit per viewer: about ten seconds of events."""
 
@@ -108,17 +110,18 @@ class LiveFeed:
     def __init__(self, node: Node) -> None:
         self._cluster = node.cluster
         self._driver = node.driver
-        self._viewers: set[Viewer] = set()
+        self._viewers: dict[Viewer, bool] = {}
+        """All viewers, and whether each is an admin."""
         self._ticking: asyncio.Task[None] | None = None
         self._stopped = False
 
-    def check_can_subscribe(self) -> None:
+    def check_can_subscribe(self, *, is_admin: bool) -> None:
         """Raise `NotLeader` with the leader's URL on a follower; `NotServing` if stopping or at the viewer limit."""
         if self._stopped:
             raise NotServing(f"Node {self._driver.name} is stopping: use another node.")
         if not self._cluster.leads:
             raise self._not_leader()
-        if len(self._viewers) >= VIEWERS:
+        if list(self._viewers.values()).count(is_admin) >= VIEWERS:
             raise NotServing(f"Too many clients of /events on this node (limit {VIEWERS}): close one.")
 
     def _not_leader(self) -> RetinueError:
@@ -132,16 +135,16 @@ class LiveFeed:
         return HelloEvent(wall_ms(driver.now_ms), "cluster", url, url, members, can)
 
     @contextmanager
-    def subscribe(self, viewer: Viewer) -> Iterator[None]:
+    def subscribe(self, viewer: Viewer, *, is_admin: bool) -> Iterator[None]:
         """Subscribe a viewer for the duration of the block. Writes are traced while there is any viewer."""
-        self._viewers.add(viewer)
+        self._viewers[viewer] = is_admin
         leadership = self._cluster.leadership
         if self._ticking is None and leadership is not None:
             self._begin(leadership)
         try:
             yield
         finally:
-            self._viewers.discard(viewer)
+            self._viewers.pop(viewer, None)
             if not self._viewers:
                 self._end()
 
@@ -185,7 +188,7 @@ class LiveFeed:
         except Exception:
             # The node keeps running, and clients may reconnect.
             log.exception("the event feed of the live page failed")
-        viewers, self._viewers = self._viewers, set()
+        viewers, self._viewers = self._viewers, {}
         self._ticking = None
         self._end()
         for viewer in viewers:

@@ -8,7 +8,7 @@ import { spoken, stateOf } from "./words.js";
 const $ = (id) => document.getElementById(id);
 const ACTS = { up: ["kill", "pause", "cut"], paused: ["kill", "resume"], cut: ["kill", "heal"], down: ["start"], starting: [], quarantined: ["renew"] };
 const MENDS = ["start", "resume", "heal", "renew", "promote"];
-const CALLED = { promote: "let it lead", renew: "copy anew" };
+const CALLED = { promote: "force to lead", renew: "copy anew" };
 const SIGNALS = { kill: "SIGKILL", pause: "SIGSTOP", resume: "SIGCONT" };
 
 export class Nodes {
@@ -38,7 +38,7 @@ export class Nodes {
 
   show({ tick, followers, shades, pending }) {
     const leader = leaderOf(tick);
-    $("leader-name").textContent = leader.name === tick.nodes[0].name ? spoken(leader.name) : `${spoken(leader.name)} leads`;
+    $("leader-name").textContent = leader.name === tick.nodes[0].name || leader.state !== "up" ? spoken(leader.name) : `${spoken(leader.name)} leads`;
     const open = Array.from({ length: CELLS }, (_, cell) => cell).filter((cell) => has(pending, cell)).length;
     $("leader-state").textContent = leader.state !== "up" ? stateOf(leader, 0) : open ? `${open} not saved yet` : "all saved";
     $("leader-card").className = leader.state;
@@ -55,8 +55,7 @@ export class Nodes {
 
   /** Buttons for these acts, as far as this page may do them. */
   #offer(place, node, acts) {
-    const { can } = this.app.hello;
-    const allowed = acts.filter((act) => can.includes(act === "promote" ? "promote" : "processes"));
+    const allowed = acts.filter((act) => this.app.allowed.includes(act === "promote" ? "promote" : "processes"));
     const key = `${node.name} ${node.pid} ${allowed}`;
     if (place.dataset.key === key) return; // a button that is made anew loses the focus
     place.dataset.key = key;
@@ -65,7 +64,7 @@ export class Nodes {
       const button = element("button", { type: "button", className: MENDS.includes(act) ? "bring" : "" }, called);
       if (SIGNALS[act]) button.title = `${SIGNALS[act]} to process ${node.pid}`;
       button.setAttribute("aria-label", `${called} ${spoken(node.name)}`);
-      button.addEventListener("click", () => this.app.send("POST", `/nodes/${node.name}/${act}`));
+      button.addEventListener("click", () => this.app.control("processes", "POST", `/nodes/${node.name}/${act}`, act === "promote" ? { accept_loss: true } : undefined));
       return button;
     }));
   }

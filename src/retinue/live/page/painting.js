@@ -1,6 +1,6 @@
 // Whoever paints on the leader's picture writes: with a pointer, or with arrow keys and Enter.
 
-import { CELLS, COLUMNS, ROWS, keyOf } from "./pictures.js";
+import { CELLS, COLUMNS, ROWS, keyOf, otherShade } from "./pictures.js";
 
 export class Painting {
   cursor = -1; // the square that the keyboard has chosen
@@ -23,16 +23,12 @@ export class Painting {
 
   /** Write the other shade to a key: dark where it was light. */
   toggle(cell) {
-    return this.app.send("PUT", `/kv/${keyOf(cell)}`, { value: this.#other(cell) });
-  }
-
-  #other(cell) {
-    return this.app.tick.leads[cell] >= 2 ? 0 : 3;
+    this.app.control("write", "PUT", `/kv/${keyOf(cell)}`, { value: otherShade(this.app.tick, cell) });
   }
 
   #begin(cell) {
     if (cell < 0) return;
-    this.#shade = this.#other(cell);
+    this.#shade = otherShade(this.app.tick, cell);
     this.#before = -1;
     this.#paint(cell);
   }
@@ -40,7 +36,7 @@ export class Painting {
   #paint(cell) {
     if (this.#shade === null || cell < 0 || cell === this.#before) return;
     this.#before = cell;
-    this.app.send("PUT", `/kv/${keyOf(cell)}`, { value: this.#shade });
+    this.app.control("write", "PUT", `/kv/${keyOf(cell)}`, { value: this.#shade });
   }
 
   #key(event) {

@@ -10,7 +10,7 @@ const $ = (id) => document.getElementById(id);
 const root = document.documentElement;
 
 const KEYS = [
-  ["1 to 9", /^[1-9]$/, "how many followers must have a write", (app, key) => app.send("PATCH", "/config", { write_quorum: Number(key) })],
+  ["0 to 9", /^\d$/, "answer a question; in free play, set the write quorum", (app, key) => app.guide.digit(key)],
   ["W", /^w$/i, "write once", (app) => app.painting.toggle(Math.floor(Math.random() * CELLS))],
   ["space", /^ $/, "pause, or go live", (app) => app.player.toggle()],
   ["\u2190 \u2192", /^Arrow(Left|Right)$/, "back or forward by one acknowledgement", (app, key) => app.player.step(key === "ArrowLeft" ? -1 : 1)],
@@ -66,7 +66,7 @@ export class Player {
     const found = KEYS.find(([, test]) => test.test(key));
     if (!found) return;
     event.preventDefault();
-    found[3](this.app, key);
+    if (!event.repeat || /^Arrow/.test(key)) found[3](this.app, key);
   }
 }
 

@@ -1,6 +1,6 @@
 // A cluster inside the page: the same events, requests and answers as a real one (docs/reference/http.md).
 //
-// For lectures without a network, for stories that would break a cluster that must not be broken, and for tests.
+// For pages that get no practice nodes, and for tests.
 
 import { CELLS, PICTURES, cellOf, keyOf, packed } from "./pictures.js";
 import { Replication } from "./replication.js";
@@ -57,7 +57,6 @@ export class Simulation {
     return new Promise((answer) => {
       const done = (status, content = {}) => answer({ status, body: content });
       if (first === "kv" && method === "PUT") replication.write(cellOf(path.slice(4)), body.value, true, done);
-      else if (first === "kv") done(200, { items: [] });
       else if (first === "status") done(200, { leader: replication.leader, no_leader: replication.noLeader });
       else if (first === "config") this.#configure(body, done);
       else if (first === "load") done(200, this.#setRate(body.writes_per_second));

@@ -23,3 +23,5 @@ export function troubleOf(tick, latencies) {
   if (leader.state !== "up") return "nobody leads";
   return latencies.possible ? "" : "too few followers";
 }
+
+export const capital = (text) => text[0].toUpperCase() + text.slice(1);

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from copy import copy
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from retinue.core.events import ConfigureRequested, Outcome, PromoteRequested
 from retinue.errors import InvalidValue, SettingsConflict
@@ -17,7 +17,6 @@ from retinue.node.driver.driver import Driver
 from retinue.node.memory import MemoryMonitor
 from retinue.node.naming import epoch_note
 from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error
-from retinue.node.ttl import now_ms
 from retinue.node.view import ClusterView
 from retinue.parsing import acknowledgements
 
@@ -51,8 +50,6 @@ class Control:
         self._memory = memory
         self.resp_port: int | None = None
         """The Redis port in `config`. It stays during a stop, so that no client concludes that the protocol is off."""
-        self.changed_ms: dict[str, int] = {}
-        """When each setting was last set by `configure`, even to the value that it had."""
 
     def config(self) -> dict[str, object]:
         """The effective settings of this node and of the cluster."""
@@ -90,10 +87,6 @@ class Control:
                 "in force, the rest is not. Send the rest again.",
                 outcome="committed",
             ) from None
-        given = asdict(network) | {"write_quorum": write_quorum}
-        links = peers if network.links is None else network.links or ()
-        given |= dict.fromkeys(f"links.{peer}" for peer in links)
-        self.changed_ms.update({name: now_ms() for name, value in given.items() if value is not UNSET})
         if was_held_back and not self._driver.network.is_held_back:
             self._driver.peers.reset_links()  # On a new link, the leader sends what is missing without a timeout.
         self._driver.pace()
