@@ -94,7 +94,7 @@ def test_the_dashboard_shows_the_nodes_and_cannot_kill_them(project: Project) ->
     address, _, token = logged.split("Open ")[1].split()[0].partition("/#token=")
     with closing(Watching(int(address.rpartition(":")[2]), token)) as page:
         hello = next(iter(page))
-        assert set(hello["can"]) == {"write", "config", "load"}
+        assert set(hello["can"]) == {"write", "config", "practice"}
         page.until(lambda tick: states(tick) == dict.fromkeys(SERVICES, "up"))
     own = {"Authorization": f"Bearer {token}"}
     assert call(address, "PUT", "/kv/canvas/1,1", {"value": 3}, headers=own).status == 200

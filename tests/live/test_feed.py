@@ -319,6 +319,16 @@ def test_viewers_are_limited(start_leader: StartLeader) -> None:
         viewer.next(TickEvent)
 
 
+def test_viewers_with_a_read_token_cannot_lock_an_admin_out(secured: Secured) -> None:
+    with ExitStack() as stack:
+        for _ in range(VIEWERS):
+            stack.enter_context(viewing(secured.served, Authorization=f"Bearer {secured.tokens['read']}"))
+        assert secured("read", "GET", "/events").status == 503
+        with viewing(secured.served, Authorization=f"Bearer {secured.tokens['admin']}") as admin:
+            admin.next(TickEvent)
+    wait_until(lambda: secured.served.node.driver.observer is None)
+
+
 def test_a_cross_site_page_cannot_occupy_a_viewer_slot(alone: Served) -> None:
     """Any page can send this with `fetch` and `no-cors`, and keep the response open without reading it."""
     assert alone("HEAD", "/events", headers={"Sec-Fetch-Site": "cross-site"}).status == 403

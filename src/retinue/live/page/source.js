@@ -20,8 +20,8 @@ export function whyNoEvents(refusal) {
   if (!refusal) return ["This page belongs to no cluster."];
   const { detail, leader } = refusal.body;
   if (refusal.status === 401) return [tokenProblem(detail)];
-  if (leader) return ["A follower sees no writes on their way: open ", element("a", { href: leader }, "the leader's page"), "."];
-  return [detail];
+  if (!leader) return [detail];
+  return ["Only the leader sees writes on their way: open ", element("a", { href: leader }, "the leader's page"), "."];
 }
 
 /**
