@@ -110,6 +110,10 @@ class Project:
 
     # --- requests ---
 
+    def dashboard_address(self) -> str:
+        """The address that the dashboard has logged, with its token."""
+        return self.run("logs", "--no-log-prefix", "dashboard").split("Open ")[1].split()[0]
+
     def url(self, service: str) -> str:
         """The URL of a service on the host."""
         return f"http://127.0.0.1:{self._ports[service]}"

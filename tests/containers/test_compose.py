@@ -90,8 +90,7 @@ def test_containers_have_no_more_rights_than_they_need(project: Project) -> None
 
 
 def test_the_dashboard_shows_the_nodes_and_cannot_kill_them(project: Project) -> None:
-    logged = project.run("logs", "--no-log-prefix", "dashboard")
-    address, _, token = logged.split("Open ")[1].split()[0].partition("/#token=")
+    address, _, token = project.dashboard_address().partition("/#token=")
     with closing(Watching(int(address.rpartition(":")[2]), token)) as page:
         hello = next(iter(page))
         assert set(hello["can"]) == {"write", "config", "practice"}
