@@ -11,18 +11,56 @@ from playwright.sync_api import Page, expect
 
 from retinue.live.assets import PAGE
 from tests.browser.conftest import OpenPage
+from tests.browser.reading import Reader
 
 AXE = resources.files("axe_playwright_python").joinpath("axe.min.js").read_text(encoding="utf-8")
 
-COVERED = """() => {
-    const box = (one) => one.getBoundingClientRect();
+FAULTS = """(isPhone) => {
     const all = (selector) => [...document.querySelectorAll(selector)];
-    const meet = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom;
-    const under = (texts, others) => all(texts).filter((a) => all(others).some((b) => meet(box(a), box(b))));
-    const outside = all("nav button").filter((one) => box(one).right > innerWidth);
-    const covered = [...under(".when h2", ".legend, .tally dd"), ...under("#followers h2", "#race"), ...outside];
-    return covered.map((one) => one.textContent);
+    const box = (one) => one.getBoundingClientRect();
+    const meet = (a, b) => a.left + 1 < b.right && b.left + 1 < a.right && a.top + 1 < b.bottom && b.top + 1 < a.bottom;
+    const isOnScreen = ({ width, height, left, right, top, bottom }) =>
+        width > 0 && height > 0 && left >= 0 && right <= innerWidth && (isPhone || top >= 0 && bottom <= innerHeight);
+    const parts = all(`#client-says:not(:empty), #leader-picture, #slots, .picture, .who > *, .node-acts button,
+        .when .heading > *, .rule > *, #why-disabled:not([hidden]), #story .tally :is(dt, dd),
+        .plays-freely :is(#quorums, .quorums .heading > *)`);
+    const needed = [...parts, ...all("#source.simulated, #guide-text, #guide-acts button, #race, #pause")];
+    const others = (one) => (one.closest("#pile-heading") ? parts : [...parts, ...all("#race")]);
+    const isSmall = (one) => box(one).width > 0 && Math.min(box(one).width, box(one).height) < 40;
+    const named = (fault, found) => found.map((one) => `${fault}: ${one.id || one.textContent}`);
+    return [
+        ...(document.documentElement.scrollWidth > innerWidth ? ["the page scrolls sideways"] : []),
+        ...named("off the screen", needed.filter((one) => !isOnScreen(box(one)))),
+        ...named("covered", parts.filter((one) => others(one).some((it) => it !== one && meet(box(one), box(it))))),
+        ...named("too small for a finger", isPhone ? all("button, .tools a, #story input").filter(isSmall) : []),
+    ];
 }"""
+"""Lists what is wrong with the layout. Only a phone may scroll, and only downwards."""
+
+PHONE = (390, 844)
+PROJECTOR = (1024, 768)
+OTHER_SCREENS = ((1024, 650), (1280, 720), (1280, 800), (1366, 768), (1920, 1080), (768, 1024))
+
+
+def font_size(page: Page) -> float:
+    size: float = page.evaluate("parseFloat(getComputedStyle(document.getElementById('guide-text')).fontSize)")
+    return size
+
+
+def assert_fits(reader: Reader, *screens: tuple[int, int]) -> None:
+    """Check the current step on these screens, on a phone, and on a projector with and without the stage."""
+    page = reader.page
+    for width, height in (*screens, PHONE, PROJECTOR):
+        page.set_viewport_size({"width": width, "height": height})
+        page.evaluate("scrollTo(0, 0)")
+        assert page.evaluate(FAULTS, (width, height) == PHONE) == [], (width, height, reader.text)
+    usual = font_size(page)
+    page.get_by_role("button", name="Stage").click()
+    page.wait_for_function("() => document.fullscreenElement")
+    assert font_size(page) > 1.1 * usual
+    assert page.evaluate(FAULTS, False) == [], ("stage", reader.text)
+    page.keyboard.press("f")
+    page.wait_for_function("() => !document.fullscreenElement")
 
 
 def test_texts_of_a_cluster_cannot_become_elements() -> None:
@@ -32,25 +70,61 @@ def test_texts_of_a_cluster_cannot_become_elements() -> None:
     assert [name for name, text in scripts.items() if makes_markup.search(text)] == []
 
 
-@pytest.mark.slow(unless=["390-844", "1280-720"])
-@pytest.mark.parametrize(
-    ("width", "height"),
-    [
-        (390, 844),
-        (1024, 768),
-        (1280, 720),
-        *(pytest.param(*size, marks=pytest.mark.slow) for size in ((768, 1024), (1100, 800), (1920, 1080))),
-    ],
-)
-def test_fits_every_screen(files: str, open_page: OpenPage, width: int, height: int) -> None:
-    reader = open_page(files, width=width, height=height)
-    for story in ("Copies", "The fastest", "Who waits", "Free play"):
-        reader.begin(story)
-        reader.page.wait_for_timeout(300)
-        assert reader.page.evaluate("document.documentElement.scrollWidth") <= width
-        assert reader.page.evaluate(COVERED) == []
-    if width >= 1280:
-        assert reader.page.evaluate("document.documentElement.scrollHeight") <= height
+def test_a_guess_and_free_play_after_a_failover_fit_the_screen(files: str, open_page: OpenPage) -> None:
+    reader = open_page(files)
+    reader.begin("Slack")
+    reader.reads("Drag the flag")
+    assert_fits(reader, (1024, 650))
+    reader.begin("Free play")
+    reader.reads("Each write waits for the third of five.")
+    reader.page.get_by_role("button", name="kill leader").click()
+    expect(reader.page.locator("#leader-name")).to_contain_text("leads")
+    reader.page.set_viewport_size({"width": 390, "height": 844})
+    reader.page.get_by_role("button", name="cut follower").last.click()
+    expect(reader.page.locator("#followers .cut .state")).to_contain_text("cut off")
+    assert_fits(reader, *OTHER_SCREENS)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_every_step_of_every_story_fits_every_screen(files: str, open_page: OpenPage) -> None:
+    reader = open_page(files)
+    texts = []
+    while "Each write waits for" not in reader.text:
+        onward = reader.page.locator("#guide-acts button:enabled").last.element_handle()
+        texts.append(reader.text)
+        assert_fits(reader, *OTHER_SCREENS)
+        onward.click()
+        onward.wait_for_element_state("hidden")
+        reader.page.locator("#guide-acts button, .plays-freely #guide-text b").first.wait_for()
+    assert "Textbook term: failover." in texts[-1]
+    assert_fits(reader, *OTHER_SCREENS)
+
+
+def test_a_phone_shows_the_flag_with_its_text(files: str, open_page: OpenPage) -> None:
+    reader = open_page(files, width=390, height=664)  # The browser's own bars take the rest of the screen.
+    reader.begin("Slack")
+    reader.reads("Drag the flag")
+    for part in ("#guide-text", "#guide-acts", "#guess"):
+        expect(reader.page.locator(part)).to_be_in_viewport(ratio=0.99)
+
+
+def test_no_line_crosses_the_numbers_of_the_means(scripts: Page) -> None:
+    drawn = """async () => {
+        const canvas = document.body.appendChild(Object.assign(document.createElement("canvas"), { id: "quorums" }));
+        Object.assign(canvas.style, { width: "250px", height: "100px" });
+        const quorums = new (await import("./quorums.js")).Quorums();
+        const [pen, numbers, line] = [canvas.getContext("2d"), [], []];
+        pen.fillText = (text, x, y) => text.length > 1 && numbers.push(y + quorums.sheet.rem / 2);
+        pen.lineTo = (x, y) => line.push(y);
+        const config = { write_quorum: 2, min_delay_ms: 0, max_delay_ms: 1000, links: {} };
+        const nodes = [..."abcde"].map((name) => ({ name, counts: true }));
+        quorums.add({ config, nodes, took: { count: 1, ms: [340] } });
+        return [numbers, line];
+    }"""
+    bottoms_of_numbers, heights_of_line = scripts.evaluate(drawn)
+    assert (len(bottoms_of_numbers), len(heights_of_line)) == (6, 5)
+    assert max(bottoms_of_numbers) < min(heights_of_line)
 
 
 def test_works_by_keyboard_only(files: str, open_page: OpenPage) -> None:

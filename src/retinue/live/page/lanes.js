@@ -14,6 +14,7 @@ export function drawLanes(place, scene) {
     // The time during which the client waits is tinted.
     pen.fillStyle = ink.wash;
     pen.fillRect(0, 0, x(Math.min(tau, write.took ?? tau)), bottom);
+    answer(place, scene);
   }
   followers.forEach((follower, i) => {
     const y = (i + 0.5) * row;
@@ -22,10 +23,10 @@ export function drawLanes(place, scene) {
     earlier(place, scene.recent, follower.name, y);
     if (write) lane(place, scene, follower.name, y);
   });
-  if (write) answer(place, scene);
-  else if (trouble) {
-    const how = { size: 1.2 * rem, weight: 600, colour: ink.red, align: "center", most: right };
-    say(pen, `Nothing can be saved now: ${trouble}.`, right / 2, bottom / 2, how);
+  if (!write && trouble) {
+    const how = { size: Math.min(1.2 * rem, right / 13), weight: 600, colour: ink.red, align: "center", most: right };
+    say(pen, "Nothing can be saved:", right / 2, bottom / 2 - 0.75 * rem, how);
+    say(pen, `${trouble}.`, right / 2, bottom / 2 + 0.75 * rem, how);
   }
 }
 
@@ -67,7 +68,7 @@ function lane(place, scene, name, y) {
     const text = `\u00d7 ${tau >= died ? "copy lost in transit" : "no answer"}`;
     const align = x(now) + 11 * rem > right ? "right" : "left";
     const above = align === "right" ? 1.05 * rem : 0;
-    return say(pen, text, Math.min(x(now) + 0.5 * rem, right), y - above, { size: rem, weight: 600, colour: ink.red, align });
+    return say(pen, text, Math.min(x(now) + 0.5 * rem, right), y - above, { size: rem, weight: 600, colour: ink.red, align, most: right });
   }
   const side = 1.04 * rem;
   pen.fillStyle = ink.shades[write.value];

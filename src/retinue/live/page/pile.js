@@ -47,8 +47,6 @@ export function nearlyAll(latencies) {
 /** The median, and how long nearly all have waited, beside what theory says. */
 function marks({ pen, rem, x, floor, top, right }, latencies) {
   const median = x(latencies.quantile(0.5));
-  pen.fillStyle = ink.ink;
-  pen.fillRect(median - 1, top + 0.2 * rem, 2, floor - top - 0.2 * rem);
   const lines = [
     [`half within ${ms(latencies.quantile(0.5))} ms`, latencies.median, { size: 1.2 * rem, weight: 700 }],
     [nearlyAll(latencies), latencies.p99, { size: rem, weight: 500 }],
@@ -59,6 +57,9 @@ function marks({ pen, rem, x, floor, top, right }, latencies) {
   const small = { size: rem, colour: ink.quiet };
   const wide = lines.map(([text, value, how]) => [widthOf(pen, text, how), widthOf(pen, theory(value), small)]);
   const fits = wide.every(([one, two]) => one + two <= room);
+  const tip = top + (wide.every(([one]) => one <= room) ? 0.2 : 2.8) * rem; // below words that have no room beside it
+  pen.fillStyle = ink.ink;
+  pen.fillRect(median - 1, tip, 2, floor - tip);
   lines.forEach(([text, value, how], i) => {
     const [one, two] = fits ? wide[i] : [wide[i][0], 0];
     const wanted = left ? median - 0.5 * rem - one - two : median + 0.5 * rem;

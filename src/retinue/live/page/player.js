@@ -29,6 +29,7 @@ export class Player {
     const { timeline, race } = app.view.sheets;
     dragged($("timeline"), (x) => app.moment.jump(momentAt(timeline, x, app.history.last.t)));
     dragged($("race"), (x) => app.guide.plant(timeAt(race, x, app.latencies.axis)));
+    $("guess").addEventListener("focus", () => $("guess").scrollIntoView({ block: "nearest" }));
     $("stage").addEventListener("click", () => stage());
     $("theme").addEventListener("click", () => theme());
     $("help-open").addEventListener("click", () => $("help").showModal());

@@ -70,9 +70,10 @@ export class Quorums {
     const [pen, rem, points] = [this.sheet.clear(), this.sheet.rem ?? 13, this.#points];
     const hasTheory = points.some(({ theory }) => theory > 0.001);
     const top = 1.04 * Math.max(1, ...points.flatMap(({ theory, count, sum }) => [theory, count ? sum / count : 0]));
-    const floor = height - 1.7 * rem;
+    const floor = height - 1.4 * rem;
+    const ceiling = (hasTheory ? 2.6 : 1.4) * rem; // The numbers stand above it, where no line or bar reaches.
     const x = (/** @type {number} */ i) => ((i + 0.5) / points.length) * width;
-    const y = (/** @type {number} */ value) => floor - (value / top) * (floor - 2.6 * rem);
+    const y = (/** @type {number} */ value) => floor - (value / top) * (floor - ceiling);
     const bar = Math.min(3 * rem, (0.7 * width) / points.length);
     const small = { size: 0.93 * rem, colour: ink.quiet, align: "center", most: width };
     points.forEach(({ count, sum }, i) => {
@@ -81,7 +82,7 @@ export class Quorums {
       pen.globalAlpha = isCurrent ? 1 : 0.55;
       if (count) pen.fillRect(x(i) - bar / 2, y(sum / count), bar, floor - y(sum / count));
       pen.globalAlpha = 1;
-      say(pen, `${i + 1}`, x(i), floor + 0.95 * rem, isCurrent ? { ...small, colour: ink.ink, weight: 700 } : small);
+      say(pen, `${i + 1}`, x(i), floor + 0.8 * rem, isCurrent ? { ...small, colour: ink.ink, weight: 700 } : small);
     });
     pen.fillStyle = ink.ink;
     pen.fillRect(0, Math.round(floor), width, 1.5);
@@ -89,10 +90,8 @@ export class Quorums {
     line(pen, curve, ink.ink, 2);
     for (const [across, up] of curve) pen.fillRect(across - 3, up - 3, 6, 6);
     points.forEach(({ theory, count, sum }, i) => {
-      const above = y(Math.max(theory, count ? sum / count : 0)) - 0.9 * rem;
-      if (hasTheory) say(pen, ms(theory), x(i), above, small);
-      const measured = { ...small, colour: ink.blue, weight: 700 };
-      if (count) say(pen, ms(sum / count), x(i), above - (hasTheory ? 1.1 * rem : 0), measured);
+      if (count) say(pen, ms(sum / count), x(i), 0.7 * rem, { ...small, colour: ink.blue, weight: 700 });
+      if (hasTheory) say(pen, ms(theory), x(i), 1.8 * rem, { ...small, colour: ink.ink });
     });
     const words = points.map(({ theory, count, sum }, i) => {
       const measured = count ? `${ms(sum / count)} ms` : "not tried";

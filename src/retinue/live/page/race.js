@@ -10,7 +10,7 @@ export function drawRace(sheet, scene) {
   const { axis } = scene.latencies;
   const right = width - 0.6 * rem;
   const bottom = scene.row * scene.followers.length;
-  const place = { pen, rem, right, bottom, row: scene.row, floor: height - 1.7 * rem, top: bottom + 2.7 * rem,
+  const place = { pen, rem, right, bottom, row: scene.row, floor: height - 1.7 * rem, top: bottom + scene.heading,
     x: (t) => (Math.min(t, axis) / axis) * right };
   drawAxis(place, axis);
   drawPile(place, scene);
@@ -30,8 +30,8 @@ function drawAxis({ pen, rem, x, floor, right, bottom, top }, axis) {
     pen.fillRect(Math.round(x(t)), top, 1, floor - top);
     pen.globalAlpha = 1;
     const text = t + unit > axis ? `${t} ms` : `${t}`;
-    const align = t === 0 ? "left" : x(t) > right - 1.5 * rem ? "right" : "center";
-    say(pen, text, Math.max(x(t), 0.25 * rem), floor + 0.95 * rem, { size: 0.93 * rem, colour: ink.quiet, align, halo: false });
+    const align = t === 0 ? "left" : "center";
+    say(pen, text, Math.max(x(t), 0.25 * rem), floor + 0.95 * rem, { size: 0.93 * rem, colour: ink.quiet, align, halo: false, most: right });
   }
   pen.fillStyle = ink.ink;
   pen.fillRect(0, Math.round(floor), right, 1.5);

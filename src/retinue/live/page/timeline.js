@@ -22,9 +22,8 @@ export function drawTimeline(sheet, { history, now, axis }) {
   const begin = history.last.t - SHOWN_MS;
   const x = (t) => left + ((t - begin) / SHOWN_MS) * (width - left);
   const small = { size: 0.93 * rem, colour: ink.quiet, align: "right", halo: false };
-  say(pen, `${ms(axis)} ms`, left - 0.6 * rem, top + 0.3 * rem, small);
-  say(pen, "waited", left - 0.6 * rem, (top + floor) / 2, small);
-  say(pen, "0", left - 0.6 * rem, floor - 0.5 * rem, small);
+  say(pen, `${ms(axis)} ms`, left - 0.6 * rem, top + 0.35 * rem, small);
+  say(pen, "waited", left - 0.6 * rem, top + 1.45 * rem, small);
   pen.fillStyle = ink.line;
   pen.fillRect(left, floor, width - left, 1);
   pen.fillStyle = ink.blue;

@@ -68,7 +68,8 @@ export class View {
     const saved = write?.outcome === "committed" && tau >= write.took && write.t > tick.t - 1500 ? write.cell : -1;
     return {
       tick, tau, now, wall, followers, trouble, write, latencies, refused,
-      row: nodes.rows[0].item.offsetHeight,
+      row: nodes.rows[0].item.getBoundingClientRect().height,
+      heading: $("pile-heading").offsetHeight,
       pending: packed((cell) => cell !== saved && has(tick.pending, cell)),
       shades: followers.map((node) => history.shades(tick, node.name, write, tau)),
       recent: history.between(Math.max(tick.since, now - 20000), now).slice(-60),
