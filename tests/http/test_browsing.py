@@ -77,6 +77,41 @@ def test_every_type_has_a_preview(served, client):
     assert not any(item["truncated"] for item in items.values())
 
 
+def test_previews_are_exact_and_show_where_an_element_ends(served, client):
+    client.zadd("a", {"job1": 1799099307.984123, "job2": 1799099307.984124, "job3": 1767225600123457})
+    client.rpush("b", "a, b", "c", "")
+    client.rpush("c", "a", "b, c")
+    client.xadd("d", {"note": "two words"}, id="1-1")
+    client.xgroup_create("d", "billing")
+    client.set("e", 42)
+    served("PUT", "/kv/f", {"value": 42}).checked()
+    assert [(item["value"], item["groups"], item["is_json"]) for item in get(served, "/previews")["items"]] == [
+        ("job1: 1799099307.984123, job2: 1799099307.984124, job3: 1767225600123457", 0, False),
+        ('"a, b", c, ""', 0, False),
+        ('a, "b, c"', 0, False),
+        ('1-1: note "two words"', 1, False),
+        ("42", 0, False),
+        ("42", 0, True),
+    ]
+
+
+def test_the_list_and_the_count_have_the_same_uncommitted_writes_as_the_report(own_cluster):
+    leader = own_cluster.leader
+    for key in "abd":
+        leader("PUT", f"/kv/{key}", {"value": 1}).checked()
+    with own_cluster.holding_back():
+        assert leader("DELETE", "/kv/a?timeout_ms=1").status == 504
+        for key in "ce":
+            assert leader("PUT", f"/kv/{key}?timeout_ms=1", {"value": 2}).status == 504
+        pages = [get(leader, "/previews", limit=2, **after) for after in ({}, {"after": "c"})]
+        listed = [[(item["key"], item["committed"]) for item in page["items"]] for page in pages]
+        assert listed == [[("b", True), ("c", False)], [("d", True), ("e", False)]]
+        assert [page["next"] for page in pages] == ["c", None]
+        assert get(leader, "/keyspace")["keys"][0] == 4
+        deleted = report(leader, key="a")
+        assert (deleted["item"], deleted["uncommitted"]["version"]) == (None, leader.last_version - 2)
+
+
 def test_large_values_are_cut_and_do_not_shorten_the_page(served, client):
     large = "😀".encode() * 500_000
     client.set("a", large)
@@ -181,6 +216,6 @@ def test_each_node_reports_its_own_value_and_the_leader_who_has_it(own_cluster):
     assert (reports[0]["committed"], reports[0]["holders"]) == (True, ["follower1"])
 
 
-@pytest.mark.parametrize("path", ["/previews", "/replicas?key=a", "/keyspace"])
+@pytest.mark.parametrize("path", ["/previews", "/replicas?key=a", "/value?key=a", "/keyspace"])
 def test_the_routes_need_the_role_that_reads_keys(secured, path):
     assert [secured(role, "GET", path).status for role in (None, "wrong", "read")] == [401, 401, 200]

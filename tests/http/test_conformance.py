@@ -97,7 +97,8 @@ def use_keys(nodes, send):
     assert send("GET /kv/{key}", tail="hash").json()["type"] == "hash"
     for path in "/kv", "/all", "/dump", "/data", "/previews", "/replicas", "/keyspace":
         send(f"GET {path}")
-    send("GET /replicas", query="?key=hash")
+    for path in "/replicas", "/value":
+        send(f"GET {path}", query="?key=hash")
     for write, delete in ("POST /set", "DELETE /kv/{key}"), ("POST /write", "DELETE /delete/{key}"):
         send(write, value)
         assert [send(delete, tail="a").status for _ in range(2)] == [200, 404]

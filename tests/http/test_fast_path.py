@@ -91,8 +91,8 @@ def test_each_route_that_names_a_key_is_marked():
         schemas = (route.query, *get_args(route.body), route.body)
         return "{key}" in route.path or any("key" in getattr(schema, "__struct_fields__", ()) for schema in schemas)
 
-    # That route is for monitoring, and its key is optional.
-    assert [route.path for route in ROUTES if names_a_key(route) != route.one_key] == ["/replicas"]
+    # These routes are for monitoring.
+    assert [route.path for route in ROUTES if names_a_key(route) != route.one_key] == ["/replicas", "/value"]
 
 
 async def sleeps_zero(request):

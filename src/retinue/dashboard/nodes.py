@@ -12,6 +12,7 @@ from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local import Cluster
+from retinue.dashboard.newest import newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.live.events import State
 
@@ -66,9 +67,10 @@ class PolledNodes:
         return max(leading, key=lambda node: int(node.status["epoch"]), default=None)
 
     @property
-    def any(self) -> PolledNode | None:
-        """Any node that responds."""
-        return next((node for node in self if node.status), None)
+    def newest(self) -> PolledNode | None:
+        """The node with the newest data among those that respond."""
+        status = newest_of([node.status for node in self if node.status])
+        return next((node for node in self if node.status is status), None)
 
     @property
     def why_nobody_leads(self) -> str | None:

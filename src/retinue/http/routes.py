@@ -27,6 +27,7 @@ from retinue.http import (
 )
 from retinue.live.assets import PAGE
 from retinue.live.events import LiveEvent
+from retinue.node.status.contents import ValuePage
 from retinue.node.status.previews import PreviewPage
 from retinue.status import Links, Status
 from retinue.tokens import Role
@@ -127,6 +128,7 @@ ROUTES: tuple[HttpRoute, ...] = (
     _read("/events", live.events, LiveEvent),
     _read("/previews", browsing.list_previews, PreviewPage, query=browsing.PreviewsQuery),
     _read("/replicas", browsing.replicas, browsing.ReplicaReports, query=browsing.ReplicasQuery),
+    _read("/value", browsing.read_value, ValuePage, query=browsing.ValueQuery),
     _read("/keyspace", browsing.describe_keyspace, browsing.Keyspace),
     _read("/writes/{version}", keys.write_state, schemas.VersionAnswer, query=schemas.DatabaseQuery, errors=(404,)),
     _probe("/health", admin.health, schemas.HealthResponse),

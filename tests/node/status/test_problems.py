@@ -19,7 +19,7 @@ def test_missing_members_become_a_warning_only_if_they_stay_away(fast_forward, t
         fast_forward.pass_time(0.5)
         return all("WARNING" in levels(text) for text in texts)
 
-    nodes, texts = Nodes(fast_forward, tmp_path), ("Nobody leads", "The link to")
+    nodes, texts = Nodes(fast_forward, tmp_path), ("reaches no other node", "The link to")
     nodes.start(1, 2, 0)
     nodes.wait_for(2)
     nodes.stop()

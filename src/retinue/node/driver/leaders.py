@@ -126,8 +126,12 @@ class Leaders:
             )
         needed, nodes = election.needed, len(replica.membership.names)
         here = "1 is" if present == 1 else f"{present} are"
-        parts = [f"Nobody leads: {needed} of the {nodes} nodes must take part in an election, and {here} here."]
-        if absent := election.absent:
+        count = f"{needed} of the {nodes} nodes must take part in an election, and {here} here."
+        is_alone = not responses  # It cannot know whether the others are down, or have a leader.
+        parts = [f"This node reaches no other node: {count}" if is_alone else f"Nobody leads: {count}"]
+        if (absent := election.absent) and is_alone:
+            parts.append(f"Start {names(absent, 'or')}, or if they are running, check this node's network.")
+        elif absent:
             parts.append(f"Start {names(absent, 'or')}.")
         if silent := [name for name in election.links if name not in responses]:
             parts.append(f"No response comes from {names(silent)}, over a link that is open.")

@@ -23,13 +23,19 @@ PAUSE_FACTOR = 20
 
 
 def counts(node: Node) -> list[int]:
-    """The number of keys in each database."""
-    return [*map(node.replica.log.rows.count_of, node.names.databases)]
+    """The number of keys in each database, after all writes that this node has, committed or not."""
+    replica, log = node.replica, node.replica.log
+    found = [0 if log.flushes else log.rows.count_of(database) for database in node.names.databases]
+    for name in log.versions_of.keys() - log.hidden_names():
+        if not is_internal(name):
+            was_counted = name in log.rows and not log.flushes
+            found[node.names.number_of(name)] += (replica.read_local(name) is not None) - was_counted
+    return found
 
 
 def count_among(node: Node, names: Iterable[str]) -> int:
     """How many of these names exist."""
-    return sum([name in node.replica.log.rows for name in names])
+    return sum([node.replica.read_local(name) is not None for name in names])
 
 
 class LongestLists:

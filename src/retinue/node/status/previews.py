@@ -6,18 +6,20 @@ reorder the text around it. A key that is too long for a URL is its beginning, `
 
 from __future__ import annotations
 
+import heapq
 import math
 import re
 from collections.abc import Generator, Iterator, Set
-from itertools import chain
-from typing import Annotated
+from itertools import chain, islice
+from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Raw, Struct, msgpack
 
-from retinue.core.collection import HASH, LIST, SET, TYPE_NAMES, ZSET, Collection
+from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET, Collection
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.datatypes import Hash, List, SortedSet, Stream
-from retinue.core.entries import CollectionRow, Row
+from retinue.core.datatypes.groups import count_groups
+from retinue.core.entries import CollectionRow, Encoding, Row
 from retinue.core.names import TEXT_KEY_BYTES, Database, Names
 from retinue.core.streams import decode_words, id_text
 from retinue.core.table import place_of
@@ -36,6 +38,12 @@ _ENTRY_BYTES = 64 << 10
 
 _SCORE_BYTES = 8
 
+_EPOCHS = 16
+"""A node reports the start of so many epochs."""
+
+_AMBIGUOUS = re.compile(rb'\A[ "]|, |: |[ ,:]\Z|\A\Z')
+"""What could make an element look like several, or like none."""
+
 _ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
 _LONG_KEY = re.compile(r"((?:[^\\]|\\[\\x])*)\\#([0-9a-f]{8})")
 _HEADER_BYTES = {0xC4: 2, 0xC5: 3, 0xC6: 5}
@@ -51,9 +59,12 @@ class Preview(Struct):
         int, Meta(description="The length of a string, or of all elements and consumer groups; a score has 8 bytes.")
     ]
     count: Annotated[int | None, Meta(description="The number of elements; null for a string.")]
+    groups: Annotated[int, Meta(description="The number of a stream's consumer groups.")]
+    is_json: Annotated[bool, Meta(description="Whether it was written over HTTP as JSON other than a string.")]
     ttl_ms: Annotated[int | None, Meta(description="The time until it expires; null if it does not.")]
     version: int
-    value: str
+    committed: Annotated[bool, Meta(description="Whether this node knows that version to be committed.")]
+    value: Annotated[str, Meta(description="An element is in quotes if it could be mistaken for several, or none.")]
     truncated: Annotated[bool, Meta(description="Whether the value goes on.")]
 
 
@@ -62,6 +73,22 @@ class PreviewPage(Struct):
 
     items: list[Preview]
     next: str | None
+
+
+class LogPosition(Struct):
+    """The version of an entry, and the epoch in which this node has accepted it."""
+
+    epoch: int
+    version: int
+
+
+class KeyCopy(NamedTuple):
+    """What a node has of a key, as `ReplicaReport` describes it."""
+
+    item: Preview | None
+    committed: bool
+    uncommitted: LogPosition | None
+    holders: list[str]
 
 
 class _FirstWords(Struct, array_like=True):
@@ -109,21 +136,27 @@ def _name_of(node: Node, database: Database, text: str) -> str:
 # --- values ---
 
 
-def _preview(names: Names, name: str, row: Row) -> Preview:
+def preview(node: Node, name: str, row: Row) -> Preview:
+    """The preview of the key with this name and row."""
+    groups = 0
     if isinstance(row, CollectionRow):
         collection = row.collection
         count = collection.count if row.encoding <= LIST else Stream(collection).length
         size_bytes = collection.own_bytes + (count * _SCORE_BYTES if row.encoding == ZSET else 0)
+        groups = count_groups(Stream(collection)) if row.encoding == STREAM else 0
         beginning = _joined(_elements(collection))
     else:
         size_bytes, count, beginning = len(row.value), None, row.value[:_VALUE_BYTES]
     return Preview(
-        key=key_text(names, name),
+        key=key_text(node.names, name),
         type=TYPE_NAMES[row.encoding],
         size_bytes=size_bytes,
         count=count,
+        groups=groups,
+        is_json=row.encoding == Encoding.JSON,
         ttl_ms=max(row.expires_ms - now_ms(), 0) if row.expires_ms else None,
         version=row.version,
+        committed=node.replica.is_committed(row.version),
         value=escaped(beginning, VALUE_CHARACTERS),
         truncated=len(beginning.decode(errors="surrogateescape")) > VALUE_CHARACTERS,
     )
@@ -143,13 +176,15 @@ def _elements(collection: Collection) -> Iterator[tuple[bytes, ...]]:
     """The first elements, in the same order on every node."""
     ranks = range(min(collection.count, _ELEMENTS))
     if collection.type == LIST:
-        return ((element,) for element in List(collection).at_ranks(ranks))
+        return ((_quoted(element),) for element in List(collection).at_ranks(ranks))
     if collection.type == ZSET:
-        return ((member, b": %.15g" % score) for score, member in SortedSet(collection).at_ranks(ranks))
+        return ((_quoted(member), b": ", score_text(score)) for score, member in SortedSet(collection).at_ranks(ranks))
     if collection.type in (HASH, SET):
         fields = Hash(collection)
         items = fields.items() if fields.count <= SMALL_ELEMENTS else fields.page(0, _ELEMENTS, _ENTRY_BYTES)[1]
-        return ((field, b": ", value) if collection.type == HASH else (field,) for field, value in sorted(items))
+        if collection.type == SET:
+            return ((_quoted(member),) for member, _ in sorted(items))
+        return ((_quoted(field), b": ", _quoted(value)) for field, value in sorted(items))
     stream = Stream(collection)
     entries = stream.encoded_at(stream.ranks_of_ids(0)[:_ELEMENTS])
     return ((id_text(id_), b": ", _words(encoded)) for id_, encoded in entries)
@@ -160,7 +195,20 @@ def _words(encoded: bytes) -> bytes:
         first = msgpack.decode(encoded, type=_FirstWords)
         words = [memoryview(word) for word in (first.field, first.value)]
         return b" ".join([*(word[_HEADER_BYTES[word[0]] :][:_VALUE_BYTES] for word in words), b"..."])
-    return b" ".join(decode_words(encoded))
+    return b" ".join([_quoted(word, is_word=True) for word in decode_words(encoded)[:_ELEMENTS]])
+
+
+def _quoted(element: bytes, *, is_word: bool = False) -> bytes:
+    """The beginning of an element, in quotes if it is ambiguous. A space separates words. Inner quotes are doubled."""
+    element = element[:_VALUE_BYTES]
+    if _AMBIGUOUS.search(element) or (is_word and b" " in element):
+        return b'"' + element.replace(b'"', b'""') + b'"'
+    return element
+
+
+def score_text(score: float) -> bytes:
+    """The shortest text that is exactly this score."""
+    return repr(score).removesuffix(".0").encode()
 
 
 # --- reads ---
@@ -169,39 +217,75 @@ def _words(encoded: bytes) -> bytes:
 async def page(
     node: Node, db: int, prefix: str, after: str | None, limit: int, without: Set[str] = frozenset()
 ) -> PreviewPage:
-    """The committed keys with `prefix` above `after`, except those with the few names in `without`."""
+    """The newest keys with `prefix` above `after`, except those with the few names in `without`."""
     await node.sort_keys()
+    await _wait_until_durable(node)
     database, wanted = node.names.databases[db], unescaped(prefix)
     ranges = database.ranges(wanted)
     if wanted.decode(errors="ignore").encode() != wanted:
         ranges = [each for each in ranges if each[0].startswith(database.binary_prefix)]
     after_name = None if after is None else _name_of(node, database, after)
-    found = node.page_in(ranges, after_name, limit + len(without), math.inf)
-    rows = [(name, row) for name, row in found.items if name not in without]
+    log = node.replica.log
+    spare = len(without) + min(len(log.versions_of), limit)  # An untrusted entry may delete a key of the page.
+    found = node.page_in(ranges, after_name, limit + spare, math.inf)
+    untrusted = [
+        name
+        for name in database.among(log.versions_of.keys() - log.hidden_names())
+        if any(first <= name and (stop is None or name < stop) for first, stop in ranges)
+        and (after_name is None or name > after_name)
+        and (found.next is None or name <= found.next)
+    ]
+    names = sorted({*untrusted, *(name for name, _ in found.items)} - without)
+    present = ((name, row) for name in names if (row := _newest_row(node, name)) is not None)
+    rows = [*islice(present, limit + 1)]
     last = rows[limit - 1][0] if len(rows) > limit else found.next
     following = None if last is None else key_text(node.names, last)
-    return PreviewPage(await node.tasks.run(_previews(node.names, rows[:limit])), following)
+    return PreviewPage(await node.tasks.run(_previews(node, rows[:limit])), following)
 
 
-def _previews(names: Names, rows: list[tuple[str, Row]]) -> Generator[None, None, list[Preview]]:
+def _previews(node: Node, rows: list[tuple[str, Row]]) -> Generator[None, None, list[Preview]]:
     previews = []
     for name, row in rows:
-        previews.append(_preview(names, name, row))
+        previews.append(preview(node, name, row))
         yield
     return previews
 
 
-async def local(node: Node, db: int, key: str) -> tuple[Preview | None, bool, list[str]]:
-    """A local read: the newest value, whether it is known to be committed, and on the leader the followers with it."""
+async def _wait_until_durable(node: Node) -> None:
     node.refuse_if_shut_out()
     if node.is_syncing():
         await node.driver.synced()
-    replica, name = node.replica, _name_of(node, node.names.databases[db], key)
-    read = replica.read_now(name, local=True)
-    row, leadership = alive(replica, name, read.row), replica.leadership
+
+
+def _newest_row(node: Node, name: str) -> Row | None:
+    return alive(node.replica, name, node.replica.read_local(name))
+
+
+async def newest(node: Node, db: int, key: str) -> tuple[str, Row | None]:
+    """A local read: the name of a key, and its newest row on this node, committed or not."""
+    await _wait_until_durable(node)
+    name = _name_of(node, node.names.databases[db], key)
+    return name, _newest_row(node, name)
+
+
+async def local(node: Node, db: int, key: str) -> KeyCopy:
+    """What this node has of a key."""
+    name, row = await newest(node, db, key)
+    replica, leadership = node.replica, node.replica.leadership
+    write = replica.log.newest(name, replica.promised)
+    is_committed = replica.is_committed(0 if write is None else write.version)
+    uncommitted = None if write is None or is_committed else LogPosition(write.epoch, write.version)
     if row is None:  # Which version has deleted it is not recorded.
         holders = [each.name for each in node.cluster.followers() if each.contiguous >= replica.log.last]
-        return None, read.session is not None, holders
+        return KeyCopy(None, is_committed, uncommitted, holders)
     followers = () if leadership is None else leadership.progress.values()
     holders = [each.name for each in followers if each.holds(row.version)]
-    return _preview(node.names, name, row), read.session is not None, holders
+    return KeyCopy(preview(node, name, row), is_committed, uncommitted, holders)
+
+
+def epoch_starts(node: Node) -> list[tuple[int, int]]:
+    """The last epochs whose leader this node has known, each with its first version."""
+    replica = node.replica
+    start = replica.follower.start if replica.leadership is None else replica.leadership.start
+    starts = replica.epochs if start is None else {replica.promised: start} | replica.epochs
+    return heapq.nlargest(_EPOCHS, starts.items())

@@ -1,0 +1,65 @@
+"""The rule that decides which node has the newest data, and how another node's copy of a key relates to it.
+
+It compares logs, and not the versions of one key: a key that was deleted has no version, and a write that was never
+saved may have the highest. docs/internals/protocol.md has the terms.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+from retinue.core.entries import Entry, Kind
+from retinue.core.takeover import began_below
+
+Report = Mapping[str, Any]
+"""A node's `GET /status`, or its report of `GET /replicas` on top of that. Earlier releases report fewer fields."""
+
+Standing = Literal["current", "old", "ahead", "never_saved", "diverged"]
+
+
+def newest_of(reports: Sequence[Report]) -> Report | None:
+    """The report of the node with the newest data.
+
+    That is the leader, unless a node has promised a later epoch. Otherwise it is the node with the longest trusted
+    prefix, then with the entries of the latest epoch, then with the most of them. Among equals it is the node that
+    reaches the most others, because its description of the cluster is the best.
+    """
+    epoch = max((report["epoch"] for report in reports), default=0)
+
+    def rank(report: Report) -> tuple[int, ...]:
+        leads = report["role"] == "leader" and report["epoch"] == epoch
+        followed = max(_epoch_starts(report), default=report["epoch"])
+        log = report["trusted"], followed, report["last_version"]
+        return not report["quarantined"], leads, *log, -len(report["link_problems"])
+
+    return max(reports, key=rank, default=None)
+
+
+def standing_of(report: Report, newest: Report, reports: Sequence[Report]) -> Standing:
+    """How a node's copy of a key relates to that of the `newest` among `reports`."""
+    if report["quarantined"]:
+        return "diverged"
+    item, best = report["item"], newest["item"]
+    if item is None and best is None:
+        return "current"
+    if (write := report.get("uncommitted")) is not None:
+        entry = Entry(write["version"], write["epoch"], Kind.NOOP)
+        is_ghost = any(began_below(_epoch_starts(each), entry) for each in reports)
+        was_replaced = best is not None and best["version"] < entry.version <= newest["trusted"]
+        if is_ghost or was_replaced:
+            return "never_saved"
+    if item is not None and best is not None and item["version"] == best["version"]:
+        return "current"
+    # The nodes respond at different times, and entries arrive in any order. So any node may be ahead in one key.
+    return "old" if _known_up_to(report) < _known_up_to(newest) else "ahead"
+
+
+def _epoch_starts(report: Report) -> dict[int, int]:
+    return dict(report.get("epoch_starts", ()))
+
+
+def _known_up_to(report: Report) -> int:
+    """The last version at which the key was certainly as this node has it."""
+    writes = filter(None, (report["item"], report.get("uncommitted")))
+    return int(max([report["trusted"], *(write["version"] for write in writes)]))
