@@ -21,9 +21,9 @@ FAULTS = """(isPhone) => {
     const meet = (a, b) => a.left + 1 < b.right && b.left + 1 < a.right && a.top + 1 < b.bottom && b.top + 1 < a.bottom;
     const isOnScreen = ({ width, height, left, right, top, bottom }) =>
         width > 0 && height > 0 && left >= 0 && right <= innerWidth && (isPhone || top >= 0 && bottom <= innerHeight);
-    const parts = all(`#client-says:not(:empty), #leader-picture, #slots, .picture, .who > *, .node-acts button,
-        .when .heading > *, .rule > *, #why-disabled:not([hidden]), #story .tally :is(dt, dd),
-        .plays-freely :is(#quorums, .quorums .heading > *)`);
+    const parts = all(`#client-says:not(:empty), #leader-picture, #slots, .picture, #story .who > *,
+        .node-acts button, .when .heading > *, .rule:not([hidden]) > *, #why-disabled:not([hidden]),
+        #story .tally :is(dt, dd), .plays-freely :is(#quorums, .quorums .heading > *)`);
     const needed = [...parts, ...all("#source.simulated, #guide-text, #guide-acts button, #race, #pause")];
     const others = (one) => (one.closest("#pile-heading") ? parts : [...parts, ...all("#race")]);
     const isSmall = (one) => box(one).width > 0 && Math.min(box(one).width, box(one).height) < 40;
@@ -75,6 +75,8 @@ def test_a_guess_and_free_play_after_a_failover_fit_the_screen(files: str, open_
     reader.begin("Slack")
     reader.reads("Drag the flag")
     assert_fits(reader, (1024, 650))
+    reader.page.locator("#guide-text").evaluate("(text, refusal) => (text.textContent = refusal)", "Refused, " * 36)
+    assert_fits(reader)
     reader.begin("Free play")
     reader.reads("Each write waits for the third of five.")
     reader.page.get_by_role("button", name="kill leader").click()

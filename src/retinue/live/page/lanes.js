@@ -68,7 +68,7 @@ function lane(place, scene, name, y) {
     const text = `\u00d7 ${tau >= died ? "copy lost in transit" : "no answer"}`;
     const align = x(now) + 11 * rem > right ? "right" : "left";
     const above = align === "right" ? 1.05 * rem : 0;
-    return say(pen, text, Math.min(x(now) + 0.5 * rem, right), y - above, { size: rem, weight: 600, colour: ink.red, align, most: right });
+    return say(pen, text, Math.min(x(now) + 0.5 * rem, right), Math.max(0.55 * rem, y - above), { size: rem, weight: 600, colour: ink.red, align, most: right });
   }
   const side = 1.04 * rem;
   pen.fillStyle = ink.shades[write.value];
@@ -110,7 +110,7 @@ function arrival({ pen, rem, x, right }, y, { lands, kind, text }) {
   pen.stroke();
   const near = x(lands) > right - (decides ? 12 : 4) * rem;
   const how = { size: rem, weight: decides ? 700 : 500, colour: kind === "late" ? ink["amber-ink"] : ink.blue };
-  say(pen, text, x(lands) + (near ? -0.5 : 1) * 0.95 * rem, y - (near ? 1.05 * rem : 0), { ...how, align: near ? "right" : "left", most: right });
+  say(pen, text, x(lands) + (near ? -0.5 : 1) * 0.95 * rem, near ? Math.max(0.55 * rem, y - 1.05 * rem) : y, { ...how, align: near ? "right" : "left", most: right });
 }
 
 /** The moment of the answer, which falls onto the pile. */
