@@ -44,6 +44,11 @@ def test_every_route_is_described_and_nothing_else() -> None:
         )
 
 
+def test_the_routes_of_the_exercise_come_first() -> None:
+    assert list(OPERATIONS)[:5] == ["POST /set", "GET /get/{key}", "GET /all", "DELETE /delete/{key}", "PUT /kv/{key}"]
+    assert OPERATIONS["POST /set"]["tags"] == [DESCRIPTION["tags"][0]["name"]]
+
+
 def test_the_version_in_a_path_is_described_with_its_limits() -> None:
     (version,) = (found for found in OPERATIONS["GET /writes/{version}"]["parameters"] if found["in"] == "path")
     validator = Draft202012Validator(version["schema"])

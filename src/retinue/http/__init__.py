@@ -1,9 +1,9 @@
 """HTTP server: REST routes, compatibility routes, connection limits.
 
 `routes.py` is the route table. `keys.py`, `watch.py`, `admin.py` and `compat.py` have the handlers, `schemas.py` their
-request and response schemas, and `openapi.py` generates the OpenAPI document. `app.py` routes a request after the
-checks of `access.py`. `connection.py` is uvicorn's protocol with limits; `fast_path.py` bypasses uvicorn, and
-`outbox.py` sends its responses.
+request and response schemas, and `examples.py` their examples. `openapi.py` generates the OpenAPI document, and
+`docs.py` serves the page that shows it. `app.py` routes a request after the checks of `access.py`. `connection.py` is
+uvicorn's protocol with limits; `fast_path.py` bypasses uvicorn, and `outbox.py` sends its responses.
 """
 
 from retinue.http.server import HttpServer

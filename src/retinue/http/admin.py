@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from prometheus_client.exposition import generate_latest
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 BODY_LIMIT_BYTES = 65_536
 
 _MAIN_ROUTES = {
+    "docs": "/docs",
     "keys": "/kv",
     "changes": "/watch",
     "events": "/events",
@@ -52,7 +54,9 @@ async def index(request: NodeRequest) -> Response:
     """Index of the API. Browsers get the live page."""
     if request.prefers("text/html"):
         return await page_file(request)
-    return JsonResponse(IndexResponse("retinue", request.node.name, request.node.role, _MAIN_ROUTES))
+    node, settings = request.node, request.settings
+    needs_ca = settings.tls and settings.tls_cert_file is None
+    return JsonResponse(IndexResponse("retinue", node.name, node.role, _MAIN_ROUTES, settings.needs_token, needs_ca))
 
 
 async def health(request: NodeRequest) -> Response:
@@ -175,4 +179,5 @@ async def description(request: NodeRequest) -> Response:
         peers = tuple(member.name for member in app.node.members if member.name != app.node.name)
     except (Unauthorized, Forbidden):
         pass
-    return Response(describe(app.routes, peers, app.settings.batch_limit), media_type="application/json")
+    document = await asyncio.to_thread(describe, app.routes, peers, app.settings.batch_limit)
+    return Response(document, media_type="application/json")

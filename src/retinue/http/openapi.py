@@ -1,4 +1,4 @@
-"""OpenAPI 3.1 document, generated from the route table and its schemas.
+"""OpenAPI 3.1 document, generated from the route table, its schemas and its examples.
 
 Rules that a schema cannot express are in the text: a key's length counts UTF-8 bytes, every write accepts `If-Match`,
 `If-None-Match` and `Idempotency-Key`, and a failed condition is 412.
@@ -14,6 +14,7 @@ import msgspec
 from retinue import status as status_schemas
 from retinue._version import __version__
 from retinue.client.exchange import JSON_LINES
+from retinue.http.examples import GROUPS, Example
 from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
 from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
 from retinue.http.values import DEPTH_LIMIT
@@ -71,6 +72,9 @@ _STATUS_DESCRIPTIONS = {
 _ERRORS_ANYWHERE = (400, 421, 429, 431, 500, 503)
 _ERRORS_UNLESS_PUBLIC = (401, 403, 409)
 
+_EXAMPLES = {name: (group.name, example) for group in GROUPS for name, example in group.examples.items()}
+"""The group and the example of each route, in the order of the document."""
+
 # With a receipt a client can query the state of the write, and read the value on any node.
 _LINKS: Document = {
     "outcome": {"operationId": "get_writes_version", "parameters": {"version": "$response.body#/version"}},
@@ -95,15 +99,7 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
     schemas: dict[object, Document] = dict(zip(ordered, found, strict=True))
     _add_limits(components, peers, batch_limit)
     _require_status_fields(components)
-    paths: dict[str, Document] = {}
-    for route in routes:
-        operations = paths.setdefault(route.path, {})
-        operations[route.method.lower()] = _operation(route, schemas, components)
-        if route.path == "/kv/{key}" and route.method == "GET":
-            head = operations["head"] = _operation(route, schemas, components) | {"operationId": "head_kv_key"}
-            head["responses"] = {
-                status: {"description": response["description"]} for status, response in head["responses"].items()
-            }
+    paths = _paths(routes, schemas, components)
     for schema_type in schema_types:
         if isinstance(schema_type, type) and schema_type.__name__.endswith("Query"):
             components.pop(schema_type.__name__)
@@ -111,6 +107,7 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
         {
             "openapi": "3.1.0",
             "info": {"title": "retinue", "version": __version__, "description": _ABOUT, "license": {"name": "MIT"}},
+            "tags": [{"name": group.name, "description": group.description} for group in GROUPS],
             "paths": paths,
             "components": {
                 "schemas": components,
@@ -152,17 +149,39 @@ def _require_status_fields(components: Document) -> None:
             field.pop("default", None)
 
 
+def _paths(routes: tuple[HttpRoute, ...], schemas: dict[object, Document], components: Document) -> Document:
+    paths: dict[str, Document] = {}
+    positions = {name: position for position, name in enumerate(_EXAMPLES)}
+    for route in sorted(routes, key=lambda route: positions.get(route.name, len(positions))):
+        operations = paths.setdefault(route.path, {})
+        operations[route.method.lower()] = _operation(route, schemas, components)
+        if route.name == "GET /kv/{key}":
+            head = operations["head"] = _operation(route, schemas, components) | {"operationId": "head_kv_key"}
+            head["summary"] = "Read only the headers of a value"
+            head["responses"] = {
+                status: {"description": response["description"]} for status, response in head["responses"].items()
+            }
+    return paths
+
+
 def _operation(route: HttpRoute, schemas: dict[object, Document], components: Document) -> Document:
     words = route.path.replace("{", "").replace("}", "").replace(".", "_").strip("/").split("/")
+    group, example = _EXAMPLES.get(route.name, ("Other", Example()))
+    role = route.role.name.lower()
+    summary, _, details = route.purpose.partition(". ")
+    access = "It needs no token." if route.role is Role.PUBLIC else f"With tokens, it needs the role `{role}`."
     operation: Document = {
         "operationId": "_".join([route.method.lower(), *filter(None, words)]),
-        "summary": (route.handler.__doc__ or "").partition("\n")[0],
+        "summary": summary.removesuffix(".").replace("`", ""),
+        "description": " ".join(filter(None, (details, example.note, access))),
+        "tags": [group],
+        "x-role": role,
         "responses": _responses(route, schemas),
     }
-    if parameters := _parameters(route, components):
+    if parameters := _parameters(route, components, example):
         operation["parameters"] = parameters
     if route.body is not None:
-        content = {"application/json": {"schema": schemas[route.body]}}
+        content = {"application/json": {"schema": schemas[route.body], "example": example.body}}
         if route.method == "PUT" and route.role is Role.WRITE:
             content[BYTES] = {"schema": {}}
         operation["requestBody"] = {"required": True, "content": content}
@@ -172,7 +191,7 @@ def _operation(route: HttpRoute, schemas: dict[object, Document], components: Do
     return operation
 
 
-def _parameters(route: HttpRoute, components: Document) -> list[Document]:
+def _parameters(route: HttpRoute, components: Document, example: Example) -> list[Document]:
     parameters: list[Document] = []
     if "{" in route.path:
         name = route.path.partition("{")[2].rstrip("}")
@@ -182,6 +201,11 @@ def _parameters(route: HttpRoute, components: Document) -> list[Document]:
         query = components[route.query.__name__]
         for name, schema in query["properties"].items():
             parameters.append({"name": name, "in": "query", "required": name in query["required"], "schema": schema})
+    for parameter in parameters:
+        if "description" in parameter["schema"]:
+            parameter["description"] = parameter["schema"]["description"]
+        if parameter["name"] in example.parameters:
+            parameter["example"] = example.parameters[parameter["name"]]
     return parameters
 
 
@@ -192,7 +216,7 @@ def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
         content = {JSON_LINES: {"schema": {"type": "string"}}}
     success: Document = {"description": "Done" if route.method != "GET" else "OK", "content": content}
     statuses = {*_ERRORS_ANYWHERE, *route.errors}
-    if route.path == "/kv/{key}" and route.method == "GET":
+    if route.name == "GET /kv/{key}":
         content[BYTES] = {"schema": {}}
         statuses.add(304)
     if route.response is PageAnswer:

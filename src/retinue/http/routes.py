@@ -16,6 +16,7 @@ from retinue.http import (
     browsing,
     compat,
     credentials,
+    docs,
     keys,
     lists,
     live,
@@ -65,6 +66,21 @@ class HttpRoute:
     """It reads, writes or deletes one key. So it takes the fast path, and must keep the rules in `fast_path.py`."""
 
     @property
+    def name(self) -> str:
+        """The method and the path, such as `GET /kv/{key}`."""
+        return f"{self.method} {self.path}"
+
+    @property
+    def purpose(self) -> str:
+        """The first line of the handler's docstring, without the mark of a compatibility route."""
+        return (self.handler.__doc__ or "").partition("\n")[0].replace(_COMPATIBILITY, "")
+
+    @property
+    def is_for_compatibility(self) -> bool:
+        """Whether the route serves scripts for other solutions of the exercise."""
+        return _COMPATIBILITY in (self.handler.__doc__ or "")
+
+    @property
     def writes(self) -> bool:
         """Whether an error response must report if anything was written."""
         return self.role in (Role.WRITE, Role.PEER)
@@ -75,6 +91,7 @@ class HttpRoute:
         return self.role is Role.WRITE or (self.role is Role.READ and self.one_key) or self.path in _LISTINGS
 
 
+_COMPATIBILITY = " (compatibility route)"
 _LISTINGS = ("/kv", "/all", "/dump", "/data")
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
@@ -104,8 +121,17 @@ def _probe(path: str, handler: Handler, response: Any, query: type[msgspec.Struc
     return HttpRoute("GET", path, Role.PUBLIC, handler, response, query, probe=True)
 
 
-PAGE_ROUTES = tuple(HttpRoute("GET", f"/{file.name}", Role.PUBLIC, live.page_file, bytes) for file in PAGE.glob("*.*"))
-"""The files of the live page, which `/openapi.json` does not list."""
+def _page(path: str, handler: Handler) -> HttpRoute:
+    return HttpRoute("GET", path, Role.PUBLIC, handler, bytes)
+
+
+PAGE_ROUTES = (
+    *(_page(f"/{file.name}", live.page_file) for file in PAGE.glob("*.*")),
+    _page("/docs", docs.page),
+    _page("/docs/{name}", docs.swagger_ui_file),
+    _page("/redoc", docs.redirect_to_page),
+)
+"""The files of the live page and of the API's page, which `/openapi.json` does not list."""
 
 ROUTES: tuple[HttpRoute, ...] = (
     _write("PUT", "/kv/{key}", keys.put_key, Annotated[schemas.ValueBody, schemas.IS_VALUE], one_key=True),

@@ -1,4 +1,4 @@
-"""Static files of the live page, and the response headers that they are served with."""
+"""Static files of the live page and of the API's page, and the response headers that they are served with."""
 
 from pathlib import Path
 

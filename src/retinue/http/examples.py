@@ -1,0 +1,144 @@
+"""An example request for each route, in the groups and the order in which `/docs` shows them.
+
+The examples work when they are sent from top to bottom. One that would change the members has placeholders in capitals
+instead, which a node refuses.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class Example(Struct, frozen=True):
+    """The parameters in the path and the query, the JSON body, and what a reader should know first."""
+
+    parameters: dict[str, object] = {}
+    body: dict[str, object] | None = None
+    note: str = ""
+
+
+class Group(Struct, frozen=True):
+    """Routes about one topic, with their examples by method and path."""
+
+    name: str
+    description: str
+    examples: dict[str, Example]
+
+
+_COLOR: dict[str, object] = {"key": "color"}
+_NEW_MACHINE = "http://HOST:PORT"
+_PLACEHOLDERS = "Replace the words in capitals."
+
+GROUPS = (
+    Group(
+        "Exercise",
+        "Write a key on the leader, and read it on any node.",
+        {
+            "POST /set": Example(body={"key": "color", "value": "blue"}),
+            "GET /get/{key}": Example(_COLOR),
+            "GET /all": Example(),
+            "DELETE /delete/{key}": Example(_COLOR),
+        },
+    ),
+    Group(
+        "Keys",
+        "The full API for keys, with batches, expiry and watches.",
+        {
+            "PUT /kv/{key}": Example(_COLOR, {"value": "green"}, "A value is any JSON, and a key may contain slashes."),
+            "GET /kv/{key}": Example(_COLOR),
+            "PATCH /kv/{key}": Example(_COLOR | {"ttl": 3600}),
+            "DELETE /kv/{key}": Example(_COLOR),
+            "POST /batch": Example(
+                body={"writes": [{"key": "example/a", "value": 1}, {"key": "example/b", "value": {"sizes": [2, 3]}}]}
+            ),
+            "GET /kv": Example({"prefix": "example/", "limit": 10}),
+            "GET /watch": Example({"prefix": "color"}, note="To see a change, write the key while the watch runs."),
+            "GET /writes/{version}": Example({"version": 1}, note="Take the version from the response to a write."),
+        },
+    ),
+    Group(
+        "Compatibility",
+        "Other names for the routes of the exercise.",
+        {
+            "POST /write": Example(body={"key": "color", "value": "red"}),
+            "GET /read": Example(_COLOR),
+            "GET /dump": Example(),
+            "GET /data": Example(),
+            "POST /replicate": Example(body={"key": "example/c", "value": 3}, note="Only a follower accepts it."),
+        },
+    ),
+    Group(
+        "Monitoring",
+        "The state of this node and of its cluster.",
+        {
+            "GET /status": Example(),
+            "GET /config": Example(),
+            "GET /links": Example(),
+            "GET /metrics": Example(),
+            "GET /events": Example(),
+        },
+    ),
+    Group(
+        "Browsing",
+        "What the live page shows of your data.",
+        {
+            "GET /keyspace": Example(),
+            "GET /previews": Example({"limit": 10}),
+            "GET /replicas": Example(_COLOR),
+            "GET /value": Example(_COLOR),
+        },
+    ),
+    Group(
+        "Probes",
+        "Checks for load balancers and scripts, which need no token.",
+        {
+            "GET /health": Example(),
+            "GET /livez": Example(),
+            "GET /readyz": Example(),
+            "GET /leader": Example(),
+            "GET /replica": Example({"max_lag_ms": 5000}),
+            "GET /ping": Example(),
+            "GET /": Example(),
+            "GET /openapi.json": Example(),
+        },
+    ),
+    Group(
+        "Administration",
+        "Settings, leadership and backups.",
+        {
+            "PATCH /config": Example(
+                body={"loss": 0},
+                note='Send only what you want to change, such as `{"write_quorum": 2, "max_delay_ms": 500}`.',
+            ),
+            "POST /promote": Example(body={"accept_loss": False}),
+            "GET /backup": Example(note="To keep a backup, use `retinue backup`."),
+        },
+    ),
+    Group(
+        "Members",
+        "The machines of the cluster.",
+        {
+            "GET /members": Example(),
+            "POST /members": Example(body={"url": _NEW_MACHINE}, note=_PLACEHOLDERS),
+            "PUT /members/{name}": Example({"name": "NAME"}, {"url": _NEW_MACHINE}, _PLACEHOLDERS),
+            "DELETE /members/{name}": Example({"name": "NAME"}, note=_PLACEHOLDERS),
+            "PUT /addresses": Example(body={"urls": {"NAME": _NEW_MACHINE}}, note=_PLACEHOLDERS),
+            "POST /tickets": Example(body={"ttl_s": 60}, note="The cluster must use TLS."),
+            "POST /join": Example(
+                body={"ticket": "0" * 32, "url": _NEW_MACHINE, "nonce": "0" * 32},
+                note="`retinue join` sends this request, with a real ticket and address.",
+            ),
+        },
+    ),
+    Group(
+        "Credentials",
+        "For a cluster that has tokens or TLS.",
+        {
+            "POST /tokens": Example(body={"name": "example", "role": "read"}),
+            "GET /tokens": Example(),
+            "DELETE /tokens/{name}": Example({"name": "example"}),
+            "POST /rotation": Example(body={"stage": "begin"}),
+            "GET /ca.pem": Example(),
+        },
+    ),
+)
