@@ -83,6 +83,8 @@ def test_a_student_finds_the_page_on_a_follower_and_writes_a_key_on_the_leader(c
     read = Route(page, "GET /get/{key}").execute()
     expect(read.body).to_contain_text('"value": "blue"')
     assert read.command == f"curl {cluster.url(0)}/get/color"
+    cluster.leader("PUT", "/kv/color", {"value": 2**63 - 1}).checked()
+    expect(read.execute().body).to_contain_text(str(2**63 - 1))
 
     page.set_viewport_size({"width": 390, "height": 844})
     assert page.evaluate("document.documentElement.scrollWidth") == 390

@@ -64,7 +64,10 @@ GROUPS = (
             "GET /read": Example(_COLOR),
             "GET /dump": Example(),
             "GET /data": Example(),
-            "POST /replicate": Example(body={"key": "example/c", "value": 3}, note="Only a follower accepts it."),
+            "POST /replicate": Example(
+                body={"key": "example/c", "value": 3},
+                note="Only a follower accepts it. If the node has a peer secret, use that as the token.",
+            ),
         },
     ),
     Group(

@@ -33,17 +33,23 @@ Keys are 1 to {KEY_LIMIT_BYTES} bytes of UTF-8, percent-decoded once and otherwi
 up to {DEPTH_LIMIT} levels deep, or bytes.
 A collection, which Redis commands create, has a `type`. A read returns its elements, or 409 if they are too many;
 lists, dumps and watches omit them. In a collection, a string that is not UTF-8 is an object with the field `base64`.
+
 Only the leader accepts writes; a follower returns 403 with the leader's URL in the field `leader`.
 With the setting `forward_writes` it forwards them instead, and also reads of keys that do not have `read=local`,
 unless the request has the header `Retinue-Forward: no`.
+
 This document has the cluster members and limits of the node that serves it, as far as the caller may read them.
+
 Every write accepts `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version if the condition fails)
 and `Idempotency-Key` (a retry returns the first result; a different request with the same key is 422).
 The `ETag` of a value that is not known to be committed is `"<version>-<epoch>"`: use that tag, not the version alone.
+
 A write with `ttl` stores a value that expires. Responses give the time as `expires_ms`, and reads also in the header
 `Retinue-Expires-Ms`. A write without `ttl` removes an earlier TTL.
+
 Operations that may need a token return the cluster's id in the header `Retinue-Cluster`. A request with that header is
 refused with 409 by a node of another cluster.
+
 A node that has lost contact with a leader that can write, or lags by seconds, still serves reads. Its responses to
 them have the header `Retinue-Stale: true`: prefer a node whose responses lack it.
 """

@@ -63,23 +63,26 @@ function linkToLeader({ React, specSelectors }) {
   return { wrapComponents: { liveResponse } };
 }
 
-/** A plugin that shows JSON lines, and JSON that was cut off, as text. @param {Untyped} system */
+/** A plugin that shows JSON as it came, unless Swagger UI can indent it without a loss. @param {Untyped} system */
 function otherJsonAsText({ React }) {
   const responseBody = (/** @type {Untyped} */ Original) => (/** @type {Untyped} */ props) => {
-    const isText = /json/.test(props.contentType) && !isJson(props.content);
+    const isText = /json/.test(props.contentType) && !parsesExactly(props.content);
     return React.createElement(Original, isText ? { ...props, contentType: "text/plain" } : props);
   };
   return { wrapComponents: { responseBody } };
 }
 
-/** @param {string} text */
-function isJson(text) {
+/** Whether a text is one JSON value, with no integer that JavaScript would round. @param {string} text */
+function parsesExactly(text) {
+  let isExact = true;
   try {
-    JSON.parse(text);
-    return true;
+    JSON.parse(text, (_, value) => {
+      if (Number.isInteger(value) && !Number.isSafeInteger(value)) isExact = false;
+    });
   } catch {
     return false;
   }
+  return isExact;
 }
 
 /** Swagger UI takes JSON lines for bytes, and would not show them. @param {Untyped} response */
