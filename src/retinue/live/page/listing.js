@@ -1,9 +1,10 @@
 // @ts-check
 // The keys of one database with a prefix, a page at a time. Choosing one compares its replicas.
 
-import { Poll } from "./reports.js";
+import { encoded, showText, spelled } from "./escapes.js";
+import { Poll, read } from "./reports.js";
 import { element } from "./rich.js";
-import { byId, counted, duration, keyText, Rows, setText, size, valueText } from "./texts.js";
+import { byId, counted, duration, keyButton, Rows, setText, typeText, valueText } from "./texts.js";
 import { grouped } from "./words.js";
 
 /** @import { Key, Keyspace, Preview, PreviewPage } from "./reports.js" */
@@ -24,14 +25,18 @@ export class Listing {
   #canvasKeys = 0;
   #isDatabaseChosen = false;
 
-  /** @param {{ key: Key, watch: (key: Key) => void, suggest: (keys: Key[]) => void }} replicas */
-  constructor(replicas) {
+  /**
+   * @param {import("./replicas.js").Replicas} replicas
+   * @param {() => void} onChoice called when the user has chosen a database or a prefix
+   */
+  constructor(replicas, onChoice) {
     this.replicas = replicas;
     /** @type {Poll<PreviewPage>} */
     this.poll = new Poll(
-      () => this.#target(),
+      () => read(this.#target()),
       PAUSE_MS,
       (page) => this.#show(page),
+      () => replicas.stamp(this.#page?.items.some((item) => item.ttl_ms !== null)),
     );
     /** @type {Rows<Preview>} */
     this.rows = new Rows(
@@ -39,26 +44,49 @@ export class Listing {
       (item) => item.key,
       (item) => this.#row(item.key),
     );
-    this.#prefix.addEventListener("input", () => this.#turn([]));
+    const choose = () => {
+      this.#turn([]);
+      onChoice();
+    };
+    this.#prefix.addEventListener("input", choose);
     this.#database.addEventListener("change", () => {
       this.#isDatabaseChosen = true;
-      this.#turn([]);
+      choose();
     });
     this.#previous.addEventListener("click", () => this.#turn(this.#afters.slice(0, -1)));
     this.#next.addEventListener("click", () => {
       const next = this.#page?.next;
       if (typeof next === "string") this.#turn([...this.#afters, next]);
     });
-    byId("filter").addEventListener("submit", (event) => {
-      event.preventDefault();
-      if (this.#prefix.value) this.#watch(this.#prefix.value);
+    byId("filter").addEventListener("submit", (event) => event.preventDefault());
+    byId("watch").addEventListener("click", () => {
+      if (this.#prefix.value) this.#watch(encoded(this.#prefix.value));
       else this.#prefix.focus();
     });
     byId("canvas-keys").addEventListener("click", () => {
       this.#prefix.value = CANVAS;
       this.#prefix.focus();
-      this.#turn([]);
+      choose();
     });
+  }
+
+  /** The database and the prefix. The database is null while it is the first, and the user has not chosen it. */
+  get choice() {
+    return { db: this.#isDatabaseChosen || this.#db ? this.#db : null, prefix: this.#prefix.value };
+  }
+
+  set choice({ db, prefix }) {
+    this.#isDatabaseChosen = db !== null;
+    this.#option(db ?? 0).selected = true;
+    this.#prefix.value = prefix;
+    this.#afters = [];
+  }
+
+  /** @param {number} db */
+  #option(db) {
+    const { options } = this.#database;
+    while (options.length <= db) options.add(new Option(String(options.length), String(options.length)));
+    return /** @type {HTMLOptionElement} */ (options[db]);
   }
 
   get #db() {
@@ -78,7 +106,7 @@ export class Listing {
     const before = this.#target();
     this.#canvasKeys = canvas_keys;
     keys.forEach((count, db) => {
-      const option = this.#database.options[db] ?? this.#database.appendChild(new Option("", String(db)));
+      const option = this.#option(db);
       setText(option, `${db} (${counted(count, "key")})`);
       option.hidden = !count && db > 0 && db !== this.#db;
     });
@@ -89,7 +117,8 @@ export class Listing {
   }
 
   #target() {
-    const query = new URLSearchParams({ db: String(this.#db), prefix: this.#prefix.value, limit: String(PAGE_KEYS) });
+    const prefix = encoded(this.#prefix.value);
+    const query = new URLSearchParams({ db: String(this.#db), prefix, limit: String(PAGE_KEYS) });
     const after = this.#afters.at(-1);
     if (after !== undefined) query.set("after", after);
     if (this.#foldsCanvas) query.set("canvas", "0");
@@ -107,11 +136,17 @@ export class Listing {
   /** @param {string} key */
   #watch(key) {
     this.replicas.watch({ db: this.#db, key });
+  }
+
+  /** Mark the row of the key that is compared. */
+  markKey() {
     if (this.#page) this.rows.show(this.#page.items);
   }
 
   /** @param {PreviewPage | null} page */
   #show(page) {
+    const isBeyondEnd = page && !page.items.length && page.next === null && this.#afters.length;
+    if (isBeyondEnd) return this.#turn(this.#afters.slice(0, -1));
     this.#page = page;
     const items = page?.items ?? [];
     const prefix = this.#prefix.value;
@@ -120,7 +155,8 @@ export class Listing {
     this.#previous.disabled = !this.#afters.length;
     this.#next.disabled = typeof page?.next !== "string";
     setText(byId("page-number"), `page ${this.#afters.length + 1}`);
-    const none = prefix ? "No key begins with that." : "No keys here.";
+    const hint = /[*?]/.test(prefix) ? " Patterns do not work here: type only the beginning, without * or ?." : "";
+    const none = prefix ? `No key begins with that.${hint}` : "No keys here.";
     setText(byId("key-note"), this.poll.problem || (items.length ? "" : none));
     byId("canvas-keys").hidden = !(page && this.#canvasKeys && this.#foldsCanvas && CANVAS.startsWith(prefix));
     setText(byId("canvas-keys"), `Show the ${counted(this.#canvasKeys, "key")} of the stories, in ${CANVAS}`);
@@ -128,7 +164,7 @@ export class Listing {
 
   /** @param {string} key */
   #row(key) {
-    const button = element("button", { type: "button", title: keyText(key) }, element("bdi", {}, keyText(key)));
+    const button = keyButton(key);
     const value = element("bdi");
     const cells = ["type", "size", "ttl", "version"].map((className) => element("td", { className }));
     const name = element("th", { scope: "row" }, button);
@@ -136,11 +172,12 @@ export class Listing {
     button.addEventListener("click", () => this.#watch(key));
     /** @param {Preview} item */
     const show = (item) => {
-      const type = item.count === null ? item.type : `${item.type} of ${grouped(item.count)}`;
-      const texts = [type, size(item.size_bytes), item.ttl_ms === null ? "" : duration(item.ttl_ms), `${item.version}`];
+      const ttl = item.ttl_ms === null ? "" : duration(item.ttl_ms);
+      const version = `${item.version}${item.committed === false ? ", pending" : ""}`;
+      const texts = [typeText(item), `${grouped(item.size_bytes)} B`, ttl, version];
       for (const [place, text] of texts.entries()) setText(cells[place], text);
-      setText(value, valueText(item));
-      value.title = valueText(item);
+      showText(value, valueText(item));
+      value.title = spelled(valueText(item));
       button.ariaPressed = String(this.replicas.key.db === this.#db && this.replicas.key.key === key);
     };
     return { root, show };

@@ -1,26 +1,37 @@
 // @ts-check
 // One key on every node, side by side: a card for each member, with its address, role and lag.
+// The dashboard decides which copy is newest (dashboard/newest.py). A node's own page has only that node's report.
 
-import { Poll } from "./reports.js";
+import { showText, spelled } from "./escapes.js";
+import { Poll, read } from "./reports.js";
 import { element, plain, rich, write } from "./rich.js";
-import { byId, counted, keyText, Rows, setText, valueText } from "./texts.js";
-import { grouped, spoken } from "./words.js";
+import { byId, counted, keyText, Rows, setText, typeText, valueText } from "./texts.js";
+import { spoken } from "./words.js";
 
 /** @import { Key, Member, NoReport, Preview, Report, Status } from "./reports.js" */
 
 /**
- * @typedef {object} Card
+ * @typedef {object} Copy What the page knows of the key on one node.
+ * @property {Preview | null | undefined} item undefined if the page cannot know it
+ * @property {boolean} differs whether it is not the newest
+ * @property {string} note
+ *
+ * @typedef {object} NodeFacts
  * @property {Member} member
+ * @property {string} name
  * @property {boolean} isLeader
+ * @property {boolean} isNewest
  * @property {string} lag
  * @property {string} fault what is wrong with the node; empty if nothing is
- * @property {Preview | null | undefined} item undefined if the page cannot know it
- * @property {boolean} isOld
- * @property {string} note
+ *
+ * @typedef {Copy & NodeFacts} Card
  */
 
-const PAUSE_MS = 100;
+const PAUSE_MS = 250;
+const TICK_MS = 1000;
+const SLOW_TICK_MS = 5000;
 const FIRST_KEY = { db: 0, key: "color" }; // that of the README, so that its first write is seen to arrive
+const SHORT_TEXT = 24;
 
 /** @type {Record<string, string>} */
 const FAULTS = { cut: "cut off", down: "down", paused: "hangs", starting: "starting", quarantined: "quarantined" };
@@ -31,28 +42,51 @@ export class Replicas {
   /** @type {Status | null} */
   status = null;
   #isChosen = false;
+  /** @type {Report | undefined} */
+  #newest;
+  /** @type {number | null} the first version at which the key was seen to have no value, if it has none */
+  #absentSince = null;
 
-  /** @param {(reports: Report[]) => void} onReports */
-  constructor(onReports) {
+  /**
+   * @param {(reports: Report[], cards: Card[]) => void} onReports
+   * @param {() => void} onChoice called when the user has chosen a key
+   */
+  constructor(onReports, onChoice) {
+    this.onChoice = onChoice;
     /** @type {Poll<{ nodes: (Report | NoReport)[] }>} */
     this.poll = new Poll(
-      () => `replicas?${new URLSearchParams({ db: String(this.key.db), key: this.key.key })}`,
+      () => read(`replicas?${new URLSearchParams({ db: String(this.key.db), key: this.key.key })}`),
       PAUSE_MS,
-      (body) => {
-        this.#show(body?.nodes ?? []);
-        onReports(answered(body?.nodes ?? []));
-      },
+      (body) => onReports(answered(body?.nodes ?? []), this.#show(body?.nodes ?? [])),
     );
     /** @type {Rows<Card>} */
     this.cards = new Rows(byId("replicas"), (card) => card.member.name, makeCard);
   }
 
+  /** @returns {Key | null} null until the user chooses a key */
+  get chosenKey() {
+    return this.#isChosen ? this.key : null;
+  }
+
+  set chosenKey(key) {
+    [this.key, this.#isChosen, this.#absentSince] = [key ?? FIRST_KEY, key !== null, null];
+  }
+
+  /**
+   * A text that changes whenever the newest data may have changed, so that nothing is read again in vain.
+   * @param {boolean} [followsClock] whether it must also change each second
+   */
+  stamp(followsClock) {
+    const { node, trusted, last_version } = this.#newest ?? {};
+    return `${node} ${trusted} ${last_version} ${Math.floor(performance.now() / (followsClock ? TICK_MS : SLOW_TICK_MS))}`;
+  }
+
   /** @param {Key} key */
   watch(key) {
-    this.key = key;
-    this.#isChosen = true;
+    this.chosenKey = key;
     this.poll.start();
-    byId("data").scrollIntoView({ block: "start" }); // on a phone, the cards are far above the list
+    this.onChoice();
+    byId("value").scrollIntoView({ block: "nearest" }); // on a phone, it is far above the list
   }
 
   /**
@@ -62,97 +96,144 @@ export class Replicas {
   suggest(keys) {
     const [first] = keys;
     if (this.#isChosen || !first || keys.some(({ db, key }) => db === this.key.db && key === this.key.key)) return;
-    this.key = first;
+    [this.key, this.#absentSince] = [first, null];
     this.poll.start();
   }
 
   /** @param {(Report | NoReport)[]} reports */
   #show(reports) {
     const { status } = this;
-    const newest = newestOf(answered(reports));
-    const cards = status?.members.map((member) => cardOf(member, status, reports, newest)) ?? [];
+    const newest = answered(reports).find((report) => report.is_newest ?? true);
+    this.#newest = newest;
+    this.#absentSince = newest?.item === null && newest.committed ? (this.#absentSince ?? newest.trusted) : null;
+    const doubt = newest ? doubtAbout(newest, answered(reports)) : "";
+    const cards = (status?.members ?? []).map((member) => {
+      const report = reports.find(({ node }) => node === member.name);
+      const copy = report ? reportedCopy(report, newest, doubt) : inferredCopy(member, newest, this.#absentSince);
+      return { ...factsOf(member, /** @type {Status} */ (status), report, newest), ...copy };
+    });
     this.cards.show(cards);
-    const sentence = this.poll.problem ? rich`${this.poll.problem}` : this.#sentence(cards, newest);
+    const sentence = this.poll.problem ? rich`${this.poll.problem}` : this.#sentence(cards, reports, doubt);
     if (byId("data-text").textContent !== plain(sentence)) write(byId("data-text"), sentence);
+    return cards;
   }
 
   /**
    * @param {Card[]} cards
-   * @param {Report | undefined} newest
+   * @param {(Report | NoReport)[]} reports
+   * @param {string} doubt
    */
-  #sentence(cards, newest) {
-    if (!newest || !cards.length) return rich`No node reports its data.`;
+  #sentence(cards, reports, doubt) {
+    const newest = this.#newest;
+    if (!newest) return rich`No node reports its data.`;
+    if (!cards.length) return rich`Reading the cluster.`;
     const { db, key } = this.key;
-    const name = rich`*${keyText(key)}*${db ? ` of database ${db}` : ""}`;
-    if (!newest.item && !cards.some((card) => card.item)) {
+    const name = rich`*${shortened(keyText(key))}*${db ? ` of database ${db}` : ""}`;
+    const wasSaved = answered(reports).some(({ item, standing }) => item && standing === "old");
+    if (!newest.item && !wasSaved && !doubt) {
       const hint = this.#isChosen ? "Write it" : "Write this key or any other";
       return rich`${name} has no value. _${hint}_, and see it arrive on each node.`;
     }
-    const same = cards.filter((card) => card.item !== undefined && !card.isOld).length;
-    const where = same === cards.length ? `all ${same}` : `${same} of ${cards.length}`;
+    const same = cards.filter((card) => card.item !== undefined && !card.differs).length;
+    const count = same === cards.length ? `all ${same}` : `${same} of ${cards.length}`;
     const isAlone = cards.length === 1 || (newest.role !== "leader" && !newest.state); // a follower's own page
-    return rich`${name} is ${described(newest.item)} on ${isAlone ? "this node" : `${where} nodes`}.`;
+    const where = isAlone ? "this node" : `${count} nodes`;
+    const state = newest.item || wasSaved ? rich`is ${described(newest.item)}` : "has no value";
+    // What the sentence quotes of a long value may be true of an older version too.
+    const isPartial = newest.item && !isShort(newest.item) && cards.some((card) => card.differs);
+    const link = isPartial ? ". Its newest version is" : "";
+    return rich`${name} ${state}${link} on ${where}${doubt ? `, and that ${doubt}` : ""}.`;
   }
+}
+
+/** @param {string} key decoded text */
+function shortened(key) {
+  const characters = [...key];
+  if (characters.length > SHORT_TEXT) characters.splice(SHORT_TEXT / 3, characters.length - SHORT_TEXT + 1, "…");
+  return spelled(characters.join(""));
 }
 
 /** @param {Preview | null} item */
 function described(item) {
   if (!item) return "deleted";
-  return item.count === null ? rich`*${valueText(item)}*` : `a ${item.type} of ${grouped(item.count)}`;
+  if (isShort(item)) return rich`*${spelled(valueText(item))}*`;
+  if (item.count !== null) return `a ${typeText({ ...item, groups: 0 })}`;
+  return `${item.is_json ? "JSON" : "a string"} of ${counted(item.size_bytes, "byte")}`;
 }
+
+/** @param {Preview} item */
+const isShort = (item) => item.count === null && spelled(valueText(item)).length <= SHORT_TEXT;
 
 /** @param {(Report | NoReport)[]} reports */
 const answered = (reports) => reports.filter((report) => report.problem === undefined);
 
 /**
- * The report that the others are compared with: the leader's, or without one that with the newest value.
+ * Why the newest copy may not be the cluster's value; empty if it is.
+ * @param {Report} newest
  * @param {Report[]} reports
- * @returns {Report | undefined}
  */
-function newestOf(reports) {
-  const leaders = reports.filter((report) => report.role === "leader").sort((a, b) => b.epoch - a.epoch);
-  return leaders[0] ?? reports.toSorted((a, b) => (b.item?.version ?? 0) - (a.item?.version ?? 0))[0];
+function doubtAbout(newest, reports) {
+  if (newest.role === "leader" && !newest.committed) return "is not saved yet";
+  if (!newest.state) return newest.is_stale ? "may be old" : "";
+  if (newest.standing === "never_saved") return "was never saved";
+  return reports.some(({ standing, committed }) => standing === "current" && committed) ? "" : "may not be saved";
 }
 
 /**
- * The nodes respond at different times, so a follower may have a newer value than its leader has reported.
- * @param {Report} report
- * @param {Report} newest
+ * @param {Report | NoReport} report
+ * @param {Report | undefined} newest
+ * @param {string} doubt
+ * @returns {Copy}
  */
-function isOld({ item, epoch }, newest) {
-  if (!item || !newest.item) return item !== newest.item;
-  if (item.version > newest.item.version) return epoch !== newest.epoch;
-  return item.version < newest.item.version || item.value !== newest.item.value;
+function reportedCopy(report, newest, doubt) {
+  if (report.problem !== undefined) return { item: undefined, differs: false, note: report.problem };
+  const { item, standing = "current" } = report;
+  const difference = {
+    current: "",
+    old: item ? "old" : "not here yet",
+    ahead: newest?.role === "leader" ? "" : "newer, may not be saved", // a leader has it by now
+    never_saved: item ? "never saved" : "deletion never saved",
+    diverged: "another history",
+  }[standing];
+  const remark = difference || (report === newest ? doubt.replace(/^is /, "") : "");
+  const note = [item ? `version ${item.version}` : "", remark].filter(Boolean).join(", ");
+  return { item, differs: Boolean(difference), note };
+}
+
+/**
+ * A node's own page cannot read the other nodes, but a leader knows what they have acknowledged.
+ * @param {Member} member
+ * @param {Report | undefined} own
+ * @param {number | null} absentSince
+ * @returns {Copy}
+ */
+function inferredCopy({ name }, own, absentSince) {
+  if (own?.role !== "leader") return { item: undefined, differs: false, note: "not visible from this page" };
+  const { item, holders, contiguous } = own;
+  if (holders.includes(name) || (absentSince !== null && (contiguous?.[name] ?? -1) >= absentSince)) {
+    return { item, differs: false, note: item ? `version ${item.version}, acknowledged` : "" };
+  }
+  if (absentSince !== null) return { item: undefined, differs: false, note: "too far behind to know" };
+  return { item: undefined, differs: true, note: "not acknowledged" };
 }
 
 /**
  * @param {Member} member
  * @param {Status} status
- * @param {(Report | NoReport)[]} reports
+ * @param {Report | NoReport | undefined} report
  * @param {Report | undefined} newest
- * @returns {Card}
+ * @returns {NodeFacts}
  */
-function cardOf(member, status, reports, newest) {
-  const report = reports.find(({ node }) => node === member.name);
+function factsOf(member, status, report, newest) {
   const isLeader = member.name === (newest?.role === "leader" ? newest.node : status.leader);
   const follower = status.followers.find(({ name }) => name === member.name);
   const seen = follower?.state === "unreachable" ? "unreachable" : FAULTS[follower?.state ?? ""];
   const fault = FAULTS[report?.state ?? ""] ?? seen ?? "";
+  const claims = report?.problem === undefined && report?.role === "leader";
   const leads = fault ? "was the leader" : writesOf(member, status);
-  const lag = isLeader ? leads : lagOf(member, status, fault);
-  const node = { member, isLeader, lag, fault };
-  if (report?.problem !== undefined) return { ...node, item: undefined, isOld: false, note: report.problem };
-  if (report && newest) {
-    const old = isOld(report, newest);
-    const version = report.item ? `version ${report.item.version}` : "";
-    const remark = old ? (report.item ? "old" : "not here yet") : isLeader && !report.committed ? "not saved yet" : "";
-    return { ...node, item: report.item, isOld: old, note: [version, remark].filter(Boolean).join(", ") };
-  }
-  // A node's own page cannot read the other nodes, but a leader knows what they have acknowledged.
-  if (newest?.role !== "leader") return { ...node, item: undefined, isOld: false, note: "not visible from this page" };
-  if (!newest.holders.includes(member.name)) return { ...node, item: undefined, isOld: true, note: "not acknowledged" };
-  const note = newest.item ? `version ${newest.item.version}, acknowledged` : "";
-  return { ...node, item: newest.item, isOld: false, note };
+  const follows = claims ? "still claims to lead" : lagOf(member, status, fault);
+  const name = member.label || spoken(member.name);
+  return { member, name, isLeader, isNewest: member.name === newest?.node, lag: isLeader ? leads : follows, fault };
 }
 
 /**
@@ -187,11 +268,11 @@ function makeCard() {
   /** @param {Card} card */
   const show = (card) => {
     const { member, item, fault } = card;
-    root.className = [item ? "has" : "", card.isOld ? "old" : "", fault ? "fault" : ""].join(" ");
-    setText(name, member.label || spoken(member.name));
+    root.className = [item ? "has" : "", card.differs ? "old" : "", fault ? "fault" : ""].join(" ");
+    setText(name, card.name);
     crown.hidden = !card.isLeader || Boolean(fault);
     setText(role, fault);
-    setText(value, item ? valueText(item) : item === null ? "no value" : "unknown");
+    showText(value, item ? valueText(item) : item === null ? "no value" : "unknown");
     value.parentElement.classList.toggle("long", value.textContent.length > 14);
     setText(note, card.note);
     setText(lag, card.lag);

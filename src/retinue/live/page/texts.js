@@ -1,7 +1,13 @@
 // @ts-check
 // Sizes, times and values in words, and elements that keep their focus and selection while the data changes.
 
+import { decoded, nodesOf, spelled } from "./escapes.js";
+import { element } from "./rich.js";
 import { grouped } from "./words.js";
+
+/** @import { Preview } from "./reports.js" */
+
+const KEY_END = 12;
 
 /** @param {string} id */
 export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -35,11 +41,44 @@ export function duration(ms) {
   return ms < 172800e3 ? `${Math.round(ms / 3600e3)} h` : counted(ms / 86400e3, "day");
 }
 
-/** @param {string} key */
-export const keyText = (key) => key.replace(/(?<=^(?:\\\\|\\x|[^\\])*)\\#[0-9a-f]{8}$/, "…") || '""';
+/**
+ * Decoded text, in quotes if its beginning or end could not be seen.
+ * @param {string} text
+ */
+export const visible = (text) => (/^$|^[\s"]|\s$/.test(text) ? `"${text}"` : text);
 
-/** @param {import("./reports.js").Preview} item */
-export const valueText = ({ value, truncated }) => (truncated ? `${value}…` : value || '""');
+/** @param {string} key */
+export const keyText = (key) => visible(decoded(key));
+
+/**
+ * A button with the name of a key. If that is too long, its middle is left out: keys often differ only at the end.
+ * @param {string} key
+ */
+export function keyButton(key) {
+  const characters = [...keyText(key)];
+  const parts = [characters.slice(0, -KEY_END), characters.slice(-KEY_END)].map((part) => part.join(""));
+  const name = spelled(keyText(key));
+  const properties = { type: "button", className: "key", title: name, ariaLabel: name };
+  return element("button", properties, ...parts.map((part) => element("bdi", {}, ...nodesOf(part))));
+}
+
+/**
+ * The beginning of a value as decoded text. A string is in quotes if it could be taken for a JSON number or constant.
+ * @param {Preview} item
+ */
+export function valueText({ value, truncated, count, is_json }) {
+  const text = decoded(value);
+  if (truncated) return `${text}…`;
+  if (count !== null) return count ? text : "no entries";
+  if (is_json !== false) return text;
+  return /^(-?\d+(\.\d+)?(e[+-]?\d+)?|true|false|null)$/i.test(text) ? `"${text}"` : visible(text);
+}
+
+/** @param {Preview} item */
+export function typeText({ type, count, groups, is_json }) {
+  if (count === null) return is_json ? "JSON" : type;
+  return `${type} of ${grouped(count)}${groups ? `, ${counted(groups, "group")}` : ""}`;
+}
 
 /**
  * The children of an element, one for each id.

@@ -2,7 +2,7 @@
 // How much the cluster is used: its data against the limit, commands a second, and the longest lists.
 
 import { element } from "./rich.js";
-import { byId, keyText, Rows, setText, size } from "./texts.js";
+import { byId, keyButton, Rows, setText, size } from "./texts.js";
 import { grouped } from "./words.js";
 
 /** @import { Key, Keyspace, Report, Status } from "./reports.js" */
@@ -95,7 +95,7 @@ export class Usage {
    * @param {(key: Key) => void} watch
    */
   #row({ db, key }, watch) {
-    const button = element("button", { type: "button", title: keyText(key) }, element("bdi", {}, keyText(key)));
+    const button = keyButton(key);
     const [trend, length, bar] = [element("span"), element("b"), element("i", { className: "meter" })];
     button.addEventListener("click", () => watch({ db, key }));
     /** @param {List} list */
