@@ -4,7 +4,7 @@ import { ink, line, ms, say, widthOf } from "./ink.js";
 import { spoken } from "./words.js";
 
 const SHOWN_MS = 60000;
-const MARGIN_REM = 4.6;
+const MARGIN_REM = 4.9;
 const DOTS = 5; // a tick at most: of 1,000 writes a second a twentieth is drawn
 
 /** The moment at `x` of a timeline that ends at `end`. */
