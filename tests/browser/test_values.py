@@ -86,6 +86,7 @@ def test_values_are_exact_and_whole_and_the_page_shows_where_a_node_differs(clus
 def test_large_values_come_in_pages_and_a_distant_difference_is_found(cluster, client, address, open_page):
     client.rpush("jobs", "x" * 1000 + "the end", *range(1, 3 * PAGE_ROWS))
     client.set("numbers", f'["{"a b " * (TEXT_BYTES // 4)}c",12]')
+    client.set("picture", b"\x89PNG\r\n\x1a\n\x00\\\xc3\xa9")
     cluster.wait_until_trusted()
     page = open_page(f"{address}#data&key=jobs").page
     rows(page).to_have_count(PAGE_ROWS)
@@ -107,6 +108,8 @@ def test_large_values_come_in_pages_and_a_distant_difference_is_found(cluster, c
     differing = [cells("leader", "250", "changed"), cells("follower 1", "250", "250")]
     expect(page.locator("#value-pages :is(.newest, .other)")).to_have_text(differing)
 
+    choose(page, "picture")
+    expect(page.locator("#value pre")).to_have_text("0000000 89 50 4e 47 0d 0a 1a 0a .PNG.... 0000008 00 5c c3 a9 .\\..")
     choose(page, "numbers")
     expect(page.locator("#value-pages")).to_contain_text("Bytes 1 to 16,384 of 16,392.")
     press(page, "Next")

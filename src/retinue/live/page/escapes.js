@@ -4,6 +4,7 @@
 
 import { element } from "./rich.js";
 
+const UTF_8 = new TextEncoder();
 const FIRST_BYTE = 0xdc00;
 const BYTES = /([\udc00-\udcff]+)/u;
 const ESCAPE = /\\(?:\\|x([0-9a-f]{2})|#[0-9a-f]{8}$)/g;
@@ -35,6 +36,13 @@ export const encoded = (typed) => typed.replaceAll("\\", "\\\\");
 
 /** @param {string} text decoded text */
 export const hasBytes = (text) => BYTES.test(text);
+
+/**
+ * The bytes that decoded text stands for.
+ * @param {string} text
+ */
+export const bytesOf = (text) =>
+  [...text].flatMap((each) => (hasBytes(each) ? [each.charCodeAt(0) - FIRST_BYTE] : [...UTF_8.encode(each)]));
 
 /**
  * Decoded text with each byte spelled as `\xNN`.

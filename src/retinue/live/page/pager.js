@@ -3,6 +3,7 @@
 
 import { mergedRows } from "./differences.js";
 import { decodedLines } from "./escapes.js";
+import { hexDump, isBinary } from "./hex.js";
 import { AT_START, indented } from "./indent.js";
 import { Poll, read } from "./reports.js";
 import { element } from "./rich.js";
@@ -53,7 +54,8 @@ export class Pager {
     this.groups = groups;
     this.onKey = onKey;
     this.sheet = new Sheet(groups ? "Consumer groups" : "Value", (row, column) => this.#open(row, column));
-    root.append(element("div", { className: "turns" }, this.#note, ...Object.values(this.#buttons)), this.sheet.root);
+    const buttons = element("div", {}, ...Object.values(this.#buttons));
+    root.append(element("div", { className: "turns" }, this.#note, buttons), this.sheet.root);
     root.hidden = true;
     /** @type {Poll<ValuePage[]>} */
     this.poll = new Poll(
@@ -187,8 +189,10 @@ export class Pager {
    */
   #textsOf(pages, indents) {
     const step = this.#trail.at(-1) ?? FIRST;
+    const isDump = pages.some(({ text, is_json }) => !is_json && isBinary(decodedLines(text ?? "")));
     const texts = pages.map(({ text, is_json, item }, side) => {
       const name = this.#sources[side]?.name ?? "";
+      if (isDump) return { name, text: hexDump(decodedLines(text ?? ""), Number(step.start)) };
       // If the value has changed since the page before, its indentation at this point is not known.
       const before = step === FIRST ? AT_START : step.indents.get(item?.version ?? 0);
       if (!is_json || !before) return { name, text: decodedLines(text ?? "") };
@@ -197,8 +201,9 @@ export class Pager {
       return { name, text: shown };
     });
     const [first, other] = /** @type {[ValuePage, ValuePage?]} */ (pages);
-    const range = `${grouped(Number(step.start) + 1)} to ${grouped(Number(first.next ?? first.size_bytes))}`;
-    const part = first.next === null && step === FIRST ? "" : `Bytes ${range} of ${grouped(first.size_bytes)}.`;
+    const { next, size_bytes } = other && other.size_bytes > first.size_bytes ? other : first;
+    const range = `${grouped(Number(step.start) + 1)} to ${grouped(Number(next ?? size_bytes))}`;
+    const part = next === null && step === FIRST ? "" : `Bytes ${range} of ${grouped(size_bytes)}.`;
     return {
       differs: other !== undefined && other.text !== first.text,
       note: first.text === null ? "It is gone." : part,
