@@ -173,7 +173,7 @@ export class Listing {
     /** @param {Preview} item */
     const show = (item) => {
       const ttl = item.ttl_ms === null ? "" : duration(item.ttl_ms);
-      const version = `${item.version}${item.committed === false ? ", pending" : ""}`;
+      const version = item.committed === false ? "pending" : `${item.version}`;
       const texts = [typeText(item), `${grouped(item.size_bytes)} B`, ttl, version];
       for (const [place, text] of texts.entries()) setText(cells[place], text);
       showText(value, valueText(item));
