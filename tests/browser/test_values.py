@@ -109,7 +109,9 @@ def test_large_values_come_in_pages_and_a_distant_difference_is_found(cluster, c
     expect(page.locator("#value-pages :is(.newest, .other)")).to_have_text(differing)
 
     choose(page, "picture")
-    expect(page.locator("#value pre")).to_have_text("0000000 89 50 4e 47 0d 0a 1a 0a .PNG.... 0000008 00 5c c3 a9 .\\..")
+    expect(page.locator("#value pre")).to_have_text(
+        "0000000 89 50 4e 47 0d 0a 1a 0a .PNG.... 0000008 00 5c c3 a9 .\\.."
+    )
     choose(page, "numbers")
     expect(page.locator("#value-pages")).to_contain_text("Bytes 1 to 16,384 of 16,392.")
     press(page, "Next")
