@@ -100,6 +100,12 @@ def test_the_dashboard_shows_the_nodes_and_cannot_kill_them(project: Project) ->
     assert call(address, "POST", "/nodes/leader/kill", headers=own).status == 403
 
 
+def test_the_dashboard_leads_to_a_page_of_the_api_that_the_host_reaches(project: Project) -> None:
+    location = call(project.dashboard_address().partition("/#")[0], "GET", "/docs").headers["location"]
+    assert location == f"{project.url('leader')}/docs"
+    assert b"SwaggerUIBundle" in project.request("leader", "/docs/swagger-ui-bundle.js").body
+
+
 # --- node failures and recovery ---
 
 

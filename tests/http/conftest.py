@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+import redis
 
 from retinue import tokens
 from tests.serving import PEER_SECRET, Cluster, Host, Secured, lone_leader
@@ -37,6 +39,17 @@ def secured(host: Host, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Se
     served = lone_leader(host, token_file=token_file, peer_secret_file=secret_file)
     yield Secured(served, known | {"peer": PEER_SECRET, "wrong": "x" * 43})
     host.stop(served)
+
+
+@pytest.fixture
+def served(start_leader):
+    return start_leader()
+
+
+@pytest.fixture
+def client(served):
+    with closing(redis.Redis(port=served.resp.port)) as connected:
+        yield connected
 
 
 @pytest.fixture

@@ -34,17 +34,6 @@ def keys(served, **query):
     return [item["key"] for item in get(served, "/previews", **query)["items"]]
 
 
-@pytest.fixture
-def served(start_leader):
-    return start_leader()
-
-
-@pytest.fixture
-def client(served):
-    with closing(redis.Redis(port=served.resp.port)) as connected:
-        yield connected
-
-
 @given(st.binary() | st.text(st.characters(codec="utf-8") | st.sampled_from("\\x0f#")).map(str.encode))
 def test_any_bytes_become_printable_text_and_back(raw):
     assert escaped(raw).isprintable()

@@ -1,25 +1,12 @@
 """`GET /value`: every value can be read whole, in pages of bounded size."""
 
 import zlib
-from contextlib import closing
 
 import pytest
-import redis
 
 from retinue.node.status.contents import CELL_BYTES, PAGE_ROWS, TEXT_BYTES
 from retinue.node.status.previews import unescaped
 from tests.http.test_browsing import LONG, get, keys
-
-
-@pytest.fixture
-def served(start_leader):
-    return start_leader()
-
-
-@pytest.fixture
-def client(served):
-    with closing(redis.Redis(port=served.resp.port)) as connected:
-        yield connected
 
 
 def pages(served, key, **query):

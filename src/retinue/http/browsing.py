@@ -42,10 +42,10 @@ class ReplicasQuery(DatabaseQuery):
     key: Maybe[Escaped] = UNSET
 
 
-class ValueQuery(DatabaseQuery):
+class ValueQuery(DatabaseQuery, kw_only=True):
     """The key to read, and the page of its value."""
 
-    key: Maybe[Escaped] = UNSET
+    key: Escaped
     start: Maybe[contents.Position] = UNSET
     groups: Maybe[Annotated[Literal[0, 1], Meta(description="1: the consumer groups of a stream.")]] = UNSET
     row: Maybe[contents.Position] = UNSET

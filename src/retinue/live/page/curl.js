@@ -1,5 +1,5 @@
 // @ts-check
-// The curl command for a request of the page at /docs.
+// The curl command for a request of the live page, or of the page at /docs.
 
 /** @typedef {{ method: string, url: string, headers: Record<string, string>, body?: string | File }} SentRequest */
 
@@ -7,18 +7,18 @@
 const quoted = (word) => (/^[\w:/.,%@-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 /**
- * The command takes the token from a variable, so that no token appears on a screen or in a shell's history.
  * @param {SentRequest} request
- * @param {{ needs_token: boolean, needs_ca: boolean }} node
+ * @param {string} placeholder what stands for the token, which must appear on no screen; empty if none is needed
+ * @param {boolean} needsCa whether the server has a certificate of the cluster's own CA
  */
-export function curlCommand({ method, url, headers, body }, node) {
+export function curlCommand({ method, url, headers, body }, placeholder, needsCa) {
   const words = ["curl"];
   // With -X HEAD, curl would wait for a body.
   if (method === "HEAD") words.push("--head");
   else if (method !== "GET") words.push("-X", method);
   words.push(quoted(url));
-  if (node.needs_ca) words.push("--cacert ca.pem");
-  if (node.needs_token || headers.Authorization) words.push('-H "Authorization: Bearer $RETINUE_TOKEN"');
+  if (needsCa) words.push("--cacert ca.pem");
+  if (placeholder) words.push(`-H "Authorization: Bearer ${placeholder}"`);
   if (headers.accept === "text/event-stream") words.push("--no-buffer");
   else if (/octet-stream|ndjson/.test(headers.accept ?? "")) words.push("-H", quoted(`Accept: ${headers.accept}`));
   if (body) {

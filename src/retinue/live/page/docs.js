@@ -103,7 +103,12 @@ function shortenErrors(spec) {
 
 /** A plugin that replaces Swagger UI's curl commands. @param {Index} index */
 function curlCommands(index) {
-  const requestSnippetGenerator_curl = (/** @type {Untyped} */ request) => curlCommand(request.toJS(), index);
+  /** @param {Untyped} request */
+  function requestSnippetGenerator_curl(request) {
+    const sent = request.toJS();
+    const needsToken = index.needs_token || sent.headers.Authorization;
+    return curlCommand(sent, needsToken ? "$RETINUE_TOKEN" : "", index.needs_ca);
+  }
   return { fn: { requestSnippetGenerator_curl } };
 }
 

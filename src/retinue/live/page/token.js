@@ -28,3 +28,9 @@ export const authorization = token ? { Authorization: `Bearer ${token}` } : {};
 export function tokenProblem(detail) {
   return token ? detail : "This cluster needs a token: open the page with #token=TOKEN at the end of its address.";
 }
+
+/**
+ * A command with this page's token in the place that it has for one.
+ * @param {string} command
+ */
+export const withToken = (command) => command.replace("Bearer TOKEN", `Bearer ${token}`);

@@ -5,7 +5,7 @@ import { decoded, hasBytes, showText } from "./escapes.js";
 import { Pager } from "./pager.js";
 import { commands } from "./requests.js";
 import { byId, counted, duration, keyText, setText, typeText } from "./texts.js";
-import { token } from "./token.js";
+import { token, withToken } from "./token.js";
 
 /** @import { Card } from "./replicas.js" */
 /** @import { Key, Status } from "./reports.js" */
@@ -94,11 +94,11 @@ function commandFor({ db, key }, { members, node, leader }, isDashboard) {
   const text = decoded(key);
   if (!text || hasBytes(text)) return "";
   const path = `/kv/${encodeURIComponent(text)}${db ? `?db=${db}` : ""}`;
-  const { curl } = commands({ method: "PUT", path, body: { value: "blue" } });
   // A follower takes no writes, and the dashboard none without its token.
   const takesWrites = isDashboard ? token : node === leader;
   const leaderUrl = members.find(({ name }) => name === leader)?.url;
-  return takesWrites || !leaderUrl ? curl : curl.replace(location.origin, leaderUrl);
+  const there = takesWrites || !leaderUrl ? location.origin : leaderUrl;
+  return commands({ method: "PUT", path, body: { value: "blue" } }, there).curl;
 }
 
 /** @param {string} command */
@@ -113,7 +113,7 @@ function showCommand(command) {
 async function copyCommand() {
   const command = byId("write-command");
   try {
-    await navigator.clipboard.writeText(command.textContent.replace("Bearer TOKEN", `Bearer ${token ?? "TOKEN"}`));
+    await navigator.clipboard.writeText(withToken(command.textContent));
     setText(byId("write-copy"), "Copied");
   } catch {
     getSelection()?.selectAllChildren(command);

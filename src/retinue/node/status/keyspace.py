@@ -29,7 +29,9 @@ def counts(node: Node) -> list[int]:
     for name in log.versions_of.keys() - log.hidden_names():
         if not is_internal(name):
             was_counted = name in log.rows and not log.flushes
-            found[node.names.number_of(name)] += (replica.read_local(name) is not None) - was_counted
+            exists = replica.read_local(name) is not None
+            if exists != was_counted:
+                found[node.names.number_of(name)] += 1 if exists else -1
     return found
 
 
