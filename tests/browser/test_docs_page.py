@@ -89,8 +89,9 @@ def test_a_student_finds_the_page_on_a_follower_and_writes_a_key_on_the_leader(c
     page.set_viewport_size({"width": 390, "height": 844})
     assert page.evaluate("document.documentElement.scrollWidth") == 390
     page.get_by_role("link", name="Live page").click()
-    page.get_by_role("link", name="API", exact=True).click()
-    expect(page.locator("#about")).to_contain_text("the leader")
+    with page.expect_popup() as tab:
+        page.get_by_role("link", name="API", exact=True).click()
+    expect(tab.value.locator("#about")).to_contain_text("the leader")
 
 
 def test_a_change_of_the_cluster_is_sent_only_after_a_confirmation(cluster, visit):

@@ -19,7 +19,7 @@ BUTTONS = {
     "The fastest": ["Show me", "Next"],
     "The slowest": ["Show me", "Next"],
     "Who waits": ["4", "Next"],
-    "Slack": ["Show me", "Next", "Kill a third", "Start them again"],
+    "Slack": ["Show me", "Next", "Kill a third", "Start them again", "Next"],
     "Fire": [
         "Write, then burn",
         "Whom do they elect?",
@@ -88,8 +88,12 @@ def test_a_refused_step_stops_the_story_with_the_reason_and_so_does_another_page
             reader.reads("The story stops here. follower1 is not running")
         reader.press("Begin again")
         reader.reads("Then the room burns")
+        for view in "Your data", "Fire":
+            reader.begin(view)
+        assert "Then the room burns" in reader.text, "the story goes on behind the view of the data"
         own("POST", "/practice").checked()
         reader.reads("another page began a story")
+        expect(reader.page.locator("#source")).to_have_text("practice cluster, ended")
 
 
 def kill_first(practice, route):
@@ -137,14 +141,15 @@ def test_a_page_without_the_token_says_why_it_simulates(own, open_page):
 
 
 @pytest.mark.slow
-def test_stories_run_while_the_users_cluster_is_down(open_page):
+def test_stories_need_the_dashboard_and_not_the_users_cluster(browser):
     silent, port = free_ports(2)
-    with dashboard("--url", f"127.0.0.1:{silent}", "--port", str(port)) as (_, token):
-        reader = open_page(f"http://127.0.0.1:{port}/#token={token}#story=4")
-        reader.press("Begin")
-        reader.press("4")
-        reader.reads("replication lag")
-        reader.page.close()  # It would reconnect to the stopped dashboard, which logs an error.
+    with ExitStack() as page:
+        with dashboard("--url", f"127.0.0.1:{silent}", "--port", str(port)) as (_, token):
+            reader = page.enter_context(reading(browser, f"http://127.0.0.1:{port}/#token={token}#story=4"))
+            reader.press("Begin")
+            reader.press("4")
+            reader.reads("replication lag")
+        reader.reads("The story stops here. The dashboard does not respond.")
 
 
 @pytest.mark.slow

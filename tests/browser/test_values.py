@@ -86,6 +86,7 @@ def test_values_are_exact_and_whole_and_the_page_shows_where_a_node_differs(clus
 def test_large_values_come_in_pages_and_a_distant_difference_is_found(cluster, client, address, open_page):
     client.rpush("jobs", "x" * 1000 + "the end", *range(1, 3 * PAGE_ROWS))
     client.set("numbers", f'["{"a b " * (TEXT_BYTES // 4)}c",12]')
+    client.set("price", "Prix : 1 200 €".replace(" ", "\N{NO-BREAK SPACE}"))
     client.set("picture", b"\x89PNG\r\n\x1a\n\x00\\\xc3\xa9")
     cluster.wait_until_trusted()
     page = open_page(f"{address}#data&key=jobs").page
@@ -104,10 +105,20 @@ def test_large_values_come_in_pages_and_a_distant_difference_is_found(cluster, c
 
     cluster.leader("PATCH", "/config", {"cut": ["follower1"]}).checked()
     client.lset("jobs", 250, "changed")
+    expect(page.locator("#value-pages")).to_contain_text("changed")  # The comparison begins on the page that is open.
+    press(page, "Start")
+    expect(page.locator("#value-pages")).to_contain_text("No difference on this page.")
     press(page, "Next difference")
     differing = [cells("leader", "250", "changed"), cells("follower 1", "250", "250")]
     expect(page.locator("#value-pages :is(.newest, .other)")).to_have_text(differing)
 
+    client.ltrim("jobs", 0, 5)
+    page.locator("#compare").select_option("")
+    rows(page).to_have_count(6)
+
+    choose(page, "price")
+    expect(page.locator("#value pre")).to_contain_text("Prix")
+    expect(page.locator("#value pre")).not_to_contain_text("0000000")
     choose(page, "picture")
     expect(page.locator("#value pre")).to_have_text(
         "0000000 89 50 4e 47 0d 0a 1a 0a .PNG.... 0000008 00 5c c3 a9 .\\.."
@@ -189,6 +200,17 @@ def test_without_a_leader_the_page_knows_deletions_and_writes_that_were_never_sa
         choose(page, "size")
         expect(page.locator("#replicas .old .note")).to_contain_text("never saved")
         expect(page.locator("#value mark")).to_have_text(["small", "ghost"])
+
+
+def test_the_dashboard_doubts_a_value_if_all_holders_of_a_later_one_may_be_down(watched, browser):
+    watched.cut(1)
+    watched.put(0, "color", "green")
+    for number in 0, 2:
+        watched.nodes.nodes[number].kill()
+    with closing(browser.new_page()) as page:
+        page.goto(f"{watched.url}/#data&key=color")
+        expect(page.locator("#data-text")).to_have_text("color is blue on 1 of 3 nodes, and that may be old.")
+        expect(page.locator("#key-source")).to_contain_text("keys of follower 1, which may lack the newest writes")
 
 
 def test_a_leader_under_load_knows_that_its_followers_lack_a_key_too(cluster, client, open_page):

@@ -5,7 +5,7 @@ import pytest
 from retinue import LocalCluster
 from retinue.client.blocking import call
 from retinue.cluster.ports import free_ports
-from retinue.dashboard.newest import newest_of, standing_of
+from retinue.dashboard.newest import may_miss_writes, newest_copy_of, newest_of, standing_of
 from tests.dashboard.test_process import dashboard
 from tests.waiting import wait_until
 
@@ -81,6 +81,17 @@ def test_a_leader_that_was_replaced_has_a_write_that_was_never_saved_even_when_n
     assert watched.get("/status")["node"] == "follower2"
 
 
+def test_the_nodes_that_a_forced_promotion_has_left_behind_have_another_history(watched):
+    watched.cut(1)
+    for color in "red", "green", "white":
+        watched.put(0, "color", color)
+    watched.shows("color", ("current", "white"), ("old", "blue"), ("current", "white"))
+    wait_until(lambda: all(each["committed"] for each in watched.get("/replicas?key=color")["nodes"]))
+    watched.send(1, "POST", "/promote", {"accept_loss": True}).checked()
+    watched.shows("color", ("diverged", "white"), ("current", "blue"), ("diverged", "white"))
+    assert watched.listed() == {"color": "blue"}
+
+
 def report(trusted, version=None, **fields):
     """A report with only the fields of the last release."""
     known = {"role": "follower", "epoch": 1, "quarantined": False, "link_problems": [], "last_version": trusted}
@@ -96,10 +107,24 @@ def report(trusted, version=None, **fields):
         (report(9, 9), report(2, epoch=2, epoch_starts=[[2, 10]]), "old"),
         (report(9, 9), report(9, 9, link_problems=["The link is down."]), "current"),
         (report(9, 9), report(20, 9, quarantined=True), "diverged"),
+        (report(5, 5, epoch=2, epoch_starts=[[2, 5]]), report(9, 5), "diverged"),
         (report(9, 3), report(5, 6, uncommitted={"epoch": 1, "version": 6}), "never_saved"),
     ],
-    ids=["deleted", "deposed", "sampled later", "catching up", "cut off", "quarantined", "replaced by a noop"],
+    ids=["deleted", "deposed", "sampled later", "catching up", "cut off", "quarantined", "given up", "replaced"],
 )
 def test_the_rule_needs_no_field_that_the_last_release_lacks(newest, other, standing):
     assert newest_of([other, newest]) is newest
     assert standing_of(other, newest, [other, newest]) == standing
+
+
+def test_without_a_leader_a_write_in_a_gap_of_the_best_log_is_the_newest_copy():
+    best_log = report(9, 3, last_version=14)
+    holder = report(8, 12, last_version=12, uncommitted={"epoch": 1, "version": 12})
+    reports = [best_log, holder]
+    assert (newest_of(reports), newest_copy_of(reports)) == (best_log, holder)
+    assert standing_of(best_log, holder, reports) == "old"
+
+
+def test_a_saved_write_may_be_missed_only_if_more_nodes_than_the_quorum_are_silent():
+    status = {"members": range(6), "write_quorum": 3}
+    assert [may_miss_writes([report(9)] * count, status) for count in (2, 3)] == [True, False]

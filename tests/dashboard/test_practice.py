@@ -8,14 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
+from retinue.client.blocking import call
 from retinue.cluster import processes
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.dashboard.practice import Practice
-from retinue.errors import NotFound
+from retinue.errors import ClusterError, NotFound
 from retinue.live.canvas import PAINTED
 from tests.dashboard.conftest import Live, unchanging_facts
-from tests.dashboard.test_process import start_apart
+from tests.dashboard.test_process import dashboard, start_apart
 from tests.dashboard.watching import states
 from tests.waiting import in_loop, wait_until
 
@@ -65,15 +66,15 @@ def test_no_practice_node_outlives_the_dashboard(tmp_path, monkeypatch, number):
     with Cluster(tmp_path / "own", free_ports(1)) as cluster:
         monkeypatch.setenv("TMPDIR", str(temporary))
         live = Live(cluster, start_apart(cluster.data_dir))
-        dashboard = psutil.Process(live.record.pid)
-        assert dashboard.children() == [], "nothing runs before the first story"
+        server = psutil.Process(live.record.pid)
+        assert server.children() == [], "nothing runs before the first story"
         with live.begin_practice() as practice:
             practice.action("follower1", "pause")
         live.close()
-        started = dashboard.children(recursive=True)
+        started = server.children(recursive=True)
         assert len(started) >= 6
-        dashboard.send_signal(number)
-        wait_until(lambda: not any(map(processes.alive, [dashboard, *started])), "all processes have ended")
+        server.send_signal(number)
+        wait_until(lambda: not any(map(processes.alive, [server, *started])), "all processes have ended")
         assert list(temporary.iterdir()) == []
         assert cluster.running("leader")
 
@@ -92,4 +93,27 @@ async def test_an_idle_cluster_is_deleted_and_a_reset_leaves_no_old_data(tmp_pat
         with pytest.raises(NotFound):
             practice.find(second.path)
     finally:
-        await practice.delete()
+        await practice.close()
+
+
+@in_loop
+async def test_a_directory_that_is_unusable_or_too_small_is_named_as_the_cause(tmp_path, monkeypatch):
+    practice = Practice("http://127.0.0.1")
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+    with pytest.raises(ClusterError, match=r"no usable directory.*TMPDIR"):
+        await practice.reset()
+    monkeypatch.setattr(tempfile, "tempdir", "/proc")
+    with pytest.raises(ClusterError, match=r"MiB of free space in /proc.*TMPDIR"):
+        await practice.reset()
+
+
+@pytest.mark.slow
+def test_a_stop_waits_for_the_practice_nodes_that_are_starting(tmp_path, capfd):
+    silent, own = free_ports(2)
+    with ThreadPoolExecutor(1) as thread:
+        with dashboard("--url", f"127.0.0.1:{silent}", "--port", str(own), TMPDIR=str(tmp_path)) as (port, token):
+            beginning = thread.submit(call, f"127.0.0.1:{port}", "POST", "/practice", token=token, timeout_s=30)
+            wait_until(lambda: any(tmp_path.glob("*/leader.log")), "the first node was started")
+        assert beginning.result().status == 200
+    assert list(tmp_path.iterdir()) == []
+    assert "Traceback" not in capfd.readouterr().err

@@ -25,20 +25,36 @@ def newest_of(reports: Sequence[Report]) -> Report | None:
     prefix, then with the entries of the latest epoch, then with the most of them. Among equals it is the node that
     reaches the most others, because its description of the cluster is the best.
     """
-    epoch = max((report["epoch"] for report in reports), default=0)
 
     def rank(report: Report) -> tuple[int, ...]:
-        leads = report["role"] == "leader" and report["epoch"] == epoch
         followed = max(_epoch_starts(report), default=report["epoch"])
         log = report["trusted"], followed, report["last_version"]
-        return not report["quarantined"], leads, *log, -len(report["link_problems"])
+        return not _has_diverged(report, reports), _leads(report, reports), *log, -len(report["link_problems"])
 
     return max(reports, key=rank, default=None)
 
 
+def newest_copy_of(reports: Sequence[Report]) -> Report | None:
+    """The report with the newest copy of a key.
+
+    Entries arrive in any order, so only a leader's log has no gaps. Without one, a node that is ahead in this key wins.
+    """
+    newest = newest_of(reports)
+    if newest is None or _leads(newest, reports):
+        return newest
+    ahead = [report for report in reports if standing_of(report, newest, reports) == "ahead"]
+    return max([newest, *ahead], key=_known_up_to)
+
+
+def may_miss_writes(reports: Sequence[Report], status: Report) -> bool:
+    """Whether so many members are missing from `reports` that all holders of a saved write may be among them."""
+    present = [report for report in reports if not _has_diverged(report, reports)]
+    return bool(len(status["members"]) - len(present) > status["write_quorum"])
+
+
 def standing_of(report: Report, newest: Report, reports: Sequence[Report]) -> Standing:
     """How a node's copy of a key relates to that of the `newest` among `reports`."""
-    if report["quarantined"]:
+    if _has_diverged(report, reports):
         return "diverged"
     item, best = report["item"], newest["item"]
     if item is None and best is None:
@@ -53,6 +69,16 @@ def standing_of(report: Report, newest: Report, reports: Sequence[Report]) -> St
         return "current"
     # The nodes respond at different times, and entries arrive in any order. So any node may be ahead in one key.
     return "old" if _known_up_to(report) < _known_up_to(newest) else "ahead"
+
+
+def _leads(report: Report, reports: Sequence[Report]) -> bool:
+    return report["role"] == "leader" and all(each["epoch"] <= report["epoch"] for each in reports)
+
+
+def _has_diverged(report: Report, reports: Sequence[Report]) -> bool:
+    """Whether it has committed writes that a forced promotion has given up, even if it does not know that yet."""
+    last_trusted = Entry(report["trusted"], report["epoch"], Kind.NOOP)
+    return report["quarantined"] or any(began_below(_epoch_starts(each), last_trusted) for each in reports)
 
 
 def _epoch_starts(report: Report) -> dict[int, int]:

@@ -1,17 +1,20 @@
 // @ts-check
 // Binary values as a hex dump.
 
-import { bytesOf, hasBytes } from "./escapes.js";
+import { bytesOf } from "./escapes.js";
 
 const LINE_BYTES = 8;
 const BINARY_SHARE = 0.2;
 
 /**
- * Whether so much of this decoded text is not printable that a hex dump is easier to read.
+ * Whether so much of this decoded text is control characters or invalid UTF-8 that a hex dump is easier to read.
  * @param {string} text
  */
-export const isBinary = (text) =>
-  text.length > LINE_BYTES && [...text].filter(hasBytes).length > BINARY_SHARE * text.length;
+export function isBinary(text) {
+  const characters = new TextDecoder().decode(Uint8Array.from(bytesOf(text)));
+  const binary = characters.match(/\ufffd|(?![\t\n\r])\p{Cc}/gu) ?? [];
+  return text.length > LINE_BYTES && binary.length > BINARY_SHARE * characters.length;
+}
 
 /**
  * Lines of an offset, bytes in hexadecimal, and those of them that are printable ASCII.

@@ -49,7 +49,7 @@ export class Nodes {
       row.item.className = `${node.state} ${old ? "behind" : ""}`;
       row.name.textContent = node === tick.nodes[0] ? "old leader" : spoken(node.name);
       row.state.textContent = stateOf(node, old);
-      this.#offer(row.acts, node, node.state === "up" && leader.state === "down" ? ["promote", "kill"] : ACTS[node.state]);
+      this.#offer(row.acts, node, node.state === "up" && leader.state !== "up" ? ["promote", "kill"] : ACTS[node.state]);
     });
   }
 

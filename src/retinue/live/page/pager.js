@@ -67,13 +67,13 @@ export class Pager {
   }
 
   /**
-   * Show a key as these nodes have it. Another key, type or node to compare with begins on the first page.
+   * Show a key as these nodes have it. Another key or type begins on the first page.
    * @param {Key} key
    * @param {string} type
    * @param {Source[]} sources
    */
   follow(key, type, sources) {
-    const subject = JSON.stringify([key, type, sources.length, sources[1]?.node]);
+    const subject = JSON.stringify([key, type, sources.length > 0]);
     [this.#key, this.#sources] = [key, sources];
     if (subject === this.#subject) return;
     this.#subject = subject;
@@ -144,6 +144,8 @@ export class Pager {
       this.sheet.showTexts([]);
       return this.#showTurns(this.poll.problem);
     }
+    const isBeyondEnd = first.columns.length && pages.every(({ rows, next }) => !rows.length && next === null);
+    if (isBeyondEnd && this.#trail.length > 1) return this.#turn(this.#trail.slice(0, -1));
     this.onKey?.(first.key);
     // The pages of two nodes may end at different positions. What follows the earlier end is on the next page.
     const ends = pages.flatMap(({ next }) => (next === null ? [] : [BigInt(next)]));

@@ -27,7 +27,7 @@ export class Player {
     $("back").addEventListener("click", () => this.step(-1));
     $("forth").addEventListener("click", () => this.step(1));
     const { timeline, race } = app.view.sheets;
-    dragged($("timeline"), (x) => app.moment.jump(momentAt(timeline, x, app.history.last.t)));
+    dragged($("timeline"), (x) => app.guide.isActing || app.moment.jump(momentAt(timeline, x, app.history.last.t)));
     dragged($("race"), (x) => app.guide.plant(timeAt(race, x, app.latencies.axis)));
     $("guess").addEventListener("focus", () => $("guess").scrollIntoView({ block: "nearest" }));
     $("stage").addEventListener("click", () => stage());
@@ -41,12 +41,13 @@ export class Player {
 
   toggle() {
     const { moment } = this.app;
-    if (!moment.live) return moment.play();
+    if (!moment.live || this.app.guide.isActing) return moment.play();
     moment.pause();
     this.#offer();
   }
 
   step(direction) {
+    if (this.app.guide.isActing) return;
     this.app.moment.step(direction);
     this.#offer();
   }

@@ -113,6 +113,8 @@ export class Replicas {
       return { ...factsOf(member, /** @type {Status} */ (status), report, newest), ...copy };
     });
     this.cards.show(cards);
+    const mayLack = `These are the keys of ${spoken(status?.node || "one node")}, which may lack the newest writes.`;
+    setText(byId("key-source"), newest?.is_stale ? mayLack : "");
     const sentence = this.poll.problem ? rich`${this.poll.problem}` : this.#sentence(cards, reports, doubt);
     if (byId("data-text").textContent !== plain(sentence)) write(byId("data-text"), sentence);
     return cards;
@@ -127,6 +129,7 @@ export class Replicas {
     const newest = this.#newest;
     if (!newest) return rich`No node reports its data.`;
     if (!cards.length) return rich`Reading the cluster.`;
+    if (newest.standing === "diverged") return rich`Only nodes with another history respond. Start the others.`;
     const { db, key } = this.key;
     const name = rich`*${shortened(keyText(key))}*${db ? ` of database ${db}` : ""}`;
     const wasSaved = answered(reports).some(({ item, standing }) => item && standing === "old");
@@ -174,7 +177,8 @@ const answered = (reports) => reports.filter((report) => report.problem === unde
  */
 function doubtAbout(newest, reports) {
   if (newest.role === "leader" && !newest.committed) return "is not saved yet";
-  if (!newest.state) return newest.is_stale ? "may be old" : "";
+  if (newest.may_be_old ?? newest.is_stale) return "may be old";
+  if (!newest.state) return "";
   if (newest.standing === "never_saved") return "was never saved";
   return reports.some(({ standing, committed }) => standing === "current" && committed) ? "" : "may not be saved";
 }
@@ -191,7 +195,7 @@ function reportedCopy(report, newest, doubt) {
   const difference = {
     current: "",
     old: item ? "old" : "not here yet",
-    ahead: newest?.role === "leader" ? "" : "newer, may not be saved", // a leader has it by now
+    ahead: newest?.role === "leader" ? "" : "old", // a leader has it by now
     never_saved: item ? "never saved" : "deletion never saved",
     diverged: "another history",
   }[standing];

@@ -44,11 +44,12 @@ export class Value {
   show(key, cards, status, isDashboard) {
     const newest = cards.find((card) => card.isNewest);
     if (key !== this.#key) [this.#key, this.#since, this.#chosen] = [key, new Map(), null];
-    const other = this.#offer(cards.filter((card) => card.differs && card.item));
+    const other = this.#offer(cards.filter((card) => card.differs && card.item && !card.isNewest));
     const holders = [newest, other].flatMap((card) => (card?.item ? [{ ...card, item: card.item }] : []));
     const [first] = holders;
     const sides = holders.filter(({ item }) => item.type === first?.item.type);
-    if (first && other?.item && other.item.type !== first.item.type) sides.splice(0, 1, { ...other, item: other.item });
+    // Values of two types cannot stand side by side, so that of the other node is shown only on request.
+    if (this.#chosen && other?.item && other.item.type !== first?.item.type) sides[0] = { ...other, item: other.item };
     const sources = sides.map(({ member, name, item }) => ({ node: member.name, name, version: item.version }));
     const type = sides[0]?.item.type ?? "";
     this.#value.follow(key, type, sources);
@@ -92,7 +93,7 @@ function factsOf({ item, name, isNewest }) {
  */
 function commandFor({ db, key }, { members, node, leader }, isDashboard) {
   const text = decoded(key);
-  if (!text || hasBytes(text)) return "";
+  if (["", ".", ".."].includes(text) || hasBytes(text)) return "";
   const path = `/kv/${encodeURIComponent(text)}${db ? `?db=${db}` : ""}`;
   // A follower takes no writes, and the dashboard none without its token.
   const takesWrites = isDashboard ? token : node === leader;
