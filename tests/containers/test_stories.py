@@ -41,7 +41,7 @@ def test_the_highest_load_does_not_fill_the_temporary_directory(project):
     used = "import shutil; usage = shutil.disk_usage('/tmp'); print(usage.used / usage.total)"
     with closing(Watching(int(address.rpartition(":")[2]), token, path=path)) as page:
         call(address, "PUT", f"{path}/load", {"writes_per_second": 1000}, token=token).checked()
-        for thousands in range(1, 61):
+        for thousands in range(1, 181):
             tick = page.until(lambda tick, count=1000 * thousands: tick["tally"]["acknowledged"] > count)
     assert tick["tally"]["refused"] == 0
     assert float(project.python("dashboard", used)) < 0.5
