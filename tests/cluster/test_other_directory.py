@@ -113,7 +113,7 @@ def test_the_launcher_and_the_sidecars_treat_the_node_as_down(misled):
         with closing(Pools()) as pools:
             polled = PolledNodes(pools, {"leader": misled.url("leader")}, misled)
             await polled.poll()
-            return polled.any
+            return polled.newest
 
     assert REASON in misled.health.why_not_listening("leader")
     assert asyncio.run(poll()) is None
