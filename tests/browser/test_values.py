@@ -210,7 +210,7 @@ def test_the_dashboard_doubts_a_value_if_all_holders_of_a_later_one_may_be_down(
     with closing(browser.new_page()) as page:
         page.goto(f"{watched.url}/#data&key=color")
         expect(page.locator("#data-text")).to_have_text("color is blue on 1 of 3 nodes, and that may be old.")
-        expect(page.locator("#key-source")).to_contain_text("keys of follower 1, which may lack the newest writes")
+        expect(page.locator("#key-source")).to_contain_text("may lack the newest writes")
 
 
 def test_a_leader_under_load_knows_that_its_followers_lack_a_key_too(cluster, client, open_page):

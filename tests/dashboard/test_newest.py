@@ -86,10 +86,33 @@ def test_the_nodes_that_a_forced_promotion_has_left_behind_have_another_history(
     for color in "red", "green", "white":
         watched.put(0, "color", color)
     watched.shows("color", ("current", "white"), ("old", "blue"), ("current", "white"))
-    wait_until(lambda: all(each["committed"] for each in watched.get("/replicas?key=color")["nodes"]))
+    wait_until(lambda: watched.get("/replicas?key=color")["nodes"][2]["committed"], "follower2 knows the commit")
     watched.send(1, "POST", "/promote", {"accept_loss": True}).checked()
     watched.shows("color", ("diverged", "white"), ("current", "blue"), ("diverged", "white"))
     assert watched.listed() == {"color": "blue"}
+
+
+def test_without_a_leader_the_list_has_the_writes_of_all_logs_with_gaps(watched):
+    def delay(near, far):
+        links = {near: {"min_ms": 0, "max_ms": 0}, far: {"min_ms": 50_000, "max_ms": 50_000}}
+        watched.send(0, "PATCH", "/config", {"links": links}).checked()
+
+    watched.put(0, "gone", "soon")
+    watched.shows("gone", *[("current", "soon")] * 3)
+    delay("follower1", "follower2")
+    watched.put(0, "color", "green")
+    watched.put(0, "added", "first")
+    watched.send(0, "DELETE", "/kv/gone").checked()
+    delay("follower2", "follower1")
+    watched.put(0, "size", "large")
+    watched.nodes.leader.kill()
+    watched.shows("size", (None, None), ("old", None), ("current", "large"))
+    items = [(item["key"], item["value"]) for item in watched.get("/previews")["items"]]
+    assert items == [("added", "first"), ("color", "green"), ("size", "large")]
+    first = watched.get("/previews?limit=2")
+    second = watched.get(f"/previews?limit=2&after={first['next']}")
+    assert [[item["key"] for item in page["items"]] for page in (first, second)] == [["added", "color"], ["size"]]
+    assert call(watched.url, "GET", "/previews?limit=0").status in (400, 422)
 
 
 def report(trusted, version=None, **fields):

@@ -46,6 +46,16 @@ def newest_copy_of(reports: Sequence[Report]) -> Report | None:
     return max([newest, *ahead], key=_known_up_to)
 
 
+def may_fill_gaps(reports: Sequence[Report]) -> list[str]:
+    """The other nodes that may have writes which the newest log lacks. `reports` are those of the dashboard."""
+    present = [report for report in reports if "problem" not in report]
+    newest = newest_of(present)
+    if newest is None or _leads(newest, present):
+        return []
+    others = [report for report in present if report is not newest and not _has_diverged(report, present)]
+    return [report["node"] for report in others if report["last_version"] > newest["trusted"]]
+
+
 def may_miss_writes(reports: Sequence[Report], status: Report) -> bool:
     """Whether so many members are missing from `reports` that all holders of a saved write may be among them."""
     present = [report for report in reports if not _has_diverged(report, reports)]

@@ -113,8 +113,7 @@ export class Replicas {
       return { ...factsOf(member, /** @type {Status} */ (status), report, newest), ...copy };
     });
     this.cards.show(cards);
-    const mayLack = `These are the keys of ${spoken(status?.node || "one node")}, which may lack the newest writes.`;
-    setText(byId("key-source"), newest?.is_stale ? mayLack : "");
+    setText(byId("key-source"), doubt === "may be old" ? "This list may lack the newest writes." : "");
     const sentence = this.poll.problem ? rich`${this.poll.problem}` : this.#sentence(cards, reports, doubt);
     if (byId("data-text").textContent !== plain(sentence)) write(byId("data-text"), sentence);
     return cards;
