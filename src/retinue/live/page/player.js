@@ -27,7 +27,9 @@ export class Player {
     $("back").addEventListener("click", () => this.step(-1));
     $("forth").addEventListener("click", () => this.step(1));
     const { timeline, race } = app.view.sheets;
-    dragged($("timeline"), (x) => app.guide.isActing || app.moment.jump(momentAt(timeline, x, app.history.last.t)));
+    dragged($("timeline"), (x) => {
+      if (!app.guide.isActing) app.moment.jump(momentAt(timeline, x, app.history.last.t));
+    });
     dragged($("race"), (x) => app.guide.plant(timeAt(race, x, app.latencies.axis)));
     $("guess").addEventListener("focus", () => $("guess").scrollIntoView({ block: "nearest" }));
     $("stage").addEventListener("click", () => stage());
