@@ -101,8 +101,8 @@ class Events:
                 await self._writes.check(leader)
                 with suppress(NotSent, ResponseLost, TimeoutError):
                     await self._follow(leader)
-                if self._hello is None:
-                    self._send_hello()  # The viewers have waited for that of this leader.
+                if self._hello is None:  # The leader has sent none, and a page cannot start without one.
+                    self._send_hello()
                 self._nodes.poll_soon()
             await asyncio.sleep(TICK_S)
 
