@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from retinue.core.events import SnapshotArriving
-from retinue.core.messages import Append, Heartbeat
+from retinue.core.messages import Ack, Append, Heartbeat
 from retinue.core.replica import Limits
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, F5, FOLLOWERS, L, write
@@ -79,4 +79,18 @@ def test_a_follower_that_needs_a_snapshot_is_not_ready() -> None:
     nodes.step(F5, SnapshotArriving(L))
     assert unready(nodes) == [F5]
     nodes.advance(100)
+    assert unready(nodes) == []
+
+
+def test_a_follower_is_not_ready_before_a_new_leader_has_committed_what_it_took_over() -> None:
+    nodes = Cluster()
+    nodes.hold(lambda sender, to, message: isinstance(message, Ack))
+    nodes.propose(write(1))
+    nodes.restart(F5)
+    nodes.restart(L)
+    nodes.advance(100, 3)
+    assert (nodes[F5].log.last, nodes[F5].log.trusted) == (1, 0)
+    assert F5 in unready(nodes)
+    nodes.release()
+    nodes.advance(100, 3)
     assert unready(nodes) == []
