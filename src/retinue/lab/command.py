@@ -339,7 +339,8 @@ def _show(arguments: argparse.Namespace, name: str, rows: Iterable[Mapping[str, 
 
 def _compare(arguments: argparse.Namespace) -> int:
     from retinue.lab.experiments.legacy import comparable
-    from retinue.lab.reports.page import REPORT, Compared, compare, draw_comparison, write_page
+    from retinue.lab.reports.comparison import Compared, compare, draw_comparison
+    from retinue.lab.reports.page import REPORT, write_page
 
     a, b = (
         Compared(label, given.resolve(), comparable(folders.read_record(given)))

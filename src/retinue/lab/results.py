@@ -141,10 +141,14 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
     Its title states what was measured, and how.
     """
-    reading: list[str]
+    reading: list[str] = []
     """Sentences that explain the first plot; with `conclusion` they open the report."""
     analyses: list[Analysis] = []
     """If there are any, they open the report in place of the first plot and `reading`."""
+    workload: str = ""
+    """One sentence that states what was sent."""
+    key_table: ResultTable | None = None
+    """A short table, which the report shows unfolded."""
     conclusion: str = ""
     """One sentence, printed below the first table, on what the table does not show."""
     verdicts: dict[str, Verdict] = {}

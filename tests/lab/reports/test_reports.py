@@ -1,4 +1,4 @@
-"""The run folder: files that round-trip, a self-contained page, and the comparison of two runs."""
+"""The run folder: files that round-trip, and a self-contained page."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 from retinue.errors import SettingsError
 from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
-from retinue.lab.reports import folder, overview, page, text
+from retinue.lab.reports import folder, page, text
 from retinue.lab.reports.figures import Panel, Series, new_figure, plot
 from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, Summary, Verdict
 
@@ -214,37 +214,6 @@ def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None
     assert max(map(len, lines)) <= 80
 
 
-def run(label: str, rows: list[dict[str, Any]], **changes: Any) -> page.Compared:
-    summary = Summary(tables=[results.table("T", rows)], reading=[])
-    return page.Compared(label, Path(f"run-{label}"), record(**({"summary": summary} | changes)))
-
-
-def test_two_runs_are_compared_row_by_row() -> None:
-    settings = msgspec.to_builtins(QuorumSettings(writes=7))
-    a = run("A", [{"quorum": k, "mean (ms)": 100.0 * k, "expected (ms)": 9.0, "lost": 0} for k in (1, 2, 3)])
-    b = run(
-        "B", [{"quorum": k, "mean (ms)": 150.0, "expected (ms)": 9.0, "lost": k} for k in (2, 1)], settings=settings
-    )
-    figures, how = page.compare(a, b)
-    assert figures.columns == ["quorum", "mean A (ms)", "mean B (ms)", "mean B/A (%)", "lost A", "lost B"]
-    assert figures.rows == [[1, 100, 150, 150, 0, 1], [2, 200, 150, 75, 0, 2]]
-    assert ["setting writes", "100", "7"] in how.rows
-    assert [made_plot.name for made_plot in page.draw_comparison(a, b)] == ["comparison"]
-
-
-def test_rows_with_non_numeric_keys_are_compared_without_a_plot() -> None:
-    a, b = (run(label, [{"schedule": "leader-killed", "outage (ms)": ms}]) for label, ms in (("A", 10.0), ("B", 20.0)))
-    assert page.compare(a, b)[0].rows == [["leader-killed", 10, 20, 200]]
-    assert page.draw_comparison(a, b) == []
-
-
-def test_runs_of_different_experiments_are_not_compared() -> None:
-    rows = [{"quorum": 1, "mean (ms)": 100.0}]
-    for other in (run("B", rows, experiment="ordering"), run("B", [{"quorum": 2, "mean (ms)": 1.0}])):
-        with pytest.raises(SettingsError, match="no row in common"):
-            page.compare(run("A", rows), other)
-
-
 def test_theory_shows_where_only_one_quorum_was_measured() -> None:
     made_plot = plot("latency", "", Panel("", "quorum", "ms", [Series("mean", [(3, 114)], [(3, 104)])]))
     theory, _ = made_plot.figure.axes[0].lines
@@ -266,5 +235,4 @@ def test_a_long_heading_and_a_large_legend_stay_inside_the_plot() -> None:
 
 
 def test_the_workload_names_no_more_keys_or_clients_than_writes() -> None:
-    settings = msgspec.to_builtins(QuorumSettings(writes=3, readers=2))
-    assert "3 writes to 3 keys, 3 at a time, with 2 clients reading" in overview.workload_of(settings)
+    assert "3 writes to 3 keys, 3 at a time, with 2 clients reading" in QuorumSettings(writes=3, readers=2).workload

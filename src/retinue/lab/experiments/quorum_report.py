@@ -39,6 +39,7 @@ from retinue.lab.results import (
     Analysis,
     Latency,
     Plot,
+    ResultTable,
     Row,
     Summary,
     Verdict,
@@ -47,6 +48,8 @@ from retinue.lab.results import (
     judged,
     table,
 )
+
+KEY_COLUMNS = ("quorum", "mean (ms)", "p50 (ms)", "p95 (ms)", "p99 (ms)", "failed")
 
 PUBLISHED_MEANS_MS = (209.5, 367.0, 520.0, 657.9, 838.7)
 PUBLISHED_DIFFERING = (40, 29, 20, 10, 0)
@@ -87,9 +90,20 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
             Analysis("How does the quorum change the latency?", "latency", " ".join(reading)),
             Analysis("Do the replicas match the leader?", "replicas", " ".join(replicas)),
         ],
+        workload=settings.workload,
+        key_table=_key_table(rows),
         conclusion=_conclusion(rows, verdicts["replicas_equal"]),
         verdicts=verdicts,
         violations=_violations(rows),
+    )
+
+
+def _key_table(rows: Sequence[Row]) -> ResultTable:
+    return table(
+        "Write latency in figures",
+        ({column: row[column] for column in KEY_COLUMNS} for row in rows),
+        "Half of the acknowledged writes took at most p50, 95 % at most p95, and 99 % at most p99. "
+        "A failed write got no acknowledgement.",
     )
 
 

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from retinue.checking.diagnosis import counted
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
 
@@ -42,6 +43,16 @@ class QuorumSettings(SeveralQuorums, frozen=True, kw_only=True):
         """Whether this is the set-up of the published results."""
         classic = {"followers": 5, "distribution": "uniform", **PRESETS["classic"].settings}
         return all(getattr(self, name) == value for name, value in classic.items())
+
+    @property
+    def workload(self) -> str:
+        """The sentence that states the workload."""
+        keys, concurrency = min(self.keys, self.writes), min(self.concurrency, self.writes)
+        reads = f", with {counted(self.readers, 'client')} reading meanwhile" if self.readers else ""
+        return (
+            f"The workload at each quorum is {counted(self.writes, 'write')} to {counted(keys, 'key')}, "
+            f"{concurrency:,} at a time{reads}."
+        )
 
     def written_keys(self) -> list[str]:
         """The key of each write at a quorum, those of the warm-up first."""

@@ -91,7 +91,9 @@ def png(figure: Figure) -> bytes:
 Points = Sequence[tuple[float, float]]
 
 PANEL_INCHES = 5.2
-"""The width of a panel. At this width, the labels of one panel stay legible on a phone."""
+"""The width of every plot. At this width, its labels stay legible on a phone and in print."""
+PANEL_HEIGHT_INCHES = 3.8
+STACKED_HEIGHT_INCHES = 3.0
 HEADING_CHARACTERS = 40
 MAX_LEGEND_COLUMNS = 6
 
@@ -138,10 +140,11 @@ class Panel(NamedTuple):
 
 
 def plot(name: str, caption: str, *panels: Panel) -> Plot:
-    """Plot one panel, or several side by side. `name` is the file name without extension."""
-    figure = new_figure(PANEL_INCHES * len(panels), 3.8)
+    """Plot one panel, or several below each other. `name` is the file name without extension."""
+    panel_height = PANEL_HEIGHT_INCHES if len(panels) == 1 else STACKED_HEIGHT_INCHES
+    figure = new_figure(PANEL_INCHES, panel_height * len(panels))
     for number, panel in enumerate(panels, 1):
-        axes = new_axes(figure, panel.x_label, panel.y_label, (1, len(panels), number))
+        axes = new_axes(figure, panel.x_label, panel.y_label, (len(panels), 1, number))
         if panel.bars:
             _draw_bars(axes, panel.series)
         else:
