@@ -1,73 +1,164 @@
-"""A naive replicated key-value store, wrong on purpose: `retinue check` finds its bugs."""
+"""A replicated key-value store with four defects on purpose. Each has a switch that cures it, such as VERSIONS=on."""
 
 import json
+import logging
 import os
 import random
+import sys
 import threading
 import time
-from http.client import HTTPConnection
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import unquote
+
+
+def switch(name: str) -> bool:
+    """Whether the environment variable with this name is `on`."""
+    value = os.environ.get(name, "off")
+    if value not in ("on", "off"):
+        sys.exit(f"{name} must be on or off, not {value!r}")
+    return value == "on"
+
+
+KEEP_SENDING = switch("KEEP_SENDING")  # cures "lost sends"
+VERSIONS = switch("VERSIONS")  # cures "old value wins", which is the race
+TOMBSTONES = switch("TOMBSTONES")  # cures "delete comes back"
+READ_ONLY_FOLLOWERS = switch("READ_ONLY_FOLLOWERS")  # cures "follower takes writes"
 
 PORT = int(os.environ.get("PORT", 9000))
 FOLLOWERS = [PORT + number for number in (1, 2, 3, 4, 5)]
 WRITE_QUORUM = int(os.environ.get("WRITE_QUORUM", 3))
-MAX_DELAY_MS = float(os.environ.get("MAX_DELAY_MS", 1000))
+MAX_DELAY_S = float(os.environ.get("MAX_DELAY_MS", 1000)) / 1000
+TIMEOUT_S = MAX_DELAY_S + 5
+log = logging.getLogger(__name__)
 
 
-def send(change: dict[str, str], follower: int, confirmed: threading.Semaphore, responded: threading.Event) -> None:
-    """Replicate a change to one follower, after a random delay."""
-    time.sleep(random.uniform(0, MAX_DELAY_MS) / 1000)  # noqa: S311 - a simulated network, no secret
-    if responded.is_set():
-        return  # "the quorum is met, so why go on?": this follower never gets the change
-    connection = HTTPConnection("127.0.0.1", follower)
-    connection.request("POST", "/replicate", json.dumps(change))
-    connection.getresponse().read()
-    confirmed.release()
+class Node(ThreadingHTTPServer):
+    """The leader or a follower. Each request runs in its own thread, so a lock guards each change."""
 
+    request_queue_size = 128  # connections that may wait
 
-def node(port: int, followers: list[int]) -> ThreadingHTTPServer:
-    """One node: a leader if it has followers (their ports), else a follower."""
-    data: dict[str, str] = {}
+    def __init__(self, port: int) -> None:
+        super().__init__(("127.0.0.1", port), Handler)
+        self.port, self.is_leader = port, port == PORT
+        self.lock = threading.RLock()
+        self.data: dict[str, str] = {}
+        self.put_versions: dict[str, int] = {}  # the version of each key's newest put
+        self.tombstones: dict[str, int] = {}  # the version of each key's newest delete
 
-    class Node(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:  # /all, or /get/<key>
-            self.reply(dict(data) if self.path == "/all" else {"value": data.get(self.path.removeprefix("/get/"))})
+    def write(self, change: dict) -> bool:
+        """Apply a client's change as its key's next version, and return whether it got its quorum."""
+        key = change["key"]
+        with self.lock:  # so that no two changes of a key get the same version
+            change["version"] = max(self.put_versions.get(key, 0), self.tombstones.get(key, 0)) + 1
+            self.apply(change)
+        return replicate(change) if self.is_leader else True
 
-        def do_POST(self) -> None:  # /set from a client, or /replicate from the leader
-            try:
-                self.apply(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-            except (KeyError, TypeError, ValueError):
-                self.send_error(400)
-
-        def do_DELETE(self) -> None:  # /delete/<key>
-            self.apply({"key": self.path.removeprefix("/delete/")})
-
-        def apply(self, change: dict[str, str]) -> None:
+    def apply(self, change: dict) -> None:
+        """Store a put, or a delete, which is a change without a value. Without the cures, the last arrival wins."""
+        key, version = change["key"], change["version"]
+        with self.lock:
+            put, deleted = self.put_versions.get(key, 0), self.tombstones.get(key, 0)
+            is_ignored = (VERSIONS and version < put) or (TOMBSTONES and version < deleted)
+            if version < max(put, deleted):
+                outcome = "ignored" if is_ignored else "applied"
+                log.info("%s: %s version %s arrived after %s: %s", self.port, key, version, max(put, deleted), outcome)
+            if is_ignored:
+                return
             if "value" in change:
-                data[change["key"]] = change["value"]  # the last arrival wins: there are no versions
+                self.data[key] = change["value"]
+                self.put_versions[key] = max(put, version)
             else:
-                data.pop(change["key"], None)  # no tombstone, so a late put resurrects the key
-            confirmed, responded = threading.Semaphore(0), threading.Event()
-            for follower in followers:
-                threading.Thread(target=send, args=(change, follower, confirmed, responded), daemon=True).start()
-            for _ in range(WRITE_QUORUM if followers else 0):
-                confirmed.acquire()
-            responded.set()
-            self.reply({"status": "success"})
-
-        def reply(self, body: object) -> None:
-            self.send_response(200)
-            self.send_header("Content-Type", "application/json")
-            self.end_headers()
-            self.wfile.write(json.dumps(body).encode())
-
-        def log_message(self, *_: object) -> None: ...  # nothing is printed for each request
-
-    return ThreadingHTTPServer(("127.0.0.1", port), Node)
+                self.data.pop(key, None)
+                self.tombstones[key] = max(deleted, version)
 
 
-ThreadingHTTPServer.request_queue_size = 128  # connections that may wait
-servers = [node(port, []) for port in FOLLOWERS] + [node(PORT, FOLLOWERS)]
-for server in servers:
-    threading.Thread(target=server.serve_forever).start()
+def replicate(change: dict) -> bool:
+    """Send a change to all followers at once, and return whether the quorum confirmed it in time."""
+    confirmed, responded = threading.Semaphore(0), threading.Event()
+    for follower in FOLLOWERS:
+        threading.Thread(target=send, args=(change, follower, confirmed, responded), daemon=True).start()
+    deadline = time.monotonic() + TIMEOUT_S
+    has_quorum = all(confirmed.acquire(timeout=deadline - time.monotonic()) for _ in range(WRITE_QUORUM))
+    responded.set()
+    return has_quorum
+
+
+def send(change: dict, follower: int, confirmed: threading.Semaphore, responded: threading.Event) -> None:
+    """Send a change to one follower after a random delay, and repeat it until the follower confirms."""
+    time.sleep(random.uniform(0, MAX_DELAY_S))  # noqa: S311 - a simulated network, no secret
+    while KEEP_SENDING or not responded.is_set():  # The defect: "the client has its response, so why go on?"
+        try:
+            with closing(HTTPConnection("127.0.0.1", follower, timeout=TIMEOUT_S)) as connection:
+                connection.request("POST", "/replicate", json.dumps(change))
+                response = connection.getresponse()
+                response.read()
+                if response.status == 200:
+                    confirmed.release()
+                    return
+        except (OSError, HTTPException) as error:
+            log.info("%s: %s", follower, error)
+        time.sleep(1)
+    log.info("%s: %s version %s was never sent", follower, change["key"], change["version"])
+
+
+class Handler(BaseHTTPRequestHandler):
+    """The routes of a node."""
+
+    server: Node
+
+    def do_GET(self) -> None:
+        """Serve /all and /get/KEY."""
+        if self.path == "/all":
+            self.reply(200, self.server.data.copy())
+        elif self.path.startswith("/get/"):
+            self.reply(200, {"value": self.server.data.get(unquote(self.path.removeprefix("/get/")))})
+        else:
+            self.reply(404, {"error": "no such route"})
+
+    def do_POST(self) -> None:
+        """Serve /set for clients, and /replicate for the leader."""
+        try:
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if self.path == "/set":
+                self.write({"key": str(body["key"]), "value": body["value"]})
+            elif self.path == "/replicate" and not self.server.is_leader:
+                self.server.apply(body)
+                self.reply(200, {"status": "success"})  # also for an ignored change: the follower has a newer one
+            else:
+                self.reply(404, {"error": "no such route"})
+        except (KeyError, TypeError, ValueError):
+            self.reply(400, {"error": "the body must be JSON with a key and a value"})
+
+    def do_DELETE(self) -> None:
+        """Serve /delete/KEY."""
+        if self.path.startswith("/delete/"):
+            self.write({"key": unquote(self.path.removeprefix("/delete/"))})
+        else:
+            self.reply(404, {"error": "no such route"})
+
+    def write(self, change: dict) -> None:
+        """Respond to a client's put or delete."""
+        if READ_ONLY_FOLLOWERS and not self.server.is_leader:
+            self.reply(403, {"error": f"only the leader, on port {PORT}, takes writes"})
+        elif self.server.write(change):
+            self.reply(200, {"status": "success"})
+        else:
+            self.reply(503, {"error": f"fewer than {WRITE_QUORUM} followers confirmed the write in time"})
+
+    def reply(self, status: int, body: dict) -> None:
+        """Send a response as JSON."""
+        self.send_response(status)
+        self.send_header("Content-Type", "application/json")
+        self.end_headers()
+        self.wfile.write(json.dumps(body).encode())
+
+    def log_message(self, *_: object) -> None:
+        """Log no line for each request."""
+
+
+logging.basicConfig(level=logging.INFO, format="%(message)s")
+for node in [Node(port) for port in (*FOLLOWERS, PORT)]:
+    threading.Thread(target=node.serve_forever).start()
 print(f"leader on port {PORT}, followers on {FOLLOWERS}", flush=True)

@@ -88,6 +88,7 @@ class Terminal:
         self.variables: dict[str, str] = {}
         self.user: dict[str, object] = {}
         self.timeout_s = 100
+        self.shell = "bash"
         self.port = ports_in_a_row(6)
         self.urls = [f"http://127.0.0.1:{self.port + number}" for number in range(6)]
 
@@ -100,10 +101,11 @@ class Terminal:
 
     def run(self, command: str, exit_code: int = 0) -> str:
         """Check the exit code, and return the standard output."""
-        script = re.sub(r"(?<=[:=])8[01]0(\d)\b", lambda port: str(self.port + int(port[1])), command)
+        script = re.sub(r"(?<=[:= ])8[01]0(\d)\b", lambda port: str(self.port + int(port[1])), command)
         script = script.replace("./run.sh", shlex.quote(str(ROOT / "run.sh")))
+        words = [self.shell, "-c", script]
         done = subprocess.run(
-            ["bash", "-c", script], text=True, capture_output=True, timeout=self.timeout_s, check=False, **self.options
+            words, text=True, capture_output=True, timeout=self.timeout_s, check=False, **self.options
         )
         assert done.returncode == exit_code, f"{command}\n{done.stdout}{done.stderr}"
         return done.stdout
