@@ -6,8 +6,8 @@ import msgspec
 
 from retinue.errors import EXIT_DONE, EXIT_UNDECIDED, EXIT_VIOLATION
 from retinue.exercise.grading import Grading
-from retinue.exercise.probes.defects import LOST_SENDS
 from retinue.exercise.probes.findings import Finding, Verdict
+from retinue.exercise.probes.replicas import REPLICA_DEFECTS
 from retinue.lab.results import ResultTable
 
 
@@ -72,8 +72,9 @@ class Checked(msgspec.Struct, kw_only=True):
             return "FAIL"
         if self.error or self.is_pending:
             return "error" if self.error else "not checked"
-        verdicts = [finding.verdict for finding in self.findings if finding.fault == LOST_SENDS.name]
-        return "pass" if verdicts in ([Verdict.OK], [Verdict.FOUND]) and not self.labelled("undecided") else "undecided"
+        decided = {finding.fault for finding in self.findings if finding.verdict in (Verdict.OK, Verdict.FOUND)}
+        is_compared = any(defect.name in decided for defect in REPLICA_DEFECTS)
+        return "pass" if is_compared and not self.labelled("undecided") else "undecided"
 
     @property
     def exit_code(self) -> int:

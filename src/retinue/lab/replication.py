@@ -13,7 +13,7 @@ import asyncio
 import enum
 import itertools
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from statistics import median
 
 from retinue.checking.history import OperationKind, by_key
@@ -179,8 +179,16 @@ class ReplicationProbe:
     @property
     def race_ms(self) -> float:
         """The median time that the racing writes of a key took together."""
+        return self._until_response_ms(max)
+
+    @property
+    def first_racer_ms(self) -> float:
+        """The median time until the first of the racing writes of a key was acknowledged."""
+        return self._until_response_ms(min)
+
+    def _until_response_ms(self, pick: Callable[[Iterable[float]], float]) -> float:
         ended = by_key(op for op in self._observed.history if op.key in self.keys[KeyKind.RACED] and op.ok)
-        times = [max(op.completed_ms or 0 for op in ops) - min(op.invoked_ms for op in ops) for ops in ended.values()]
+        times = [pick(op.completed_ms or 0 for op in ops) - min(op.invoked_ms for op in ops) for ops in ended.values()]
         return median(times) if times else 0.0
 
     def acknowledged(self, kind: KeyKind) -> list[str]:

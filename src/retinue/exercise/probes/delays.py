@@ -16,6 +16,7 @@ from retinue.exercise.probes import defects
 from retinue.exercise.probes.findings import RUN_AGAIN, Verdict
 from retinue.exercise.probes.subject import Subject
 from retinue.exercise.probes.tracking import Copy, Tracked, Tracker, by_write, idle_noise_ms, tracking
+from retinue.lab.early_responses import EXERCISE_FOLLOWERS
 
 FEWEST_WRITES = 3
 MOST_WRITES = 10
@@ -79,7 +80,7 @@ class SingleWrites:
             return False
         if not self._quiet and len(self.writes) > TIGHT_WRITES:
             return True
-        knows_waiting = self.responds_early or len(self._late) >= TIGHT_WRITES or self._quorum is None
+        knows_waiting = self.has_remaining_sends or len(self._late) >= TIGHT_WRITES
         is_full = self._quorum == len(self._subject.followers)
         return bool(self._pattern()) or ((knows_waiting or is_full) and self._is_random())
 
@@ -111,8 +112,15 @@ class SingleWrites:
 
     @property
     def can_overtake(self) -> bool:
-        """Whether the time to a follower varies, so that a send can overtake an earlier one."""
-        return any(_least_spread(copies) > MARGIN_MS for copies in _by_follower(self.writes))
+        """Whether the time to a follower varies, so that a send can overtake an earlier one.
+
+        Two writes must have been slower than another: the first write of a process is slow without any delay.
+        """
+        slower: set[int] = set()
+        for copies in _by_follower(self.writes):
+            limit_ms = min(copy.present_ms for copy in copies) + MARGIN_MS
+            slower |= {number for number, copy in enumerate(copies) if copy.has_arrived and copy.absent_ms > limit_ms}
+        return len(slower) >= 2
 
     @property
     def has_wrong_unit(self) -> bool:
@@ -146,8 +154,23 @@ class SingleWrites:
 
     @property
     def responds_early(self) -> bool:
-        """Whether a follower lacked a write after its acknowledgement, twice: one send may have failed."""
-        return sum(any(c.absent_ms > write.acknowledged_ms for c in write.copies) for write in self.writes) >= 2
+        """Whether the leader acknowledges writes before every follower has them."""
+        return self._lacked_after_response(0)
+
+    @property
+    def has_remaining_sends(self) -> bool:
+        """Whether sends still wait when their write is acknowledged, so that the leader could drop them."""
+        return self._lacked_after_response(MARGIN_MS)
+
+    def _lacked_after_response(self, margin_ms: float) -> bool:
+        """Whether a follower lacked a write this long after its acknowledgement, twice: one send may have failed.
+
+        At the full quorum, that shows only a follower that confirms a write before its reads return it.
+        """
+        if self._quorum is not None and self._quorum >= max(len(self._subject.followers), EXERCISE_FOLLOWERS):
+            return False
+        lacked = [w for w in self.writes if any(copy.absent_ms > w.acknowledged_ms + margin_ms for copy in w.copies)]
+        return len(lacked) >= 2
 
     @property
     def responds_first(self) -> bool:
@@ -280,14 +303,8 @@ def _gaps(write: Tracked, noise_ms: float) -> dict[tuple[str, str], float]:
     }
 
 
-def _least_spread(copies: Sequence[Copy]) -> float:
-    """A lower bound of the time between the first and the last arrival."""
-    arrived = [copy for copy in copies if copy.has_arrived]
-    return max(copy.absent_ms for copy in arrived) - min(copy.present_ms for copy in arrived) if arrived else 0.0
-
-
 def _most_spread(copies: Sequence[Copy], outliers: int = 0) -> float:
-    """An upper bound of that time, without the latest `outliers`."""
+    """An upper bound of the time between the first and the last arrival, without the latest `outliers`."""
     kept = sorted(copies, key=lambda copy: copy.present_ms)[: max(len(copies) - outliers, 1)]
     return kept[-1].present_ms - min(copy.absent_ms for copy in kept)
 

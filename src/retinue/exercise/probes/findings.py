@@ -14,6 +14,7 @@ class Verdict(enum.StrEnum):
     """How a probe ended."""
 
     OK = "ok"
+    """The run gave the defect its chance to show, and it did not."""
     FOUND = "found"
     UNDECIDED = "undecided"
     """It ran, and the evidence is not enough."""

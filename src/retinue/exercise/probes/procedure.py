@@ -20,11 +20,12 @@ from retinue.exercise.probes.early_responses import probe_early_responses
 from retinue.exercise.probes.failed_writes import READ_THE_LOG, judge_all_writes, probe_failed_writes
 from retinue.exercise.probes.failures import ALONE_DEFECTS, NAME_THE_READ, WAITING_DEFECTS, FailureProbes
 from retinue.exercise.probes.findings import RUN_AGAIN, Finding, Grid, Verdict
+from retinue.exercise.probes.masking import skip_hidden
 from retinue.exercise.probes.nodes import Nodes
 from retinue.exercise.probes.random_burst import probe_random_burst
 from retinue.exercise.probes.replicas import (
+    ORDER_DEFECTS,
     REPLICA_DEFECTS,
-    SENDING_DEFECTS,
     doubt_losses_under_load,
     probe_follower_writes,
     probe_replicas,
@@ -111,9 +112,19 @@ def _is_open(subject: Subject, *probed: defects.Defect) -> bool:
     return Verdict.UNDECIDED in map(subject.verdict, probed)
 
 
+def _is_worth_comparing(subject: Subject, *, can_lose: bool, can_overtake: bool) -> bool:
+    """Whether a probe of the replicas is open whose defect would have its chance in a second look."""
+    return (
+        _is_open(subject, defects.DELETE_NOT_SENT)
+        or (can_lose and _is_open(subject, defects.LOST_SENDS))
+        or (can_overtake and _is_open(subject, *ORDER_DEFECTS))
+    )
+
+
 def final_findings(subject: Subject, rest: Verdict, why: str, advice: str = RUN_AGAIN) -> list[Finding]:
     """The findings when a run has ended, in whatever way. Defects without a probe get the verdict `rest`."""
     judge_all_writes(subject)
+    skip_hidden(subject)
     return subject.findings(rest, why, advice)
 
 
@@ -157,7 +168,8 @@ async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect 
             subject.progress("concurrent writes")
             await probe_random_burst(subject, writes, subject.max_delay_ms)
         doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
-        if _is_open(subject, *REPLICA_DEFECTS) and writes.can_overtake and not subject.has(defects.LOST_SENDS):
+        compares = _is_worth_comparing(subject, can_lose=writes.has_remaining_sends, can_overtake=writes.can_overtake)
+        if compares and not subject.has(defects.LOST_SENDS):
             probe = await probe_replicas(subject, writes, _longest_ms(subject, writes), is_thorough=True)
             doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
         await probe_early_responses(subject, writes.slowest_ms)
@@ -351,8 +363,9 @@ class ProjectCheck:
         for number in range(SECOND_LOOKS):
             loses = subject.has(defects.LOST_SENDS)
             times = self._control_ms is not None and _is_open(subject, defects.DELAY_NOT_RANDOM)
-            is_random = writes.can_overtake and not subject.has(defects.DELAY_NOT_RANDOM)
-            compares = _is_open(subject, *(REPLICA_DEFECTS if is_random or times else SENDING_DEFECTS))
+            may_be_random = times or (writes.can_overtake and not subject.has(defects.DELAY_NOT_RANDOM))
+            can_lose = writes.has_remaining_sends or (may_be_random and not subject.has(defects.WAITS_FOR_ALL))
+            compares = _is_worth_comparing(subject, can_lose=can_lose, can_overtake=may_be_random)
             compares |= not number and not loses and subject.has(defects.LEADER_COUNTED)
             if not (times or compares):
                 return
@@ -388,3 +401,6 @@ class ProjectCheck:
             why = "the compose file sets no quorum, and none could be shown to be in force"
             for defect in _QUORUM_DEFECTS:
                 subject.withdraw(defect, Verdict.UNDECIDED, why, _NAME_THE_QUORUM)
+            for defect in (defects.LEADER_COUNTED, defects.WAITS_FOR_TOO_MANY):
+                if subject.verdict(defect) is Verdict.OK:
+                    subject.doubt(defect, why, _NAME_THE_QUORUM)

@@ -132,7 +132,9 @@ def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> N
             why = "the sends of a single write queue already"
             return subject.conclude(Verdict.SKIPPED, why, defects.ONE_BY_ONE, *QUEUE_DEFECTS)
         subject.suspected.add(defect)
-    elif len(arrived) >= min(2, len(write.copies)) and arrived[-1] < 2 * delay_ms * 0.95:
+    elif len(write.copies) < 2:
+        return subject.conclude(Verdict.SKIPPED, "needs at least two followers", defects.ONE_BY_ONE)
+    elif len(arrived) >= 2 and arrived[-1] < 2 * delay_ms * 0.95:
         return subject.conclude(Verdict.OK, evidence, defects.ONE_BY_ONE)
     return subject.conclude(Verdict.UNDECIDED, evidence, defects.ONE_BY_ONE, advice=READ_THE_CODE)
 

@@ -31,12 +31,18 @@ THOROUGH_CONCURRENCY, THOROUGH_RACERS = 4, 2
 """The load of a second look: too light to cause timeouts, on all keys however long that takes."""
 PLAIN_KEYS, PLAIN_SHARE = 4, 0.25
 """Fewer keys than this, or a smaller share of the copies, may differ because of one hiccup: they must do so twice."""
+IN_TURN_SHARE = 0.8
+"""Racing writes were taken in turn if together they took this share of the first one's time for each of them."""
 
-SENDING_DEFECTS = (defects.LOST_SENDS, defects.DELETE_NOT_SENT)
-REPLICA_DEFECTS = (*SENDING_DEFECTS, defects.OLD_VALUE_WINS, defects.DELETE_COMES_BACK)
+ORDER_DEFECTS = (defects.OLD_VALUE_WINS, defects.DELETE_COMES_BACK)
+REPLICA_DEFECTS = (defects.LOST_SENDS, defects.DELETE_NOT_SENT, *ORDER_DEFECTS)
 _DELETE_DEFECTS = (defects.DELETE_NOT_SENT, defects.DELETE_COMES_BACK)
 _TIMEOUTS = f"look for failed sends in the leader's log and raise its timeouts, or {RUN_AGAIN}"
 _NO_OVERTAKING = "give each send a random delay, so that sends can overtake each other, and check again"
+_NO_REMAINING_SENDS = (
+    "let the leader wait for fewer than all followers, such as 3 of 5, delay each send at random by 0 to 1000 ms, "
+    "and check again"
+)
 
 
 async def probe_replicas(
@@ -69,27 +75,45 @@ async def probe_replicas(
         subject.conclude(Verdict.UNDECIDED, why, *REPLICA_DEFECTS, advice=f"cure any queue of sends, or {RUN_AGAIN}")
     else:
         single_losses = await _judge_single_losses(subject, writes, quiet_ms)
-        _judge_sends(subject, probe, settled, may_hide=bool(single_losses) or (writes.is_noisy and not is_thorough))
-        doubt = _doubt(probe, writes, longest_ms, is_thorough=is_thorough)
+        doubt = _doubt_of_sends(writes, single_losses, is_thorough=is_thorough)
+        is_lossless = _judge_sends(subject, probe, settled, doubt) and not single_losses
+        doubt = _doubt_of_order(probe, writes, longest_ms, is_thorough=is_thorough)
         _judge_order(subject, probe, settled, doubt)
         if deletes:
-            _judge_deletes(subject, probe, settled, doubt)
+            _judge_deletes(subject, probe, settled, doubt, is_lossless=is_lossless)
     return probe
 
 
 class Doubt(NamedTuple):
-    """Why replicas that agree prove nothing about the order of writes, and what to do."""
+    """Why replicas that agree do not rule a defect out, and what to do."""
 
     why: str
     advice: str
 
 
-def _doubt(probe: ReplicationProbe, writes: SingleWrites, longest_ms: float, *, is_thorough: bool) -> Doubt | None:
+def _doubt_of_sends(writes: SingleWrites, single_losses: int, *, is_thorough: bool) -> Doubt | None:
+    if not writes.has_remaining_sends:
+        return Doubt("but no send was still waiting at a response, so none could be dropped", _NO_REMAINING_SENDS)
+    if single_losses or (writes.is_noisy and not is_thorough):
+        return Doubt("but the leader may have been too slow to cancel a send", _TIMEOUTS)
+    return None
+
+
+def _doubt_of_order(
+    probe: ReplicationProbe, writes: SingleWrites, longest_ms: float, *, is_thorough: bool
+) -> Doubt | None:
     if not writes.can_overtake:
         return Doubt("but no send could overtake another", _NO_OVERTAKING)
+    if not writes.has_remaining_sends and probe.race_ms > IN_TURN_SHARE * probe.racers * probe.first_racer_ms:
+        return Doubt("but each write reached all followers before the next began", _NO_REMAINING_SENDS)
     if not is_thorough and (writes.is_noisy or probe.race_ms > 1.5 * longest_ms):
         return Doubt("but the leader took the writes in turn, so few sends could overtake another", RUN_AGAIN)
     return None
+
+
+def _advice_on_differences(subject: Subject) -> str:
+    """The next step where replicas differ in a way that does not name the defect."""
+    return "cure the lost sends, and check again" if subject.has(defects.LOST_SENDS) else _TIMEOUTS
 
 
 def _is_confirmed(subject: Subject, defect: defects.Defect, differences: Differences, keys: int) -> bool:
@@ -129,7 +153,8 @@ def _write_and_read(subject: Subject) -> list[str]:
     return [subject.curl_write("a", "1"), "sleep 5", *subject.curl_read_all("a")]
 
 
-def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, *, may_hide: bool) -> None:
+def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> bool:
+    """Judge the keys that were written once. Return whether there were enough, and every follower has them all."""
     keys = [key for key in probe.acknowledged(KeyKind.ONCE) if key in settled.dumps[settled.leader]]
     followers = len(subject.followers)
     short = [key for key in keys if copies(settled, key) < followers]
@@ -146,11 +171,11 @@ def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, *,
     elif len(keys) < FEWEST_KEYS:
         why = f"{evidence}, too few to tell a defect from a timeout"
         subject.conclude(Verdict.UNDECIDED, why, defects.LOST_SENDS, advice=_TIMEOUTS)
-    elif may_hide:
-        why = f"{evidence}, but the leader may have been too slow to cancel a send"
-        subject.conclude(Verdict.UNDECIDED, why, defects.LOST_SENDS, advice=_TIMEOUTS)
+    elif doubt:
+        subject.conclude(Verdict.UNDECIDED, f"{evidence}, {doubt.why}", defects.LOST_SENDS, advice=doubt.advice)
     else:
         subject.conclude(Verdict.OK, evidence, defects.LOST_SENDS)
+    return not short and len(keys) >= FEWEST_KEYS
 
 
 def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> None:
@@ -169,7 +194,7 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
         race = f"for i in 1 2 3 4; do {subject.curl_write('a', 'v$i')} & done; wait; sleep 2"
         subject.found(defect, evidence, _grid(settled, keys, caption), race, *subject.curl_read_all("a"))
     elif differing and subject.has(defects.LOST_SENDS):
-        advice = "cure the lost sends, and check again"
+        advice = _advice_on_differences(subject)
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=advice)
     elif any(differences.values()):
         subject.doubt(defect, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
@@ -191,7 +216,9 @@ def skip_deletes(subject: Subject) -> None:
     subject.conclude(Verdict.SKIPPED, "the server has no delete", *_DELETE_DEFECTS)
 
 
-def _judge_deletes(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> None:
+def _judge_deletes(
+    subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None, *, is_lossless: bool
+) -> None:
     if not subject.target.deletes:
         return skip_deletes(subject)
     keys = [key for key in probe.acknowledged(KeyKind.LATE_DELETE) if key not in settled.dumps[settled.leader]]
@@ -201,13 +228,15 @@ def _judge_deletes(subject: Subject, probe: ReplicationProbe, settled: Settled, 
     if len(keys) < FEWEST_KEYS or not had:
         why = "too few deletes of replicated keys were acknowledged"
         return subject.conclude(Verdict.UNDECIDED, why, *_DELETE_DEFECTS, advice=_TIMEOUTS)
-    if left >= had or (left >= len(keys) and subject.verdict(defects.LOST_SENDS) is Verdict.OK):
+    if left >= had or (left >= len(keys) and is_lossless):
         lines = [subject.curl_write("a", "1"), "sleep 2", subject.curl_delete("a"), "sleep 2"]
         picture = _grid(settled, keys, "Keys that were deleted long after their write.")
         subject.found(defects.DELETE_NOT_SENT, evidence, picture, *lines, *subject.curl_read_all("a"))
         return subject.conclude(Verdict.SKIPPED, "deletes are not sent", defects.DELETE_COMES_BACK)
     if left:
-        subject.doubt(defects.DELETE_NOT_SENT, f"{evidence}, which lost sends may explain", _TIMEOUTS)
+        subject.doubt(
+            defects.DELETE_NOT_SENT, f"{evidence}, which lost sends may explain", _advice_on_differences(subject)
+        )
     else:
         subject.conclude(Verdict.OK, evidence, defects.DELETE_NOT_SENT)
     return _judge_resurrection(subject, probe, settled, doubt)
@@ -227,7 +256,7 @@ def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Sett
         picture = _grid(settled, keys, "Keys that were deleted while a write was on its way.")
         subject.found(defect, evidence, picture, *lines, *subject.curl_read_all("a"))
     elif left:
-        subject.doubt(defect, f"{evidence}, too few to tell a defect from a lost send", _TIMEOUTS)
+        subject.doubt(defect, f"{evidence}, too few to tell a defect from a lost send", _advice_on_differences(subject))
     elif len(keys) < FEWEST_KEYS:
         why = f"{evidence}, too few to tell a defect from a lost send"
         subject.conclude(Verdict.UNDECIDED, why, defect, advice=_TIMEOUTS)
@@ -268,7 +297,8 @@ async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:
     put = Put(key, value, await subject.target.write_at(follower, key, value, (WRITE_TIMEOUT_MS + longest_ms) / 1000))
     evidence = f"a write sent to {follower} got {put.response_text}"
     there = await subject.holds(follower, key, value)
-    if there and not await subject.holds(subject.leader, key, value):
+    is_taken = there or subject.is_usual_success(put)
+    if is_taken and not await subject.holds(subject.leader, key, value):
         await asyncio.sleep(2 + longest_ms / 1000)
         there = await subject.holds(follower, key, value)
     leading = await subject.holds(subject.leader, key, value)
@@ -280,6 +310,9 @@ async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:
             defects.FOLLOWER_TAKES_WRITES, f"{evidence}; it has the value, the leader does not", picture, *lines
         )
     else:
-        is_known = leading or (there is False and "no response within" not in put.written.detail)
-        verdict, advice = Verdict.OK if is_known else Verdict.UNDECIDED, "send a write to a follower with curl"
+        is_refused = there is False and not is_taken and "no response within" not in put.written.detail
+        verdict, advice = (
+            Verdict.OK if leading or is_refused else Verdict.UNDECIDED,
+            "send a write to a follower with curl",
+        )
         subject.conclude(verdict, evidence, defects.FOLLOWER_TAKES_WRITES, advice=advice)

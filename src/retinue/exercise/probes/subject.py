@@ -154,6 +154,12 @@ class Subject:
         if self.has(defect):
             self._findings[defect.name] = _finding(defect.name, verdict, why, advice)
 
+    def skip(self, why: str, *defects: Defect) -> None:
+        """Replace an `ok` or an undecided verdict of each of these probes, unless it has seen a sign of its defect."""
+        for defect in defects:
+            if self.verdict(defect) in (Verdict.OK, Verdict.UNDECIDED) and defect not in self._signs:
+                self._findings[defect.name] = Finding(defect.name, Verdict.SKIPPED, why)
+
     def has(self, defect: Defect) -> bool:
         """Whether this defect has been found."""
         return self.verdict(defect) is Verdict.FOUND

@@ -1,0 +1,28 @@
+"""Defects that hide others. Beside such a defect, the probe for a hidden one has the same result for every solution."""
+
+from __future__ import annotations
+
+from retinue.exercise.probes import defects
+from retinue.exercise.probes.subject import Subject
+
+HIDDEN_BY = {
+    # No send is left after the response, and no write succeeds while a follower is paused, whatever the count.
+    defects.WAITS_FOR_ALL: (defects.LOST_SENDS, defects.LEADER_COUNTED, defects.QUORUM_IGNORED),
+    # One confirmation too many makes up for a quorum that is too low.
+    defects.WAITS_FOR_TOO_MANY: (defects.LEADER_COUNTED, defects.QUORUM_IGNORED),
+    # The probes do not know the number that the leader counts to.
+    defects.QUORUM_IGNORED: (defects.LEADER_COUNTED, defects.WAITS_FOR_TOO_MANY),
+    # Every write succeeds, whichever followers confirm it.
+    defects.SUCCESS_WITHOUT_QUORUM: (defects.WAITS_FOR_TOO_MANY, defects.WAITS_FOR_FIXED, defects.DEAD_FOLLOWER),
+    # A write without followers fails before anything is counted.
+    defects.DEAD_FOLLOWER: (defects.SUCCESS_WITHOUT_QUORUM,),
+    # Followers that keep the last arrival take every overwrite.
+    defects.OLD_VALUE_WINS: (defects.VERSIONS_RESTART,),
+}
+
+
+def skip_hidden(subject: Subject) -> None:
+    """Skip the probes that saw nothing where a defect that was found left them nothing to see."""
+    for found, hidden in HIDDEN_BY.items():
+        if subject.has(found):
+            subject.skip(f'the defect "{found.name}" would hide it: cure that, and check again', *hidden)
