@@ -185,6 +185,16 @@ def test_unsafe_requests(tmp_path, service, top, phrase):
     assert phrase in unsafe_requests(project_of(tmp_path, service, **top), ["leader"])[0]
 
 
+def test_build_fields_that_do_not_change_the_image_are_accepted_and_dropped(tmp_path):
+    dropped = {"provenance": "false", "sbom": "generator=scanner", "cache_to": ["type=local,dest=/home/grader"]}
+    build = {"context": str(tmp_path), "network": "none", "x-note": "a", **dropped}
+    project = project_of(tmp_path, {"build": build})
+    assert unsafe_requests(project, ["leader"]) == []
+    services = with_replicas_expanded(project.config)
+    text = ProjectCopy(project, services, find_layout(services), "own", tmp_path).build_file()
+    assert [field for field in ("network", *dropped) if f'"{field}"' in text] == ["network"]
+
+
 def test_a_link_does_not_lead_out_of_the_folder(tmp_path):
     root = tmp_path / "project"
     root.mkdir()

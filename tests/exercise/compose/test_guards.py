@@ -11,7 +11,7 @@ import pytest
 
 from retinue.errors import SettingsError
 from retinue.exercise.compose import mounts, scratch
-from retinue.exercise.compose.docker import require_engine
+from retinue.exercise.compose.docker import environment, require_engine
 from retinue.exercise.compose.project import load
 from retinue.exercise.compose.safety import refuse_unsafe
 from retinue.exercise.compose.stack import Options, Stack
@@ -219,6 +219,14 @@ def test_a_snap_gets_its_files_where_it_can_see_them(top):
     with scratch.new_scratch() as folder:
         assert folder.parent == top / "snap" / "docker" / "common"
     assert not folder.exists()
+
+
+@pytest.mark.parametrize("name", ["HTTPS_PROXY", "https_proxy"])
+def test_behind_a_proxy_the_engine_fetches_tokens_and_the_project_sees_no_password(name, monkeypatch):
+    monkeypatch.setattr(os, "environ", {})
+    assert environment() == {}
+    monkeypatch.setenv(name, f"http://grader:{SECRET}@127.0.0.1:1")
+    assert environment() == {"BUILDKIT_NO_CLIENT_TOKEN": "1"}
 
 
 def test_an_engine_without_contexts(top, monkeypatch):

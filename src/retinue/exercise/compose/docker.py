@@ -20,6 +20,7 @@ SHOWN_LINE_CHARS = 200
 
 _PASSED_ON = ("PATH", "HOME", "USER", "LANG", "TMPDIR", "SSH_AUTH_SOCK", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _PASSED_ON_PREFIXES = ("DOCKER_", "BUILDX_", "BUILDKIT_", "XDG_", "WSL")
+_PROXIES = ("HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY")
 
 
 class DockerError(ClusterError):
@@ -29,7 +30,11 @@ class DockerError(ClusterError):
 def environment() -> dict[str, str]:
     """What `docker` needs of this process's environment. The rest may be secret, and a compose file could read it."""
     names = [name for name in os.environ if name in _PASSED_ON or name.startswith(_PASSED_ON_PREFIXES)]
-    return {name: os.environ[name] for name in names if name != "DOCKER_AUTH_CONFIG"}
+    passed_on = {name: os.environ[name] for name in names if name != "DOCKER_AUTH_CONFIG"}
+    if any(name.upper() in _PROXIES and value for name, value in os.environ.items()):
+        # A proxy's URL may have a password. The engine has the proxy for its pulls, so it fetches registry tokens too.
+        passed_on |= {"BUILDKIT_NO_CLIENT_TOKEN": "1"}
+    return passed_on
 
 
 def last_lines(text: str, count: int = SHOWN_LINES) -> str:

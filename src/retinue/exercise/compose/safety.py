@@ -31,8 +31,15 @@ DROPPED = frozenset(
 )
 """Fields that the copy drops or replaces. Every other field is unsafe, including those of future Compose versions."""
 
-_BUILD_FIELDS = {"context", "dockerfile", "dockerfile_inline", "args", "target", "labels", "tags", "no_cache", "pull"}
-_BUILD_FIELDS |= {"cache_from", "platforms", "shm_size", "extra_hosts", "ulimits"}
+_KEPT_IN_BUILD = frozenset(
+    {
+        *("context", "dockerfile", "dockerfile_inline", "args", "target", "labels", "platforms", "pull"),
+        *("no_cache", "no_cache_filter", "shm_size", "extra_hosts", "ulimits"),
+    }
+)
+DROPPED_IN_BUILD = frozenset({"tags", "cache_from", "cache_to", "provenance", "sbom", "isolation"})
+"""Fields of a build that do not change what the image runs. The copy drops them."""
+
 _CAPABILITIES = {"NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE", "CHOWN", "SETUID", "SETGID", "DAC_OVERRIDE", "FOWNER"}
 
 
@@ -95,7 +102,10 @@ def _of_service(project: Project, service: Config) -> Iterator[str]:
 
 
 def _of_build(project: Project, build: Config) -> Iterator[str]:
-    yield from (f"builds with {field}" for field, value in build.items() if field not in _BUILD_FIELDS and value)
+    for field, value in build.items():
+        is_harmless = field in _KEPT_IN_BUILD or field in DROPPED_IN_BUILD or field.startswith("x-") or not value
+        if not is_harmless and (field, value) not in (("network", "default"), ("network", "none")):
+            yield f"builds with {field}"
     if build:
         context = build.get("context", "")
         dockerfile = str(Path(context, build.get("dockerfile", "Dockerfile")))
