@@ -10,11 +10,11 @@ from threading import Event
 import pytest
 
 from retinue.checking.history import Operation, OperationKind, OperationOutcome, save_history
-from retinue.checking.replicas import Cell, Difference, DifferenceKind, Settled
+from retinue.checking.replicas import Cell, Difference, DifferenceKind, Settled, compare
 from retinue.cli import main
 from retinue.cluster.local import Cluster
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_NOT_WRITTEN, EXIT_USAGE, EXIT_VIOLATION
-from retinue.lab.verify import differences_table
+from retinue.lab.verify import Findings, differences_table
 from tests.lab.serving import serving, store_routes
 
 
@@ -90,6 +90,20 @@ def test_a_history_that_proves_nothing_is_undecided(
     assert verify(cluster, "--json", "--history", tmp_path / "history") == EXIT_FAILED
     verdicts = json.loads(capsys.readouterr().out)["verdicts"]
     assert verdicts == {"replicas_equal": "yes", "acknowledged_writes_kept": "undecided", "linearizable": "yes"}
+
+
+def test_only_a_recorded_delete_is_blamed_for_a_key_that_the_leader_lacks() -> None:
+    dump = {"never-written": Cell("gone", 0), "sent-by-hand": Cell("new", 50)}
+    differences = {"f": compare({}, dump)}
+    settled = Settled(leader="leader", dumps={"leader": {}, "f": dump}, differences=differences, waited_ms=0)
+    [violation] = Findings("", settled).violations()
+    assert violation.startswith("keys that the leader lacks: followers hold 2 replicas")
+    assert "delete" not in violation
+
+    delete = Operation(client="c", kind=OperationKind.DELETE, key="never-written", invoked_ms=12, completed_ms=13)
+    deleted, extra = Findings("", settled, [put(completed_ms=11), delete]).violations()
+    assert deleted.startswith("lost deletes: followers hold 1 replica of a deleted key (f: 1), such as never-written")
+    assert "such as sent-by-hand at f" in extra
 
 
 def test_an_unreadable_leader_is_not_a_violation_by_followers() -> None:

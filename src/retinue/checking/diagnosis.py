@@ -6,7 +6,7 @@ wrong, and its pattern suggests why.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -16,6 +16,7 @@ LOST_SENDS = "lost remaining sends"
 LAST_ARRIVAL = "last arrival wins"
 RESURRECTED = "resurrected deletes"
 LOST_DELETES = "lost deletes"
+EXTRA_KEYS = "keys that the leader lacks"
 LOST_WRITES = "acknowledged writes lost"
 STALE_FOR_GOOD = "older values for good"
 TOO_FEW_REPLICAS = "fewer copies than acknowledged"
@@ -46,6 +47,10 @@ _EXPLANATIONS = {
     LOST_DELETES: (
         "the delete never arrived there, or a slower put was applied after it",
         "send deletes like writes until every follower acknowledges, with a version that outlives the key",
+    ),
+    EXTRA_KEYS: (
+        "they were written at the follower and not through the leader, or the follower missed their removal",
+        "let only the leader write to a follower, and replicate every change of the leader",
     ),
     LAST_ARRIVAL: (
         "each node keeps what arrives last, or versions can tie, and the delays change the order",
@@ -92,6 +97,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[NodeFacts, ...]
     settled_s: float
     """For how long nothing had changed."""
+    extra: tuple[NodeFacts, ...] = ()
+    """For each follower, the keys that only it has, and that no known delete explains. `nodes` leaves them out."""
     once: int = 0
     """The number of keys that were written exactly once."""
     quorum: int = 0
@@ -120,16 +127,20 @@ def _observations(facts: Facts) -> Iterator[tuple[str, str]]:
     undeleted = {node.node: node.undeleted for node in facts.nodes if node.undeleted}
     if undeleted:
         phrase = counted(sum(undeleted.values()), "replica of a deleted key", "replicas of deleted keys")
-        seen = f"followers hold {phrase} ({_listed(undeleted)}){_such_as(facts, 'undeleted_keys')}"
+        seen = f"followers hold {phrase} ({_listed(undeleted)}){_such_as(facts.nodes, 'undeleted_keys')}"
         came_back = sum(node.came_back for node in facts.nodes)
         if came_back:
             yield RESURRECTED, f"{seen}; {came_back} of them had gone before, and came back"
         else:
             yield LOST_DELETES, seen
+    extra = {node.node: node.undeleted for node in facts.extra if node.undeleted}
+    if extra:
+        phrase = counted(sum(extra.values()), "replica of such a key", "replicas of such keys")
+        yield EXTRA_KEYS, f"followers hold {phrase} ({_listed(extra)}){_such_as(facts.extra, 'undeleted_keys')}"
     outdated = {node.node: node.outdated for node in facts.nodes if node.outdated}
     if outdated:
         phrase = counted(sum(outdated.values()), "value on followers differs", "values on followers differ")
-        seen = f"{phrase} from the leader for good ({_listed(outdated)}){_such_as(facts, 'outdated_keys')}"
+        seen = f"{phrase} from the leader for good ({_listed(outdated)}){_such_as(facts.nodes, 'outdated_keys')}"
         went_back = sum(node.went_back for node in facts.nodes)
         if went_back:
             yield LAST_ARRIVAL, f"{seen}; {went_back} of them had the newer value before, and went back to an older one"
@@ -147,7 +158,7 @@ def _missing(facts: Facts, missing: Mapping[str, int]) -> str:
             each += f", as if the quorum were {len(facts.nodes) - mean:.0f}"
     return (
         f"{facts.settled_s:.0f} s after the last change {worst} still lacks {counted(missing[worst], 'key')} "
-        f"({_listed(missing)}){_such_as(facts, 'missing_keys')}{each}"
+        f"({_listed(missing)}){_such_as(facts.nodes, 'missing_keys')}{each}"
     )
 
 
@@ -175,7 +186,7 @@ def _listed(by_node: Mapping[str, int]) -> str:
     return ", ".join(f"{name}: {by_node[name]}" for name in ordered[:SHOWN_NAMES]) + more
 
 
-def _such_as(facts: Facts, field: str) -> str:
+def _such_as(nodes: Sequence[NodeFacts], field: str) -> str:
     """Format example keys and their node, if any are known."""
-    named = next((node for node in facts.nodes if getattr(node, field)), None)
+    named = next((node for node in nodes if getattr(node, field)), None)
     return f", such as {getattr(named, field)} at {named.node}" if named else ""
