@@ -73,7 +73,7 @@ class Processes:
         return ""
 
     def shell_line(self, action, nodes):
-        return f"# {action.value} {' '.join(nodes)}"
+        return f": {action.value} {' '.join(nodes)}"
 
     def stop(self, *nodes):
         for node in nodes or list(self.running):

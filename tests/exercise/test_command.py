@@ -2,8 +2,6 @@
 
 import json
 import re
-import shutil
-import subprocess
 from html.parser import HTMLParser
 from pathlib import Path
 from xml.etree import ElementTree
@@ -15,9 +13,7 @@ from retinue.errors import EXIT_FAILED, EXIT_USAGE, EXIT_VIOLATION
 from retinue.exercise import graders, page, screen
 from retinue.exercise.probes.defects import DEFECTS
 from retinue.exercise.probes.findings import Finding, Grid, Mark, Timeline, Verdict
-from retinue.exercise.probes.subject import curl
 from retinue.exercise.result import Checked
-from retinue.lab.targets.dialects import Route
 from tests.exercise import variants
 from tests.exercise.processes import running
 from tests.lab.serving import serving
@@ -158,16 +154,6 @@ def test_foreign_text_stays_text(tmp_path, capsys):
     assert not Tags(report).names & {"script", "img"}
     assert json.loads(graders.as_json(results))["projects"][1]["error"] == HOSTILE
     assert [suite.get("errors") for suite in ElementTree.fromstring(graders.as_junit(results))] == ["0", "1"]
-
-
-@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-def test_a_reproducing_line_sends_the_request_and_runs_nothing_else(tmp_path):
-    seen = []
-    route = Route("POST", "/set?x=$(touch${IFS}oops)'&key={key}")
-    with serving({"POST /set": lambda query, body: seen.append((query["key"], body)) or (200, {})}) as url:
-        line = curl(route, "$LEADER", "a$i", "v$i", "-g")
-        subprocess.run(["sh", "-c", f"i=4; LEADER={url}; {line}"], cwd=tmp_path, check=True, capture_output=True)
-    assert (seen, list(tmp_path.iterdir())) == ([("a4", {"value": "v4"})], [])
 
 
 def test_every_fault_has_a_switch():

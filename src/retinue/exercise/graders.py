@@ -40,6 +40,7 @@ def _probe(finding: Finding, grading: Grading) -> dict[str, object]:
         "cause": defect.cause,
         "cure": defect.cure,
         "reproduce": finding.reproduce,
+        "preparation": finding.preparation,
         "expected": defect.expected,
         "quote": defect.quote,
         "advice": finding.advice,

@@ -19,6 +19,7 @@ from retinue.exercise.plotting import plot_project, plot_running
 from retinue.exercise.probes.budget import LIMIT_S
 from retinue.exercise.probes.findings import Verdict
 from retinue.exercise.probes.procedure import ProjectCheck, check_running, final_findings
+from retinue.exercise.probes.snippets import Access
 from retinue.exercise.probes.subject import Progress, Subject, pools_at
 from retinue.exercise.result import Checked
 from retinue.lab.targets.dialects import Dialect
@@ -95,6 +96,7 @@ async def check_url(server: Running, named: Dialect | None, plots: bool, progres
     subject.quorum, subject.max_delay_ms = server.write_quorum, server.max_delay_ms
     followers = dict.fromkeys(server.followers)  # A follower that is listed twice has only one copy to count.
     urls = {"leader": server.url} | {f"follower{number}": url for number, url in enumerate(followers, 1)}
+    subject.access = Access([*urls.values()], has_token=bool(server.token))
     begun_s = time.monotonic()
     with _recorded(checked, subject):
         pools = pools_at(urls, server.token)

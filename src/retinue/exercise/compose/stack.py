@@ -233,7 +233,7 @@ class Stack:
         originals = [*dict.fromkeys(self._services[name]["x-service"] for name in services)]
         if originals == services:
             return shlex.join(["docker", "compose", _COMMANDS[action], *services])
-        return f"docker {_COMMANDS[action]} $(docker compose ps -q {shlex.join(originals)} | head -n {len(services)})"
+        return f"docker {_COMMANDS[action]} $(docker compose ps -aq {shlex.join(originals)} | head -n {len(services)})"
 
 
 async def _exposed_ports(image: str, pull_timeout_s: float) -> list[int]:

@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from statistics import median
 
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.findings import RUN_AGAIN, Verdict
 from retinue.exercise.probes.subject import Subject
 from retinue.exercise.probes.tracking import Copy, Tracked, Tracker, by_write, idle_noise_ms, tracking
@@ -223,9 +223,7 @@ class SingleWrites:
             return subject.conclude(Verdict.UNDECIDED, why, defect, advice=advice)
         evidence = f"{delays}: {pattern}"
         picture = by_write(self.writes, "When the copies of single writes arrived at the followers.")
-        timed = subject.curl_write("a$i", "1", options="-o /dev/null -w '%{time_total}\\n'")
-        lines = f"for i in 1 2 3 4 5; do {timed}; done"
-        return subject.found(defects.DELAY_NOT_RANDOM, evidence, picture, lines, settings=self._settings_line)
+        return subject.found(defect, evidence, picture, recipes.DELAY_NOT_RANDOM, settings=self._settings_line)
 
     # --- what the response waits for ---
 
@@ -256,9 +254,7 @@ class SingleWrites:
             f"{max(_waited_ms(write, quorum) for write in late):.0f} ms after the quorum had them"
         )
         picture = by_write(self.writes, "When the copies of single writes arrived, and when the response did.")
-        return subject.found(
-            defects.WAITS_FOR_ALL, evidence, picture, subject.curl_write("a", "1"), *subject.curl_read_all("a")
-        )
+        return subject.found(defects.WAITS_FOR_ALL, evidence, picture, recipes.WAITS_FOR_ALL)
 
     def judge_sequence(self) -> None:
         """Judge whether the copies arrive in one order, and later than one delay explains."""
@@ -282,7 +278,7 @@ class SingleWrites:
             f"order, the last after up to {self.slowest_ms:.0f} ms"
         )
         picture = by_write(self.writes, "When the copies of single writes arrived at the followers.")
-        return subject.found(defects.ONE_BY_ONE, evidence, picture, f"time {subject.curl_write('a', '1')}")
+        return subject.found(defects.ONE_BY_ONE, evidence, picture, recipes.SENDS_QUEUE)
 
 
 def _by_follower(writes: Sequence[Tracked]) -> list[list[Copy]]:

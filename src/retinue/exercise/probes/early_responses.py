@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from statistics import mean
 
 from retinue.checking.diagnosis import counted
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.findings import Grid, Tone, Verdict
 from retinue.exercise.probes.subject import WRITE_TIMEOUT_MS, Subject
 from retinue.lab.early_responses import (
@@ -80,8 +80,9 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
         )
         is_one_short = 0 < min(write.copies for write in writes) == quorum - 1
         defect = defects.LEADER_COUNTED if is_one_short else defects.SUCCESS_WITHOUT_QUORUM
-        lines = [subject.curl_write("a", "1"), *subject.curl_read_all("a")]
-        return subject.found(defect, evidence, _grid(subject.followers, short[:SHOWN_WRITES]), *lines)
+        return subject.found(
+            defect, evidence, _grid(subject.followers, short[:SHOWN_WRITES]), recipes.early_response(quorum)
+        )
     why = f"quorum {quorum}: {early} of {len(writes)} writes had too few copies right after their acknowledgement. "
     why += "Either the leader does not wait for its quorum, or "
     if len(subject.followers) >= EXERCISE_FOLLOWERS:

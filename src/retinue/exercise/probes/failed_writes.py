@@ -11,7 +11,7 @@ import math
 from collections.abc import Sequence
 from statistics import median
 
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.findings import RUN_AGAIN, Grid, Tone, Verdict
 from retinue.exercise.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.exercise.probes.waiting import MARGIN_MS
@@ -67,8 +67,9 @@ async def probe_failed_writes(subject: Subject, longest_ms: float, *, has_raced:
             why = "they failed too soon for a timeout"
         else:
             continue
-        line = f"for i in $(seq 10); do {subject.curl_write('a', 'v$i')} & done; wait"
-        subject.found(defects.WRITES_FAIL, f"{_tally(subject)}; {why}", statuses(_failed(subject)), line)
+        subject.found(
+            defects.WRITES_FAIL, f"{_tally(subject)}; {why}", statuses(_failed(subject)), recipes.RACING_WRITES_FAIL
+        )
         return
 
 
@@ -93,5 +94,9 @@ def judge_all_writes(subject: Subject) -> None:
         elif subject.healthy_writes:
             subject.conclude(Verdict.OK, _tally(subject), defects.WRITES_FAIL)
     if put := subject.failure_in_body:
-        lines = ["# with too few followers, or many times at once:", subject.curl_write("a", "1", options="-i")]
-        subject.found(defects.FAILURE_IN_BODY, f"a write got {put.response_text}", statuses([put]), *lines)
+        subject.found(
+            defects.FAILURE_IN_BODY,
+            f"a write got {put.response_text}",
+            statuses([put]),
+            recipes.RACING_WRITES_FAIL_IN_BODY,
+        )

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import ClusterError
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.findings import RUN_AGAIN, Grid, Tone, Verdict
 from retinue.exercise.probes.nodes import Nodes
 from retinue.exercise.probes.subject import Put, Subject
@@ -117,9 +117,9 @@ class FailureProbes:
             f"{subject.at_quorum}{' and '.join(paused)} paused, {len(subject.followers) - len(paused)} followers "
             f"running: {len(self._waited_ms)} writes were not acknowledged in {min(self._waited_ms) / 1000:.1f} s"
         )
-        lines = [self._nodes.shell_line(Action.PAUSE, paused), subject.curl_write("a", "1", options="-m 5")]
         picture = self._picture(paused, Action.PAUSE, "waits", "bad")
-        subject.found(defect, evidence, picture, *lines, self._nodes.shell_line(Action.RESUME, paused))
+        recipe = self._recipe(paused, Action.PAUSE, "the write fails or times out, or takes far longer than any delay")
+        subject.found(defect, evidence, picture, recipe)
 
     async def probe_too_few_paused(self, quorum: int) -> None:
         """Leave only the first followers running, one less than the quorum. Later, the first ones are killed."""
@@ -159,11 +159,9 @@ class FailureProbes:
         failed = [put for put in puts if put.reports_failure or (counts_silence and put.written.response is None)]
         evidence = f"quorum {quorum}, {quorum} followers alive: {good} of {len(puts)} writes acknowledged"
         if len(failed) >= 2 and is_sound:
-            lines = [self._nodes.shell_line(Action.KILL, dead), subject.curl_write("a", "1")]
             picture = self._picture(dead, Action.KILL, "fails", "bad")
-            subject.found(
-                defects.DEAD_FOLLOWER, f"{evidence}; one failed with: {failed[0].response_text}", picture, *lines
-            )
+            evidence += f"; one failed with: {failed[0].response_text}"
+            subject.found(defects.DEAD_FOLLOWER, evidence, picture, self._recipe(dead, Action.KILL, "the write fails"))
         elif good == len(puts) and self._has_failed_with_dead:  # Short delays can hide a send that fails slowly.
             evidence += " under short delays, but writes had failed under longer ones"
             subject.conclude(Verdict.UNDECIDED, evidence, defects.DEAD_FOLLOWER, advice=RUN_AGAIN)
@@ -190,15 +188,15 @@ class FailureProbes:
         await self._disturb(Action.KILL, followers)
         put = await subject.put(timeout_ms=timeout_ms)
         evidence = f"{subject.at_quorum}no follower alive: a write got {put.response_text}"
-        lines = [self._nodes.shell_line(Action.KILL, followers), subject.curl_write("a", "1", options="-i")]
         if subject.is_usual_success(put):
             picture = self._picture(followers, Action.KILL, "succeeds", "bad")
-            subject.found(defects.SUCCESS_WITHOUT_QUORUM, evidence, picture, *lines)
+            subject.found(defects.SUCCESS_WITHOUT_QUORUM, evidence, picture, self._recipe(followers, Action.KILL))
             others = (*ALONE_DEFECTS, defects.LEADER_COUNTED, defects.QUORUM_IGNORED)
             return subject.conclude(Verdict.SKIPPED, "no write fails", *others)
         if 200 <= put.written.status < 300:
             picture = self._picture(followers, Action.KILL, str(put.written.status), "bad")
-            subject.found(defects.FAILURE_IN_BODY, evidence, picture, *lines)
+            recipe = self._recipe(followers, Action.KILL, "the write has a status below 300")
+            subject.found(defects.FAILURE_IN_BODY, evidence, picture, recipe)
         if put.written.response is None:
             evidence = f"{subject.at_quorum}no follower alive, and {put.response_text}"
         advice = "give the leader a timeout, after which it responds with an error"
@@ -217,9 +215,8 @@ class FailureProbes:
             if (put := watched.put) and subject.is_usual_success(put):
                 running = counted(len(subject.followers) - len(others), "follower")
                 evidence = f"{subject.at_quorum}only {running} running: a write got {put.response_text}"
-                lines = [self._nodes.shell_line(action, others), subject.curl_write("a", "1")]
                 picture = self._picture(others, action, "succeeds", "bad")
-                return subject.found(defects.LEADER_COUNTED, evidence, picture, *lines)
+                return subject.found(defects.LEADER_COUNTED, evidence, picture, self._recipe(others, action))
         if copied := sum(watched.has_copies for watched, _, _ in self._too_few):
             evidence = f"one follower too few: {counted(copied, 'write')} reached the others without a success"
             subject.conclude(Verdict.OK, subject.at_quorum + evidence, defects.LEADER_COUNTED)
@@ -239,9 +236,9 @@ class FailureProbes:
         is_visible = await subject.holds(subject.leader, put.key, put.value)
         if is_visible:
             what = "a write that failed" if put.written.response else "a write that is not acknowledged"
-            lines = [self._nodes.shell_line(Action.KILL, dead), subject.curl_write("a", "1", options="-i")]
             picture = self._picture(dead, Action.KILL, "has the value", "bad")
-            subject.found(defect, f"{what} can be read from the leader", picture, *lines, subject.curl_read("a"))
+            recipe = self._recipe(dead, Action.KILL, "the write does not succeed, but the leader has its value")
+            subject.found(defect, f"{what} can be read from the leader", picture, recipe)
         elif is_visible is None:
             advice = "let the leader serve reads while a write waits"
             subject.conclude(
@@ -263,9 +260,14 @@ class FailureProbes:
             if watched.has_copies:
                 return subject.conclude(Verdict.OK, f"{evidence}a write reached them, and did not succeed", defect)
             return self._conclude_without_copies(evidence, defect)
-        lines = [self._nodes.shell_line(Action.PAUSE, paused), subject.curl_write("a", "1")]
         picture = self._picture(paused, Action.PAUSE, "succeeds", "bad")
-        return subject.found(defect, f"{evidence}a write got {put.response_text}", picture, *lines)
+        return subject.found(
+            defect, f"{evidence}a write got {put.response_text}", picture, self._recipe(paused, Action.PAUSE)
+        )
+
+    def _recipe(self, down: Sequence[str], action: Action, sign: str = "the write succeeds") -> recipes.Recipe:
+        undo = Action.RESUME if action is Action.PAUSE else Action.START
+        return recipes.write_between(self._nodes.shell_line(action, down), self._nodes.shell_line(undo, down), sign)
 
     def _picture(self, down: Sequence[str], action: Action, result: str, tone: Tone) -> Grid:
         state = "paused" if action is Action.PAUSE else "killed"

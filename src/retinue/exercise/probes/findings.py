@@ -63,6 +63,8 @@ class Finding(msgspec.Struct):
     """Shell lines that show the defect."""
     advice: str = ""
     """What to do about an undecided probe."""
+    preparation: str = ""
+    """What to know before running the lines of `reproduce`."""
 
     @property
     def label(self) -> str:

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import ClusterError
-from retinue.exercise.probes import defects, fixed_delay, queues
+from retinue.exercise.probes import defects, fixed_delay, queues, recipes
 from retinue.exercise.probes.budget import LIMIT_S, TimeLimit
 from retinue.exercise.probes.delays import FEWEST_WRITES, SingleWrites
 from retinue.exercise.probes.early_responses import probe_early_responses
@@ -42,7 +42,7 @@ from retinue.exercise.probes.starting import (
     learn_words,
     warm_up,
 )
-from retinue.exercise.probes.subject import Subject
+from retinue.exercise.probes.subject import UNKNOWN_DELAY_MS, Subject
 from retinue.exercise.probes.waiting import Pace
 from retinue.lab.replication import KeyKind, ReplicationProbe
 from retinue.lab.targets.contract import Action
@@ -61,8 +61,6 @@ LARGEST_SCALE = 5.0
 """A second look has a range of delays of so many times the noise, and at most so many times the first."""
 SHORT_DELAYS_MS = (20.0, 250.0)
 """For a repetition that must not run into a short timeout of the server."""
-UNKNOWN_DELAY_MS = 2000.0
-"""Assumed as the largest delay where it is not known, unless a write took longer."""
 
 _TIMING_DEFECTS = (*fixed_delay.DEFECTS, defects.DELAY_NOT_RANDOM)
 _READING_DEFECTS = (*REPLICA_DEFECTS, *_TIMING_DEFECTS, defects.FOLLOWER_TAKES_WRITES, defects.VERSIONS_RESTART)
@@ -259,7 +257,7 @@ class ProjectCheck:
         if shared:
             picture = Grid("The container of each follower.", [""], {node: [("the same", "bad")] for node in shared})
             evidence = f"{len(shared)} followers listen in one container"
-            self._subject.found(defect, evidence, picture, "docker compose ps")
+            self._subject.found(defect, evidence, picture, recipes.SHARED_CONTAINER)
         else:
             self._subject.conclude(Verdict.OK, "each follower has its own container", defect)
 

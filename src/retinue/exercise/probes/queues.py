@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from retinue.checking.diagnosis import counted
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.findings import RUN_AGAIN, Verdict
 from retinue.exercise.probes.subject import Subject
 from retinue.exercise.probes.tracking import Copy, Tracked, Tracker, by_follower, by_write, ran_between, tracking
@@ -110,8 +110,7 @@ def found_delay_in_follower(subject: Subject, undelayed: Tracked, delayed: Track
         f"copies arrive within {quick_ms:.0f} ms"
     )
     picture = by_write([undelayed, delayed], "Write 1: only the leader has the delay. Write 2: the followers too.")
-    lines = ["# but set the delays to 0 on the followers", f"time {subject.curl_write('a', '1')}"]
-    subject.found(defects.DELAY_IN_FOLLOWER, evidence, picture, *lines)
+    subject.found(defects.DELAY_IN_FOLLOWER, evidence, picture, recipes.DELAY_IN_FOLLOWER)
 
 
 def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> None:
@@ -128,7 +127,7 @@ def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> N
             lacking = len(write.copies) - len(arrived)
             evidence += f", and {lacking} later still" if lacking else ""
             picture = by_follower([write], "When the copies of one write arrived.")
-            subject.found(defect, evidence, picture, f"time {subject.curl_write('a', '1')}")
+            subject.found(defect, evidence, picture, recipes.SENDS_QUEUE)
             why = "the sends of a single write queue already"
             return subject.conclude(Verdict.SKIPPED, why, defects.ONE_BY_ONE, *QUEUE_DEFECTS)
         subject.suspected.add(defect)
@@ -150,11 +149,6 @@ async def burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
         await asyncio.sleep(STAGGER_S)
         reads.append(tracker.run(subject.holds(subject.leader, write.key, write.value)))
     return reads
-
-
-def burst_line(subject: Subject) -> str:
-    """The burst as a shell line."""
-    return f"time (for i in $(seq {WRITES}); do {subject.curl_write('a$i', '1')} & done; wait)"
 
 
 async def _keys_at_leader(subject: Subject, writes: Sequence[Tracked], until_ms: float) -> int | None:
@@ -241,12 +235,12 @@ class Bursts:
         elif limits_requests:
             evidence += f"; the leader handled {counted(handled, 'write')} at a time"
             if handled < EXERCISE_CONCURRENCY:
-                subject.found(defects.REQUESTS_QUEUE, evidence, picture, burst_line(subject))
+                subject.found(defects.REQUESTS_QUEUE, evidence, picture, recipes.burst(WRITES))
                 subject.conclude(Verdict.SKIPPED, "requests queue before their sends can", defects.POOL)
             else:
                 subject.conclude(Verdict.OK, evidence, *QUEUE_DEFECTS)
         elif serves_reads or handled < at_leader:
-            subject.found(defects.POOL, evidence, picture, burst_line(subject))
+            subject.found(defects.POOL, evidence, picture, recipes.burst(WRITES))
             if at_leader >= EXERCISE_CONCURRENCY or (serves_reads and not at_leader):
                 subject.conclude(Verdict.OK, "the leader served requests while sends queued", defects.REQUESTS_QUEUE)
             else:

@@ -9,10 +9,10 @@ import asyncio
 import math
 from collections.abc import Sequence
 
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.delays import CLEAR_DELAY_MS, FEWEST_WRITES, MARGIN_MS, SingleWrites
 from retinue.exercise.probes.findings import Verdict
-from retinue.exercise.probes.queues import FEWEST_LATE, QUEUE_DEFECTS, READ_THE_CODE, WRITES, burst, burst_line
+from retinue.exercise.probes.queues import FEWEST_LATE, QUEUE_DEFECTS, READ_THE_CODE, WRITES, burst
 from retinue.exercise.probes.subject import WRITE_TIMEOUT_MS, Subject
 from retinue.exercise.probes.tracking import LEADER_POLL_S, Tracked, by_follower, ran_between, tracking
 
@@ -46,10 +46,10 @@ async def probe_random_burst(subject: Subject, singles: SingleWrites, longest_ms
         serves_reads = ran_between(tracker.leader_reads_ms, polled_ms, ended_ms)
         is_prompt = serves_reads and writes[-1].stall_ms < (ended_ms - polled_ms) / 4
         if is_prompt and (sends_waited or await _writes_overlap(subject, longest_ms)):
-            return subject.found(defects.POOL, evidence, picture, burst_line(subject))
+            return subject.found(defects.POOL, evidence, picture, recipes.burst(WRITES))
         if not sends_waited and not serves_reads and _block_reads(singles, longest_ms):
             evidence += "; even during a single write, the followers served reads and the leader did not"
-            subject.found(defects.REQUESTS_QUEUE, evidence, picture, burst_line(subject))
+            subject.found(defects.REQUESTS_QUEUE, evidence, picture, recipes.burst(WRITES))
             return subject.conclude(Verdict.SKIPPED, "requests queue before their sends can", defects.POOL)
     why = f"{evidence}, which a queue of requests, a queue of sends or a busy machine may explain"
     return subject.conclude(Verdict.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from retinue.checking.replicas import Difference, Settled
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.delays import SingleWrites
 from retinue.exercise.probes.findings import RUN_AGAIN, Grid, Tone, Verdict
 from retinue.exercise.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
@@ -143,14 +143,10 @@ async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms:
             node: [("none", "bad") if has is False else ("A", "good") for has in row] for node, row in held.items()
         }
         picture = Grid("Keys that were written once.", [f"key {n}" for n in range(1, len(lossy) + 1)], rows)
-        subject.found(defects.LOST_SENDS, evidence, picture, *_write_and_read(subject))
+        subject.found(defects.LOST_SENDS, evidence, picture, recipes.LOST_SENDS)
     elif short:
         subject.doubt(defects.LOST_SENDS, f"{short} of {len(writes.writes)} single writes lack a copy", _TIMEOUTS)
     return short
-
-
-def _write_and_read(subject: Subject) -> list[str]:
-    return [subject.curl_write("a", "1"), "sleep 5", *subject.curl_read_all("a")]
 
 
 def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, doubt: Doubt | None) -> bool:
@@ -165,7 +161,7 @@ def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, do
     # Followers that join late miss only the first keys.
     if len(short) >= max(FEWEST_KEYS, len(keys) / 4) and {*short} & {*keys[len(keys) // 2 :]}:
         caption = f"Keys that were written once, {settled.quiet_ms / 1000:.0f} s after the last change."
-        subject.found(defects.LOST_SENDS, evidence, _grid(settled, keys, caption), *_write_and_read(subject))
+        subject.found(defects.LOST_SENDS, evidence, _grid(settled, keys, caption), recipes.LOST_SENDS)
     elif short:
         subject.doubt(defects.LOST_SENDS, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
     elif len(keys) < FEWEST_KEYS:
@@ -191,8 +187,7 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
     if proven >= 2 and _is_confirmed(subject, defect, differences, len(keys)):
         evidence += "" if proven == differing else f", at least {proven} of them not for a lost send"
         caption = "Each key got several writes at once. A letter stands for one value."
-        race = f"for i in 1 2 3 4; do {subject.curl_write('a', 'v$i')} & done; wait; sleep 2"
-        subject.found(defect, evidence, _grid(settled, keys, caption), race, *subject.curl_read_all("a"))
+        subject.found(defect, evidence, _grid(settled, keys, caption), recipes.OLD_VALUE_WINS)
     elif differing and subject.has(defects.LOST_SENDS):
         advice = _advice_on_differences(subject)
         subject.conclude(Verdict.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=advice)
@@ -229,9 +224,8 @@ def _judge_deletes(
         why = "too few deletes of replicated keys were acknowledged"
         return subject.conclude(Verdict.UNDECIDED, why, *_DELETE_DEFECTS, advice=_TIMEOUTS)
     if left >= had or (left >= len(keys) and is_lossless):
-        lines = [subject.curl_write("a", "1"), "sleep 2", subject.curl_delete("a"), "sleep 2"]
         picture = _grid(settled, keys, "Keys that were deleted long after their write.")
-        subject.found(defects.DELETE_NOT_SENT, evidence, picture, *lines, *subject.curl_read_all("a"))
+        subject.found(defects.DELETE_NOT_SENT, evidence, picture, recipes.DELETE_NOT_SENT)
         return subject.conclude(Verdict.SKIPPED, "deletes are not sent", defects.DELETE_COMES_BACK)
     if left:
         subject.doubt(
@@ -252,9 +246,8 @@ def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Sett
         f"{len(keys) * len(subject.followers)} copies are there for good"
     )
     if proven >= 2 and _is_confirmed(subject, defect, differences, len(keys)):
-        lines = [f"{subject.curl_write('a', '1')} & sleep 0.05", subject.curl_delete("a"), "sleep 2"]
         picture = _grid(settled, keys, "Keys that were deleted while a write was on its way.")
-        subject.found(defect, evidence, picture, *lines, *subject.curl_read_all("a"))
+        subject.found(defect, evidence, picture, recipes.DELETE_COMES_BACK)
     elif left:
         subject.doubt(defect, f"{evidence}, too few to tell a defect from a lost send", _advice_on_differences(subject))
     elif len(keys) < FEWEST_KEYS:
@@ -305,10 +298,8 @@ async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:
     if there and leading is False:
         rows: dict[str, list[tuple[str, Tone]]] = {subject.leader: [("none", "neutral")], follower: [("A", "bad")]}
         picture = Grid("A key that a client wrote at a follower.", ["key"], rows)
-        lines = [subject.curl_write("a", "1", "$FOLLOWER"), subject.curl_read("a", "$FOLLOWER"), subject.curl_read("a")]
-        subject.found(
-            defects.FOLLOWER_TAKES_WRITES, f"{evidence}; it has the value, the leader does not", picture, *lines
-        )
+        evidence += "; it has the value, the leader does not"
+        subject.found(defects.FOLLOWER_TAKES_WRITES, evidence, picture, recipes.FOLLOWER_TAKES_WRITES)
     else:
         is_refused = there is False and not is_taken and "no response within" not in put.written.detail
         verdict, advice = (

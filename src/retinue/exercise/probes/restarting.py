@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
-from retinue.exercise.probes import defects
+from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.findings import Grid, Tone, Verdict
 from retinue.exercise.probes.subject import Subject
 
@@ -67,6 +67,5 @@ async def probe_versions(
     evidence = f"after its restart the leader {how} an overwrite, and {len(followers)} followers kept the old value"
     rows: dict[str, list[tuple[str, Tone]]] = {subject.leader: [("new", "neutral")]}
     rows |= {node: [("old", "bad")] for node in followers}
-    before = f"for i in 1 2 3; do {subject.curl_write('a', 'old$i')}; done"
-    lines = [before, restart_line, "sleep 5", subject.curl_write("a", "new"), *subject.curl_read_all("a")]
-    return subject.found(defect, evidence, Grid("A key that was overwritten after the restart.", ["key"], rows), *lines)
+    picture = Grid("A key that was overwritten after the restart.", ["key"], rows)
+    return subject.found(defect, evidence, picture, recipes.overwrite_after(restart_line))

@@ -10,16 +10,16 @@ from collections.abc import Sequence
 
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
-from retinue.exercise.probes import defects, queues
+from retinue.exercise.probes import defects, queues, recipes
 from retinue.exercise.probes.budget import TimeLimit
 from retinue.exercise.probes.delays import SingleWrites
 from retinue.exercise.probes.failed_writes import statuses
 from retinue.exercise.probes.findings import Verdict
 from retinue.exercise.probes.nodes import NodeExited, Nodes
 from retinue.exercise.probes.settings import StartSettings
-from retinue.exercise.probes.subject import Put, Subject, curl, pools_at
+from retinue.exercise.probes.subject import Put, Subject, pools_at
 from retinue.lab.targets.contract import Written
-from retinue.lab.targets.dialects import Dialect, Route
+from retinue.lab.targets.dialects import OWN, Dialect, Route
 from retinue.lab.targets.foreign.candidates import is_usual_write
 from retinue.lab.targets.foreign.discovery import Api, DiscoveryOptions, NotDiscovered, TrialWrite, discover
 from retinue.lab.targets.foreign.receipts import Receipts, words_of
@@ -148,8 +148,9 @@ def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: s
         advice = caveat or "the response could not be read: send that request with curl, and read the leader's log"
         subject.conclude(Verdict.UNDECIDED, evidence, defects.WRITES_FAIL, advice=advice)
         return
-    lines = [curl(error.route, "$LEADER", "a", "1", "-i"), *(f"# log: {line}" for line in log.splitlines())]
-    subject.found(defects.WRITES_FAIL, evidence, statuses(error.puts), *lines)
+    recipe = recipes.WRITE_FAILS._replace(note=f"The leader's log ends:\n{log}" if log else "")
+    subject.api = subject.api or Api(Dialect(OWN, write=error.route, read=error.route))  # The recipe only writes.
+    subject.found(defects.WRITES_FAIL, evidence, statuses(error.puts), recipe)
 
 
 class Starter:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import itertools
-import json
 import secrets
-import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from retinue.client.exchange import parse_address
@@ -15,8 +13,10 @@ from retinue.client.trust import Trust
 from retinue.core.events import Outcome
 from retinue.exercise.probes.defects import DEFECTS, Defect
 from retinue.exercise.probes.findings import RUN_AGAIN, Finding, Grid, Timeline, Verdict
+from retinue.exercise.probes.recipes import Recipe
+from retinue.exercise.probes.snippets import Access, preparation, snippet
 from retinue.lab.targets.contract import Written
-from retinue.lab.targets.dialects import Route, excerpt
+from retinue.lab.targets.dialects import excerpt
 from retinue.lab.targets.foreign.discovery import Api
 from retinue.lab.targets.foreign.receipts import reports_failure, words_of
 from retinue.lab.targets.foreign.target import ForeignServer
@@ -26,6 +26,8 @@ RESPONSE_LIMIT_BYTES = 4 << 20
 READ_TIMEOUT_S = 5.0
 WRITE_TIMEOUT_MS = 10_000.0
 SHOWN_RESPONSE_CHARS = 90
+UNKNOWN_DELAY_MS = 2000.0
+"""Assumed as the largest delay where it is not known, unless a write took longer."""
 
 Progress = Callable[[str], None]
 
@@ -68,6 +70,9 @@ class Subject:
         self.max_delay_ms: float | None = None
         self.settings_line = ""
         """Those settings, as the project spells them."""
+        self.access = Access()
+        self.api: Api | None = None
+        """The routes for snippets, as far as they are known."""
         self.about: dict[str, str] = {}
         """What was discovered, for the report."""
         self.suspected: set[Defect] = set()
@@ -85,6 +90,7 @@ class Subject:
 
     def connect(self, pools: Mapping[str, Pool], api: Api) -> None:
         """Send requests to these nodes from now on."""
+        self.api = api
         self.target = _RecordingServer(pools, api, self)
         self.target.read_timeout_s = READ_TIMEOUT_S
 
@@ -128,13 +134,22 @@ class Subject:
     # --- findings ---
 
     def found(
-        self, defect: Defect, evidence: str, picture: Grid | Timeline, *reproduce: str, settings: str = ""
+        self,
+        defect: Defect,
+        evidence: str,
+        picture: Grid | Timeline,
+        recipe: Recipe,
+        *,
+        settings: str = "",
     ) -> None:
-        """Record a defect, with the shell lines that show it under these `settings`, or the current ones."""
-        settings = settings or self.settings_line
-        first = [f"# start with {settings}"] if settings else []
+        """Record a defect, with the recipe that shows it. `settings`: those that it needs, if not the current ones."""
         if not self.has(defect):
-            self._findings[defect.name] = Finding(defect.name, Verdict.FOUND, evidence, picture, [*first, *reproduce])
+            longest_ms = UNKNOWN_DELAY_MS if self.max_delay_ms is None else self.max_delay_ms
+            lines = snippet(recipe, self.access, self.api, longest_ms)
+            note = preparation(recipe, self.access, settings or self.settings_line)
+            self._findings[defect.name] = Finding(
+                defect.name, Verdict.FOUND, evidence, picture, lines, preparation=note
+            )
 
     def conclude(self, verdict: Verdict, evidence: str, *defects: Defect, advice: str = RUN_AGAIN) -> None:
         """Record any other verdict, for each of these defects. It replaces no earlier one that says more."""
@@ -172,27 +187,6 @@ class Subject:
         """One finding for each defect; those without a probe so far get the verdict `rest`."""
         return [self._findings.get(name) or _finding(name, rest, why, advice) for name in DEFECTS]
 
-    # --- requests that reproduce a finding ---
-
-    def curl_write(self, key: str, value: str, node: str = "$LEADER", options: str = "") -> str:
-        """A write as a shell line. Key and value may have shell variables."""
-        return curl(self.target.api.dialect.write, node, key, value, options)
-
-    def curl_delete(self, key: str) -> str:
-        """A delete as a shell line."""
-        assert self.target.api.dialect.delete is not None
-        return curl(self.target.api.dialect.delete, "$LEADER", key)
-
-    def curl_read(self, key: str, node: str = "$LEADER") -> str:
-        """A read as a shell line."""
-        reader = self.target.reader(self.leader if node == "$LEADER" else self.followers[0])
-        is_dump = reader.request(key)[2] is None and "{key}" not in reader.route.path
-        return f"curl -s {node}{shlex.quote(reader.route.path)}" if is_dump else curl(reader.route, node, key)
-
-    def curl_read_all(self, key: str) -> list[str]:
-        """The reads of a key at every node."""
-        return [self.curl_read(key), f"for f in $FOLLOWERS; do {self.curl_read(key, '$f')}; echo; done"]
-
 
 def _finding(defect: str, verdict: Verdict, evidence: str, advice: str) -> Finding:
     return Finding(defect, verdict, evidence, advice=advice if verdict is Verdict.UNDECIDED else "")
@@ -229,20 +223,3 @@ class Put:
         text = text.replace(self.key, "k")
         shown = text if len(text) <= SHOWN_RESPONSE_CHARS else f"{text[: SHOWN_RESPONSE_CHARS - 3]}..."
         return f"{response.status} {shown}".strip()
-
-
-def curl(route: Route, node: str, key: str, value: str | None = None, options: str = "") -> str:
-    """A request as a shell line. Only `$i` in key or value is left to the shell; a project's text is quoted."""
-
-    def quoted(text: str) -> str:
-        return '"$i"'.join(shlex.quote(part) if part else "" for part in text.split(_COUNTER))
-
-    key, value = key.replace("$i", _COUNTER), value and value.replace("$i", _COUNTER)
-    words: Sequence[str] = ["curl -s", options, "" if route.method == "GET" else f"-X {route.method}"]
-    words = [*words, node + quoted(route.address(key, value))]
-    if (body := route.body(key, value)) is not None:
-        words = [*words, "-H 'Content-Type: application/json' -d", quoted(json.dumps(body))]
-    return " ".join(filter(None, words))
-
-
-_COUNTER = "LOOPCOUNTER"
