@@ -175,6 +175,10 @@ run_retinue() {
     case " $* " in
     ' lab advice '* | ' lab loss '* | ' lab '*' --on'[\ =]*) ensure_installed requirements/engines.txt ;;
     esac
+    # Reports print their commands in the way in which this script was called.
+    printf -v RETINUE_COMMAND '%q retinue' "$0"
+    [[ $0 == */* && -x $0 ]] || RETINUE_COMMAND="bash $RETINUE_COMMAND"
+    export RETINUE_COMMAND
     exec "$venv/bin/python" -Pm retinue "$@"
 }
 

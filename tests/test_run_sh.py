@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import html
 import json
 import os
 import platform
@@ -149,6 +150,12 @@ def test_perf_measures_a_cluster_of_its_own(tmp_path: Path) -> None:
     assert (record["state"], record["settings"]["quorums"]) == ("complete", [1, 5])
     assert (folder / "latency.png").read_bytes().startswith(b"\x89PNG")
     assert done.stdout.endswith(f"{folder.name}/report.html\n")
+    page = (folder / "report.html").read_text()
+    repeat, rebuild = map(html.unescape, re.findall("<pre>(.*)</pre>", page))
+    assert repeat.startswith(f"{ROOT / 'run.sh'} retinue lab quorum ")
+    (folder / "report.html").unlink()
+    subprocess.run(["bash", "-c", rebuild], cwd=tmp_path, check=True)
+    assert (folder / "report.html").read_text() == page
 
 
 @pytest.mark.slow

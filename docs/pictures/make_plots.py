@@ -23,7 +23,7 @@ OUTPUT_DIR = Path(__file__).parent
 COLOURS = 96
 
 RUNS = {
-    "quorum --preset classic --min-delay-ms 0 --max-delay-ms 1000": ("latency", "replicas"),
+    "quorum --preset classic --min-delay-ms 0 --max-delay-ms 1000": ("latency", "replicas", "race"),
     "staleness --simulated": ("staleness-over-time",),
     "faults --simulated --schedule leader-killed": ("outcomes",),
     "ordering --simulated": ("ordering-latency-over-rate",),

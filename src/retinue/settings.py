@@ -98,6 +98,7 @@ _OTHER_VARIABLES = (
     "CLIENT_TOKEN_FILE",
     "URL",
     "CA",
+    "COMMAND",
     "HOME",
     "FOLLOWER_COUNT",
     "IMAGE",

@@ -1,10 +1,16 @@
-"""What the report of `./run.sh perf` shows before anything is unfolded."""
+"""What the reports show on a phone, and in print."""
 
+import pytest
 from playwright.sync_api import expect
 
+from retinue.exercise import page as check_page
+from retinue.exercise.probes.findings import Finding, Grid, Mark, Timeline, Verdict
+from retinue.exercise.result import Checked
 from retinue.lab.experiments.quorum import AT_ONCE, SETTLED, Quorum, QuorumSettings
+from retinue.lab.reports.figures import DPI
 from retinue.lab.reports.page import write_report
-from tests.lab.experiments.test_quorum import replica, write
+from tests.lab.experiments.test_quorum import CLASSIC, replica, write
+from tests.lab.experiments.test_quorum_race import put
 from tests.lab.reports.test_reports import record
 
 
@@ -17,6 +23,62 @@ def test_a_phone_shows_the_workload_the_answers_and_a_whole_short_table(tmp_path
     expect(page.locator("h2 + p strong")).to_contain_text(["1,200.0 ms at quorum 1, but 1 of 2 writes failed.", "Yes"])
     expect(page.locator("img:visible")).to_have_count(2)
     expect(page.locator("figcaption:visible")).to_have_count(0)
-    expect(page.locator("td:visible")).to_have_text(["1", *["1,200"] * 4, "1"])
+    latencies = [f"1,200 ({theory})" for theory in (167, 129, 451, 602)]
+    expect(page.locator("td:visible")).to_have_text(["1", *latencies, "0", "1"])
     assert page.locator(".wide:visible").evaluate("table => table.scrollWidth <= table.clientWidth")
     assert page.evaluate("document.documentElement.scrollWidth") <= 390
+
+
+A4_TEXT_PIXELS = 642
+"""The width of A4 inside margins of 2 cm. Letter is wider."""
+NINE_POINTS_PIXELS = 12
+PLOT_LABEL_PIXELS = 10 * DPI / 72
+
+MEASURE_PRINT = """() => {
+  const shown = [...document.body.querySelectorAll("*")].filter((element) => element.getClientRects().length);
+  const hasText = (element) => [...element.childNodes].some((node) => node.nodeType === 3 && node.data.trim());
+  const scale = (element) => element.getScreenCTM?.().a ?? 1;
+  return {
+    smallest: Math.min(...shown.filter(hasText).map((e) => parseFloat(getComputedStyle(e).fontSize) * scale(e))),
+    plotScale: Math.min(1, ...[...document.images].map((image) => image.width / image.naturalWidth)),
+    right: Math.max(document.documentElement.scrollWidth, ...shown.map((e) => e.getBoundingClientRect().right)),
+    clipped: shown.filter((e) => e.matches("pre, .wide") && e.scrollWidth > e.clientWidth).map((e) => e.innerText),
+  };
+}"""
+
+
+def printed(open_page, file):
+    page = open_page(file.as_uri(), width=A4_TEXT_PIXELS).page
+    page.emulate_media(media="print")
+    measured = page.evaluate(MEASURE_PRINT)
+    assert measured["smallest"] >= NINE_POINTS_PIXELS
+    assert measured["plotScale"] * PLOT_LABEL_PIXELS >= NINE_POINTS_PIXELS
+    assert measured["right"] <= A4_TEXT_PIXELS, "the browser would shrink all pages, or cut this off"
+    assert measured["clipped"] == []
+    return page
+
+
+def test_the_printed_report_of_perf_is_whole_and_has_nine_points(tmp_path, open_page):
+    writes = [put(1, [100, 9000, 1, 1, 1]), put(2, [700, 200, 1, 1, 1])]
+    summary, plots = Quorum().report(CLASSIC, [*writes, replica(1, AT_ONCE), replica(1, SETTLED)])
+    long_url = "http://" + "leader." * 30
+    write_report(tmp_path, record(summary=summary, target=long_url, command=f"retinue lab --url {long_url}"), plots)
+    page = printed(open_page, tmp_path / "report.html")
+    assert set(summary.tables[0].columns) <= set(page.locator("th:visible").all_inner_texts())
+    expect(page.locator("img:visible")).to_have_count(4)
+
+
+@pytest.mark.parametrize("projects", [1, 3])
+def test_the_printed_report_of_check_is_whole_and_has_nine_points(tmp_path, open_page, projects):
+    node = "semi-synchronous-replication-follower-1"
+    grid = Grid("Keys.", [f"key {number}" for number in range(12)], {node: [("none", "bad")] * 12})
+    timeline = Timeline("Sends.", {node: [Mark(900.0, "good")]})
+    command = "curl -s " + "http://127.0.0.1:8101/get/" * 9
+    findings = [
+        Finding(name, Verdict.FOUND, f"it got {command}", picture, [command])
+        for name, picture in (("lost sends", grid), ("sends one by one", timeline))
+    ]
+    results = [Checked(name="submissions/" + "team_" * 20, findings=findings)] * projects
+    page = printed(open_page, check_page.write_report(tmp_path, results))
+    expect(page.locator("td.bad")).to_have_count(12 * projects)
+    expect(page.locator("td.bad").first).to_have_css("color", "rgb(184, 58, 0)")

@@ -43,7 +43,7 @@ def test_a_run_ends_with_its_table_and_the_path_of_its_report(
     folder = only_folder(tmp_path)
     printed = capsys.readouterr()
     assert printed.out.splitlines()[-1] == f"Report: {folder / 'report.html'}"
-    assert len(printed.out.splitlines()) <= 15
+    assert len(printed.out.splitlines()) <= 18
     assert "write quorum 2" in printed.err
     assert {"results.json", "results.csv", "report.html", "latency.png"} <= {file.name for file in folder.iterdir()}
     record = saved(folder)
@@ -55,11 +55,16 @@ def test_a_run_ends_with_its_table_and_the_path_of_its_report(
     assert {"python", "retinue", "numpy"} <= set(record["versions"])
     unfolded, _, folded = (folder / "report.html").read_text().partition("<details>")
     assert record["command"] in folded
-    assert (unfolded.count("<img"), folded.count("<img")) == (2, 1)
-    for name, analysis in zip(("latency", "replicas"), record["summary"]["analyses"], strict=True):
+    assert (unfolded.count("<img"), folded.count("<img")) == (3, 1)
+    for name, analysis in zip(("latency", "replicas", "race"), record["summary"]["analyses"], strict=True):
         assert base64.b64encode((folder / f"{name}.png").read_bytes()).decode() in unfolded
         assert all(part in html.unescape(unfolded) for part in analysis["text"].split(". ", 1))
-        assert name in printed.out.splitlines()[-2]
+    assert "This run is simulated" in unfolded
+    assert "This run is simulated" in printed.out
+    workload, _, _, heading, first_row, *_ = printed.out.splitlines()
+    assert "30 writes to 10 keys, 10 at a time" in workload
+    assert heading.split() == ["quorum", "mean", "median", "p95", "p99", "cells", "behind"]
+    assert first_row.split()[2:9:2] == ["(167)", "(129)", "(451)", "(602)"]
 
 
 @without_rendering()
@@ -208,7 +213,7 @@ def test_runs_are_listed_compared_and_reported_again(tmp_path: Path, capsys: pyt
     assert cli.main(["lab", "compare", str(runs[0]), str(runs[1]), "--out", str(tmp_path / "compared")]) == 0
     printed = capsys.readouterr().out
     assert "mean B/A" in printed
-    assert len(printed.splitlines()) <= 15
+    assert len(printed.splitlines()) <= 18
     assert (only_folder(tmp_path / "compared") / "comparison.png").is_file()
     before = (runs[0] / "report.html").read_text()
     (runs[0] / "report.html").unlink()

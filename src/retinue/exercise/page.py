@@ -5,21 +5,24 @@ from __future__ import annotations
 import base64
 import functools
 import math
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
 import jinja2
 
+from retinue.checking.diagnosis import counted
 from retinue.exercise.probes.defects import DEFECTS
 from retinue.exercise.probes.findings import Grid, Timeline
 from retinue.exercise.result import Checked
 from retinue.exercise.screen import demand_of, tally, why_skipped
-from retinue.lab import reports
 from retinue.lab.reports.folder import write_file
-from retinue.lab.reports.text import format_cells, numeric, safe
+from retinue.lab.reports.templates import environment
 
 REPORT = "report.html"
 MOST_TICKS = 8
+GRID_COLUMNS = 6
+"""So many columns of a grid fit a printed page beside the names of the nodes."""
 
 
 def write_report(folder: Path, results: Sequence[Checked]) -> Path:
@@ -34,6 +37,33 @@ def write_report(folder: Path, results: Sequence[Checked]) -> Path:
     return folder / REPORT
 
 
+def _answer(results: Sequence[Checked]) -> str:
+    """The sentence that opens the report."""
+    if len(results) == 1:
+        return _answer_on(results[0])
+    counts = Counter(checked.result for checked in results)
+    passed = counts.pop("pass", 0)
+    others = ", ".join(f"{result}: {count}" for result, count in counts.most_common())
+    return f"{passed} of {len(results)} projects passed" + (f" ({others})." if others else ".")
+
+
+def _answer_on(checked: Checked) -> str:
+    if defects := checked.names("FAIL"):
+        return f"The check found {counted(len(defects), 'defect')}: {'; '.join(defects)}."
+    if checked.result == "pass":
+        skipped = len(checked.labelled("skipped"))
+        but = f", but {skipped} of its {len(checked.findings)} probes did not apply or could not run" if skipped else ""
+        return f"The solution passes: the check found no defect that counts{but}."
+    if checked.result == "undecided":
+        return "The result is undecided: the check found no defect that counts, but has too little evidence for a pass."
+    return "There is no result, because the check did not run to its end."
+
+
+def _grid_parts(grid: Grid) -> list[slice]:
+    """The columns of each part in which a grid is shown."""
+    return [slice(start, start + GRID_COLUMNS) for start in range(0, len(grid.columns), GRID_COLUMNS)]
+
+
 def _ticks(timeline: Timeline) -> list[int]:
     """Round times in ms, from 0 to just beyond the last mark."""
     last_ms = max((mark.at_ms for marks in timeline.rows.values() for mark in marks), default=0.0)
@@ -42,18 +72,10 @@ def _ticks(timeline: Timeline) -> list[int]:
     return [step * number for number in range(max(math.ceil(last_ms / step), 1) + 1)]
 
 
-def _printable(value: object) -> object:
-    """Make control characters visible. Markup is escaped afterwards."""
-    return "\n".join(map(safe, value.split("\n"))) if type(value) is str else value
-
-
 @functools.cache
 def _template() -> jinja2.Template:
-    loader = jinja2.FileSystemLoader([Path(__file__).parent, Path(reports.__file__).parent])
-    environment = jinja2.Environment(
-        autoescape=True, undefined=jinja2.StrictUndefined, loader=loader, finalize=_printable
-    )
-    environment.globals.update(defects=DEFECTS, tally=tally, ticks=_ticks, numeric=numeric, format_cells=format_cells)
-    environment.globals.update(demand_of=demand_of, why_skipped=why_skipped, Path=Path)
-    environment.tests["grid"] = lambda picture: isinstance(picture, Grid)
-    return environment.get_template("check.html.jinja")
+    templates = environment(Path(__file__).parent)
+    templates.globals.update(defects=DEFECTS, tally=tally, ticks=_ticks, answer=_answer, grid_parts=_grid_parts)
+    templates.globals.update(demand_of=demand_of, why_skipped=why_skipped, Path=Path)
+    templates.tests["grid"] = lambda picture: isinstance(picture, Grid)
+    return templates.get_template("check.html.jinja")

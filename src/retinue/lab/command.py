@@ -36,7 +36,7 @@ from retinue.lab.options import (
     with_implied,
 )
 from retinue.lab.reports import folder as folders
-from retinue.lab.reports.text import WIDTH, brief, lines_of, print_lines, print_table, verdict_line
+from retinue.lab.reports.text import SIMULATED, WIDTH, brief, lines_of, print_lines, print_table, verdict_line
 from retinue.lab.results import ResultTable, Summary
 from retinue.lab.tasks import run_client, run_here
 from retinue.lab.urls import http_url, http_urls, refusal
@@ -175,14 +175,14 @@ def _experiment(arguments: argparse.Namespace) -> int:
         _print_summary(measured)
     else:
         last = [ENGINES[arguments.on]] if arguments.on and arguments.lab_subcommand == "quorum" else []
+        if measured.record.is_simulated:
+            last.append(SIMULATED)
         last += textwrap.wrap(measured.record.delay_note, WIDTH, break_on_hyphens=False)
         if measured.record.not_applied:
             last.append(f"Not applied: {', '.join(measured.record.not_applied)}. The report says why.")
         if arguments.url is None:  # A running server may draw its delays without this seed.
             last.append(f"To repeat this run, pass --seed {measured.record.seed}.")
-        if summary.analyses:
-            subjects = " and ".join(f"the {analysis.plot}" for analysis in summary.analyses)
-            last.append(f"Open the report for the analyses of {subjects}.")
+        last.append("The report has the plots, and explains them.")
         last.append(f"Report: {measured.folder / 'report.html'}")
         if arguments.details:
             for table in summary.tables:

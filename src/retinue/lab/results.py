@@ -21,7 +21,8 @@ T = TypeVar("T")
 
 YES, NO, UNDECIDED = "yes", "no", "undecided"
 
-TableCell = str | int | float | None
+TableCell = str | int | float | tuple[float, float] | None
+"""A pair is a measured value and its theory."""
 
 Row = dict[str, Any]
 """One row of a table: a cell for each column."""
@@ -148,7 +149,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = ""
     """One sentence that states what was sent."""
     key_table: ResultTable | None = None
-    """A short table, which the report shows unfolded."""
+    """A short table, which the report shows unfolded and the command prints in place of the first table."""
     conclusion: str = ""
     """One sentence, printed below the first table, on what the table does not show."""
     verdicts: dict[str, Verdict] = {}

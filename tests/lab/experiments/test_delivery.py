@@ -63,7 +63,7 @@ def test_counted_chunks_select_the_theory_of_in_order_links() -> None:
 
     run_virtually(main())
     summary = Quorum().report(settings, run.samples).summary
-    assert "a late write blocks all later ones" in summary.reading[1]
+    assert "a late write blocks all later ones" in summary.analyses[0].text
     assert summary.verdicts["latency_as_theory"].answer == YES
     for row in rows_of(summary):
         assert row["pieces/s"] == pytest.approx(row["writes/s"], rel=0.01)

@@ -140,23 +140,25 @@ def test_latency_that_delays_cannot_explain_is_reported_with_its_likely_cause() 
     settings = QuorumSettings(quorums=(1,), writes=20)
     slow = [write(1, 1240.0 + number) for number in range(20)]
     name = MORE_THAN_WAITING.capitalize()
-    assert name in " ".join(Quorum().report(settings, slow).summary.reading)
+    assert name in Quorum().report(settings, slow).summary.analyses[0].text
     with_delays = [msgspec.structs.replace(sample, drawn_ms=170.0) for sample in slow]
-    assert name not in " ".join(Quorum().report(settings, with_delays).summary.reading)
+    assert name not in Quorum().report(settings, with_delays).summary.analyses[0].text
 
 
-def test_plots_show_the_means_the_cumulative_distribution_and_the_replicas(classic: list[QuorumSample]) -> None:
-    latency, cumulative, replicas = Quorum().report(CLASSIC, classic).plots
+def test_plots_show_the_statistics_the_cumulative_distribution_and_the_replicas(classic: list[QuorumSample]) -> None:
+    latency, cumulative, replicas, _ = Quorum().report(CLASSIC, classic).plots
     rows = rows_of(Quorum().report(CLASSIC, classic).summary)
-    assert drawn(latency, "mean") == [row["mean (ms)"] for row in rows]
+    for name, column in {"mean": "mean", "median": "p50", "p95": "p95", "p99": "p99"}.items():
+        assert drawn(latency, name) == [row[f"{column} (ms)"] for row in rows]
+    assert len(latency.figure.axes[0].lines) == 2 * 4, "points and theory for each statistic"
     bars = {each.get_label(): list(each.datavalues) for each in replicas.figure.axes[0].containers}
     assert bars == {"right after the last write": [row["cells behind"] for row in rows], "after settling": [0] * 5}
     assert len(cumulative.figure.axes[0].lines) == 2 * 5, "points and theory for each quorum"
 
 
-def test_both_analyses_give_the_figures_of_the_run(classic):
+def test_the_analyses_give_the_figures_of_the_run(classic):
     summary = Quorum().report(CLASSIC, classic).summary
-    latency, replicas = (analysis.text for analysis in summary.analyses)
+    latency, replicas, _ = (analysis.text for analysis in summary.analyses)
     rows = rows_of(summary)
     low_ms, high_ms = rows[0]["mean (ms)"], rows[-1]["mean (ms)"]
     assert all(f"{ms:.1f} ms" in latency for ms in (low_ms, high_ms, (high_ms - low_ms) / 4, 1000 / 6, 5000 / 6))

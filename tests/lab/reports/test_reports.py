@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import csv
 import io
+import re
 from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
@@ -149,8 +150,8 @@ def test_an_analysis_is_escaped_and_needs_no_plot(tmp_path: Path) -> None:
 
 def test_an_empty_list_is_shown_as_what_it_means(tmp_path: Path) -> None:
     html = report(tmp_path, Summary(tables=[], reading=[]))
-    assert "<td>distances_ms</td><td>none</td>" in html
-    assert "<td>quorums</td><td>default</td>" in html
+    assert re.search(">distances_ms</td><td[^>]*>none<", html)
+    assert re.search(">quorums</td><td[^>]*>default<", html)
 
 
 def test_alerts_come_before_the_plot(tmp_path: Path) -> None:
@@ -210,7 +211,7 @@ def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None
     assert shown >= min(count, 2)
     assert all(f"cause-{number}." in printed for number in range(shown))
     assert ("more findings" in printed) == (shown < count)
-    assert len(lines) <= (15 if words == 1 else 23)
+    assert len(lines) <= (18 if words == 1 else 23)
     assert max(map(len, lines)) <= 80
 
 

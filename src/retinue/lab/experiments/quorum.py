@@ -151,6 +151,7 @@ class _Load:
             acked_by=[ack.node for ack in written.acked_by],
             acked_ms=[round(ack.ms, 4) for ack in written.acked_by],
             detail=written.detail,
+            delays_ms=[round(ms, 4) for _, ms in sorted((written.delays_ms or {}).items())],
         )
 
     async def _check_alive(self, written: Written) -> None:

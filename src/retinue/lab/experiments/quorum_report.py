@@ -18,6 +18,7 @@ from retinue.lab.experiments.contract import (
     no_theory,
 )
 from retinue.lab.experiments.quorum_analyses import explain_latency, explain_replicas
+from retinue.lab.experiments.quorum_race import Race, old_by_quorum, race_analysis, race_of, race_plot
 from retinue.lab.experiments.quorum_samples import (
     AT_ONCE,
     BEHIND,
@@ -49,7 +50,14 @@ from retinue.lab.results import (
     table,
 )
 
-KEY_COLUMNS = ("quorum", "mean (ms)", "p50 (ms)", "p95 (ms)", "p99 (ms)", "failed")
+STATISTICS = {
+    "mean": ("mean (ms)", "expected (ms)"),
+    "median": ("p50 (ms)", "expected p50 (ms)"),
+    "p95": ("p95 (ms)", "expected p95 (ms)"),
+    "p99": ("p99 (ms)", "expected p99 (ms)"),
+}
+"""The statistics of the plot and of the key table, each with its measured column and its column of theory."""
+OLD_WITHOUT_VERSIONS = "old without versions"
 
 PUBLISHED_MEANS_MS = (209.5, 367.0, 520.0, 657.9, 838.7)
 PUBLISHED_DIFFERING = (40, 29, 20, 10, 0)
@@ -68,43 +76,57 @@ Clients that are acknowledged together also write together, whereas theory assum
 
 def report_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Report:
     """One row per quorum; verdicts and plots are derived from the rows."""
-    rows = [_row(settings, quorum, here) for quorum, here in grouped(samples, "quorum").items()]
-    return Report(_summary(settings, samples, rows), _plots(settings, samples, rows))
+    race = race_of(settings, samples)
+    old = old_by_quorum(race)
+    rows = [_row(settings, quorum, here, old.get(quorum)) for quorum, here in grouped(samples, "quorum").items()]
+    return Report(_summary(settings, samples, rows, race), _plots(settings, samples, rows, race))
 
 
-def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Summary:
+def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row], race: Race) -> Summary:
     by_kind = grouped(samples, "kind")
-    name = f"Write latency by write quorum: {settings.followers} followers, {settings.delays}"
+    setup = f"{settings.followers} followers, {settings.delays}"
     tables = [
-        table(name, rows, *_notes(settings, rows), printed=5),
+        table(f"All figures by write quorum: {setup}", rows, *_notes(settings, rows)),
         table("Reads at all nodes, while others wrote", _read_rows(by_kind.get(READ, []))),
         table("Writes that were not acknowledged", _failure_rows(by_kind.get(WRITE, []))),
     ]
     verdicts = _verdicts(settings, rows)
-    reading = [*explain_latency(settings, rows, verdicts.get("latency_as_theory"))]
+    latency = explain_latency(settings, rows, verdicts.get("latency_as_theory"))
     replicas = explain_replicas(settings, rows, _cells(samples))
+    analyses = [
+        Analysis("How does the quorum change the latency?", "latency", " ".join(latency)),
+        Analysis("Do the replicas match the leader?", "replicas", " ".join(replicas)),
+    ]
+    if race.cells:
+        analyses.append(race_analysis(race))
     return Summary(
         tables=[made for made in tables if made.rows],
-        reading=reading,
-        analyses=[
-            Analysis("How does the quorum change the latency?", "latency", " ".join(reading)),
-            Analysis("Do the replicas match the leader?", "replicas", " ".join(replicas)),
-        ],
+        analyses=analyses,
         workload=settings.workload,
-        key_table=_key_table(rows),
+        key_table=_key_table(setup, rows),
         conclusion=_conclusion(rows, verdicts["replicas_equal"]),
         verdicts=verdicts,
         violations=_violations(rows),
     )
 
 
-def _key_table(rows: Sequence[Row]) -> ResultTable:
+def _key_table(setup: str, rows: Sequence[Row]) -> ResultTable:
+    has_theory = any(row["expected (ms)"] is not None for row in rows)
+    unit = "in ms, with theory in parentheses" if has_theory else "in ms"
     return table(
-        "Write latency in figures",
-        ({column: row[column] for column in KEY_COLUMNS} for row in rows),
-        "Half of the acknowledged writes took at most p50, 95 % at most p95, and 99 % at most p99. "
-        "A failed write got no acknowledgement.",
+        f"Write latency by write quorum, {unit}: {setup}",
+        map(_key_row, rows),
+        "Half of the acknowledged writes took at most the median, 95 % at most p95, and 99 % at most p99. The p99 "
+        "rests on the slowest hundredth of the writes, so chance moves it most.",
     )
+
+
+def _key_row(row: Row) -> Row:
+    key_row = {"quorum": row["quorum"]}
+    for name, (measured, expected) in STATISTICS.items():
+        is_comparable = row[expected] is not None and not math.isnan(row[measured])
+        key_row[name] = (row[measured], float(row[expected])) if is_comparable else row[measured]
+    return key_row | {BEHIND: row[BEHIND], "failed": row["failed"] or None}
 
 
 def _violations(rows: Sequence[Row]) -> list[str]:
@@ -113,10 +135,14 @@ def _violations(rows: Sequence[Row]) -> list[str]:
     return [f"{counted(diverged, 'cell')} still differed from the leader's after settling."] if diverged else []
 
 
-def _plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
+def _plots(
+    settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row], race: Race
+) -> Iterator[Plot]:
     yield from _latency_plots(settings, samples, rows)
     if cells := _cells(samples):
         yield _replicas_plot(settings, rows, cells)
+    if any(row[OLD_WITHOUT_VERSIONS] for row in rows):
+        yield race_plot(race)
 
 
 def _replicas_plot(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Plot:
@@ -156,8 +182,8 @@ def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], ro
             f"write quorum (of {settings.followers} followers)",
             "latency (ms)",
             [
-                Series("mean", points(rows, "quorum", "mean (ms)"), points(rows, "quorum", "expected (ms)")),
-                Series("p95", points(rows, "quorum", "p95 (ms)"), points(rows, "quorum", "expected p95 (ms)")),
+                Series(name, points(rows, "quorum", measured), points(rows, "quorum", expected), hollow=name != "mean")
+                for name, (measured, expected) in STATISTICS.items()
             ],
             ticks=tuple(latencies),
         ),
@@ -183,7 +209,7 @@ def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], ro
     )
 
 
-def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample]) -> Row:
+def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample], old_cells: int | None) -> Row:
     """The row of one quorum. Each entry is a column of the report, of `--details` and of `lab compare`."""
     writes = [sample for sample in samples if sample.kind == WRITE]
     done = _acknowledged(samples)
@@ -196,14 +222,17 @@ def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample])
         "quorum": quorum,
         "mean (ms)": seen.mean_ms,
         "expected (ms)": theory and theory.mean(),
+        "p50 (ms)": seen.p50_ms,
+        "expected p50 (ms)": theory and theory.icdf(0.5),
         "p95 (ms)": seen.p95_ms,
+        "expected p95 (ms)": theory and theory.icdf(0.95),
+        "p99 (ms)": seen.p99_ms,
+        "expected p99 (ms)": theory and theory.icdf(0.99),
         BEHIND: _differing(samples, AT_ONCE),
         DIVERGED: _differing(samples, SETTLED),
+        OLD_WITHOUT_VERSIONS: old_cells,
         "mean ± (ms)": seen.error_ms,
         "allowed ± (ms)": theory and _allowed_ms(settings, theory, done, chunks_per_s),
-        "expected p95 (ms)": theory and theory.icdf(0.95),
-        "p50 (ms)": seen.p50_ms,
-        "p99 (ms)": seen.p99_ms,
         "max (ms)": seen.max_ms,
         "overhead p50 (ms)": overhead.p50_ms,
         "overhead p95 (ms)": overhead.p95_ms,
@@ -220,8 +249,11 @@ def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample])
 def _notes(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     notes = [
         "Expected: theory for the simulated delays alone. Allowed ±: tolerance for sampling error and overhead.",
+        "p50: the median. Mean ±: half the width of the mean's 95 % confidence interval.",
         "Cells (key x follower) are behind after the last acknowledgement, and different for good after settling.",
     ]
+    if any(row[OLD_WITHOUT_VERSIONS] is not None for row in rows):
+        notes.append("Old without versions: the cells that would have ended with an old value if the last arrival won.")
     if settings.delivery is Delivery.INDEPENDENT:
         notes += [
             "Overhead is latency minus the simulated delay that the write had to wait for.",

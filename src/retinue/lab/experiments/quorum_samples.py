@@ -120,3 +120,5 @@ class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
     pieces: int = 0
     """Of `PASSED_ON`: chunks sent to each replica during this quorum's `latency_ms`; see `Target.chunks`."""
     detail: str = ""
+    delays_ms: list[float] = []
+    """Of a write: its simulated delay to each follower, in the order of their names; empty if they are unknown."""

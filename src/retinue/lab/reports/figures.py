@@ -79,6 +79,11 @@ def title(axes: Axes, text: str) -> None:
     axes.set_title(text, loc="left", color=INK, fontsize=12, fontweight="bold", pad=10)
 
 
+def mark_simulated(figure: Figure) -> None:
+    """Label the figure of a simulated run, because its file may be handed in without the report."""
+    figure.suptitle("simulated run", x=0.99, horizontalalignment="right", color=QUIET, fontsize=10)
+
+
 def png(figure: Figure) -> bytes:
     """Render the figure as a PNG without timestamp or version, so equal samples give equal files."""
     buffer = io.BytesIO()
@@ -121,6 +126,10 @@ class Series(NamedTuple):
     """The confidence interval of each point."""
     joined: bool = False
     """Connect the points; for data without a theory."""
+    steps: bool = False
+    """Each value is a whole number that holds until the next point."""
+    hollow: bool = False
+    """Draw only the outline of each point, so that a point of another series shows through."""
 
 
 class Panel(NamedTuple):
@@ -134,6 +143,7 @@ class Panel(NamedTuple):
     """If given, the only labelled positions on the x axis."""
     log: str = ""
     """The logarithmic axes, such as "x" or "xy"."""
+    bottom: float = 0
     top: float | None = None
     bars: bool = False
     """Draw the points as bars with their values; for counts."""
@@ -152,7 +162,7 @@ def plot(name: str, caption: str, *panels: Panel) -> Plot:
                 _draw(axes, series, index)
         _scale(axes, panel)
         title(axes, _wrapped(panel.heading))
-    _legend(figure, "points: measured; lines: theory" if any(s.theory for p in panels for s in p.series) else None)
+    _legend(figure, "points: this run; lines: theory" if any(s.theory for p in panels for s in p.series) else None)
     return Plot(name, caption, figure)
 
 
@@ -208,7 +218,12 @@ def _draw(axes: Any, series: Series, index: int) -> None:
             low, high = (np.array(ends) for ends in zip(*series.intervals, strict=True))
             spans = np.maximum([y - low, high - y], 0)
             axes.errorbar(x, y, spans, fmt="none", ecolor=style.colour, elinewidth=1.2, capsize=2.5, zorder=3)
-        line = style.dash if series.joined else "none"
+        if series.hollow:
+            marks |= {"markerfacecolor": "none", "markeredgecolor": style.colour, "markeredgewidth": 1.5}
+        if series.steps:  # Later series get smaller points, so that equal points stay visible.
+            marks |= {"drawstyle": "steps-post", "markersize": 11 - 4 * index}
+            axes.locator_params(axis="y", integer=True)
+        line = style.dash if series.joined or series.steps else "none"
         axes.plot(x, y, linestyle=line, label=series.name, clip_on=False, zorder=4, **marks)
 
 
@@ -223,7 +238,7 @@ def _scale(axes: Any, panel: Panel) -> None:
         axis.set_major_formatter(FuncFormatter(lambda value, _: f"{value:,.10g}"))
     if "y" not in panel.log:
         # matplotlib's margin is a share of the data's range, which is too little above values far from 0.
-        axes.set_ylim(0, panel.top or 1.05 * axes.dataLim.y1 or None)
+        axes.set_ylim(panel.bottom, panel.top or 1.05 * axes.dataLim.y1 or None)
     if panel.ticks:
         axes.xaxis.set_major_locator(FixedLocator(list(panel.ticks)))
     elif "x" not in panel.log:

@@ -85,6 +85,11 @@ class RunRecord(msgspec.Struct, kw_only=True):
         self.target, self.note = redact(self.target), redact(self.note)
 
     @property
+    def is_simulated(self) -> bool:
+        """Whether the run was made in the simulator. Every release has described that target in these words."""
+        return self.target.endswith("simulated nodes on virtual time")
+
+    @property
     def delay_note(self) -> str:
         """The sentence that names the source of the delays; empty if none was recorded."""
         return self.delay_source and f"The delays come from {self.delay_source}."

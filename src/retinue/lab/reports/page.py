@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import base64
-import functools
+import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-import jinja2
-
-from retinue.lab.reports.figures import png
+from retinue.lab.reports.figures import mark_simulated, png
 from retinue.lab.reports.folder import COMPLETE, RunRecord, write_file
-from retinue.lab.reports.text import format_cells, numeric, verdict_line
+from retinue.lab.reports.invocation import as_typed
+from retinue.lab.reports.templates import environment
+from retinue.lab.reports.text import SIMULATED, verdict_line
 from retinue.lab.results import NO, YES, Analysis, Plot, ResultTable, TableCell
 
 REPORT = "report.html"
@@ -19,8 +19,14 @@ REPORT = "report.html"
 
 def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None:
     """Write the plots and the page of a run whose record has a summary."""
-    summary = record.summary
-    alerts = [("partial", f"Not complete: {record.note}")] if record.state != COMPLETE else []
+    summary, plots = record.summary, list(plots)
+    alerts = []
+    if record.is_simulated:
+        alerts.append(("plain", SIMULATED))
+        for item in plots:
+            mark_simulated(item.figure)
+    if record.state != COMPLETE:
+        alerts.append(("partial", f"Not complete: {record.note}"))
     alerts += [("partial", f"Not applied: {option}, because {why}.") for option, why in record.not_applied.items()]
     alerts += [(NO, f"Violation: {violation}") for violation in summary.violations]
     alerts += [
@@ -49,7 +55,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
             facts("Settings", shown_settings(record)),
             facts("Where it was measured", where | {f"version of {name}": v for name, v in record.versions.items()}),
         ],
-        command=record.command,
+        command=as_typed(record.command),
         files=["results.json (everything)", "results.csv (the samples)", *record.attachments],
     )
 
@@ -92,10 +98,27 @@ def write_page(
         image = png(item.figure)
         write_file(folder, f"{item.name}.png", image)
         rendered.append({"name": item.name, "caption": item.caption, "base64": base64.b64encode(image).decode("ascii")})
-    context = {"title": title, "question": question, "tables": tables, "alerts": alerts, "reading": reading}
-    context |= {"workload": workload, "key_table": key_table}
-    page = _template().render(plots=rendered, analyses=analyses, command=command, files=files, **context)
+    template = environment().get_template("page.html.jinja")
+    page = template.render(
+        title=title,
+        question=question,
+        workload=workload,
+        alerts=alerts,
+        analyses=analyses,
+        plots=rendered,
+        reading=reading,
+        key_table=key_table,
+        tables=tables,
+        command=command,
+        rebuild=rebuild_command(folder),
+        files=files,
+    )
     write_file(folder, REPORT, page.encode())
+
+
+def rebuild_command(folder: Path) -> str:
+    """The command that writes the report in this folder again."""
+    return as_typed(f"retinue lab report {shlex.quote(str(folder))}")
 
 
 def facts(title: str, entries: Mapping[str, object]) -> ResultTable:
@@ -112,13 +135,3 @@ def format_value(value: object) -> TableCell:
     if isinstance(value, bool):
         return "yes" if value else "no"
     return "unknown" if value is None else str(value)
-
-
-@functools.cache
-def _template() -> jinja2.Template:
-    """The template, with autoescaping, so that text from a server cannot inject markup."""
-    environment = jinja2.Environment(
-        autoescape=True, undefined=jinja2.StrictUndefined, loader=jinja2.FileSystemLoader(Path(__file__).parent)
-    )
-    environment.globals.update(numeric=numeric, format_cells=format_cells)
-    return environment.get_template("page.html.jinja")

@@ -8,10 +8,12 @@ from collections.abc import Sequence
 from retinue.lab.results import NO, YES, ResultTable, Summary, TableCell, Verdict, name_and_unit
 
 WIDTH = 80
-MAX_LINES = 15
+MAX_LINES = 18
 """The output limit of a run without `--details`."""
 SCREEN_LINES = 23
 """The limit with wrapped findings: a terminal of 24 lines, less the prompt."""
+
+SIMULATED = "This run is simulated: it used virtual time, and no real process or disk."
 
 _MAX_MESSAGES = 4
 _MAX_MESSAGE_LINES = 7
@@ -28,7 +30,8 @@ def format_cells(table: ResultTable) -> list[list[str]]:
 
 
 def _decimals(cells: Sequence[TableCell]) -> int:
-    numbers = [abs(cell) for cell in cells if isinstance(cell, float)]
+    measured = [cell[0] if isinstance(cell, tuple) else cell for cell in cells]
+    numbers = [abs(cell) for cell in measured if isinstance(cell, float)]
     if all(number.is_integer() for number in numbers):
         return 0
     return 0 if max(numbers) >= 100 else 1 if max(numbers) >= 1 else 3
@@ -39,6 +42,9 @@ def _format_cell(cell: TableCell, decimals: int) -> str:
         return "-"
     if isinstance(cell, str):
         return safe(cell)
+    if isinstance(cell, tuple):
+        measured, theory = cell
+        return f"{measured:,.{decimals}f} ({theory:,.{decimals}f})"
     return f"{cell:,.{decimals}f}" if isinstance(cell, float) else f"{cell:,}"
 
 
@@ -81,7 +87,7 @@ def _title_lines(title: str, width: int | None) -> list[str]:
 
 
 def brief(summary: Summary, last: Sequence[str], note: str = "") -> list[str]:
-    """A run's short output: first table, findings, `last`, in 80 columns except for a path.
+    """A run's short output: workload, key table, findings, `last`, in 80 columns except for a path.
 
     It has at most `MAX_LINES`, or `SCREEN_LINES` if findings need several lines each.
     """
@@ -89,7 +95,8 @@ def brief(summary: Summary, last: Sequence[str], note: str = "") -> list[str]:
     messages = [f"Not complete: {note}"] if note else []
     messages += [f"Violation: {message}" for message in summary.violations]
     messages += [verdict_line(name, verdict) for name, verdict in verdicts if verdict.answer != YES]
-    above = lines_of(summary.tables[0], WIDTH) if summary.tables else []
+    first = summary.key_table or next(iter(summary.tables), None)
+    above = [*textwrap.wrap(summary.workload, WIDTH), *(lines_of(first, WIDTH) if first else [])]
     repeated = any(summary.conclusion in message for message in messages)
     conclusion = [] if repeated else textwrap.wrap(safe(summary.conclusion), WIDTH, max_lines=2, placeholder=" ...")
     findings = _findings(messages, SCREEN_LINES - len(last) - len(conclusion) - min(len(above), _MIN_TABLE_LINES))

@@ -1,0 +1,156 @@
+"""The third analysis of a `quorum` run: what would happen if the followers had no versions, and the last arrival won.
+
+The arrivals are computed. A write reaches a follower when its simulated delay has passed, and the receipt of each write
+has its delays to all followers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from statistics import median
+from typing import NamedTuple
+
+from retinue.checking.diagnosis import counted
+from retinue.core.events import Outcome
+from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings
+from retinue.lab.options import Delivery
+from retinue.lab.reports.figures import Panel, Series, plot
+from retinue.lab.results import Analysis, Plot, grouped
+
+PLOT_NAME = "race"
+DRAWN_ARRIVALS = 10
+
+MAX_OVERHEAD_SHARE = 0.05
+"""Writes are timed by their client, so their order is known only if the overhead is small beside the delays' range."""
+
+
+class Arrival(NamedTuple):
+    """A write at one follower. The writes of a key are numbered from 1, in the order of their versions."""
+
+    at_ms: float
+    number: int
+    newest: int
+    """The highest number that the follower has by then, this write included."""
+
+    @property
+    def is_late(self) -> bool:
+        """Whether a newer write of the key came first."""
+        return self.number < self.newest
+
+
+class Cell(NamedTuple):
+    """One key on one follower, with its writes in the order of their arrival."""
+
+    quorum: int
+    arrivals: list[Arrival]
+
+    @property
+    def writes_behind(self) -> int:
+        """How many writes the cell would end behind the leader's if the last arrival won."""
+        last = self.arrivals[-1]
+        return last.newest - last.number
+
+
+class Race(NamedTuple):
+    """The cells of the quorums whose order of arrival is known."""
+
+    cells: list[Cell]
+    differing: int
+    """How many cells of these quorums really differed from the leader's after settling."""
+
+
+def race_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Race:
+    """Compute the arrivals of each quorum that has the data for it."""
+    cells, differing = [], 0
+    for quorum, here in grouped(samples, "quorum").items():
+        writes = [sample for sample in here if sample.kind == WRITE]
+        settled = [sample for sample in here if sample.moment == SETTLED and sample.cells]
+        if not (settled and _is_order_known(settings, writes)):
+            continue
+        differing += sum(sample.differing for sample in settled)
+        for of_key in grouped(writes, "key").values():
+            cells += [Cell(quorum, _arrivals(of_key, follower)) for follower in range(settings.followers)]
+    return Race(cells, differing)
+
+
+def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) -> bool:
+    """Whether the writes could overtake each other, and their receipts show which did. A failed write has none."""
+    if not (writes and settings.has_spread and settings.delivery is Delivery.INDEPENDENT):
+        return False
+    if any(write.outcome != Outcome.COMMITTED.value or len(write.delays_ms) != settings.followers for write in writes):
+        return False
+    overhead_ms = median(write.latency_ms - (write.drawn_ms or 0) for write in writes)
+    return overhead_ms <= MAX_OVERHEAD_SHARE * (settings.max_delay_ms - settings.min_delay_ms)
+
+
+def _arrivals(writes: Sequence[QuorumSample], follower: int) -> list[Arrival]:
+    """The arrivals of one key's writes. Writes that share a version travel as one, once the last of them is there."""
+    due = []
+    for number, batch in enumerate(grouped(writes, "version").values(), 1):
+        sent_ms = max(write.begun_ms for write in batch)
+        due.append((sent_ms + batch[0].delays_ms[follower], number))
+    arrivals, newest = [], 0
+    for at_ms, number in sorted(due):
+        newest = max(newest, number)
+        arrivals.append(Arrival(at_ms, number, newest))
+    return arrivals
+
+
+def old_by_quorum(race: Race) -> dict[int, int]:
+    """At each quorum, the number of cells that would have ended with an old value."""
+    return {
+        quorum: len([cell for cell in cells if cell.writes_behind])
+        for quorum, cells in grouped(race.cells, "quorum").items()
+    }
+
+
+def race_analysis(race: Race) -> Analysis:
+    """The answer and its explanation, for a race that has cells."""
+    return Analysis("What if the last arrival won?", PLOT_NAME, " ".join(_explain(race)))
+
+
+def _explain(race: Race) -> Iterator[str]:
+    old = old_by_quorum(race)
+    with_versions = f"{race.differing:,} differed from the leader's" if race.differing else "0 did"
+    yield (
+        f"Without versions, {sum(old.values()):,} of {counted(len(race.cells), 'cell')} would have ended with an old "
+        f"value; with them, {with_versions}."
+    )
+    arrivals = [arrival for cell in race.cells for arrival in cell.arrivals]
+    late = [arrival for arrival in arrivals if arrival.is_late]
+    yield (
+        f"Each copy of a write has its own delay, so the copies race: {len(late):,} of {len(arrivals):,} reached their "
+        "follower after a newer copy of the same key. A follower that stores whatever arrives would let such a late "
+        "copy replace the newer value, and stay wrong if that copy is the last. Here the leader gives each write a "
+        "version, and a follower keeps the highest."
+    )
+    if len(old) > 1:
+        yield f"These counts add up {len(old)} quorums."
+        highest = max(old)
+        if old[highest]:
+            yield f"A higher quorum is no cure: quorum {highest} alone would leave {counted(old[highest], 'old cell')}."
+    yield "The arrivals are computed, not observed: each is the start of its write plus the delay that the leader drew."
+
+
+def race_plot(race: Race) -> Plot:
+    """The last arrivals of the cell that would have ended furthest behind, for a race in which one would."""
+    cell = max(race.cells, key=lambda cell: cell.writes_behind)
+    arrivals = cell.arrivals[-DRAWN_ARRIVALS:]
+    first, last = arrivals[0], arrivals[-1]
+    with_versions = [(arrival.at_ms - first.at_ms, arrival.newest) for arrival in arrivals]
+    without_versions = [(arrival.at_ms - first.at_ms, arrival.number) for arrival in arrivals]
+    return plot(
+        PLOT_NAME,
+        "The write that one follower holds after each copy of one key has arrived.",
+        Panel(
+            f"Copies of one key reach one follower, the worst cell of the run (quorum {cell.quorum})",
+            "computed time of arrival (ms)",
+            "write that the follower holds",
+            [
+                Series(f"highest version wins: ends with write {last.newest}", with_versions, steps=True),
+                Series(f"last arrival wins: would end with write {last.number}", without_versions, steps=True),
+            ],
+            bottom=min(arrival.number for arrival in arrivals) - 1,
+            top=last.newest + 0.5,
+        ),
+    )
