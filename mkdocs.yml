@@ -16,7 +16,13 @@ theme:
   features: [content.code.copy, navigation.footer, navigation.sections, search.highlight]
 
 plugins:
-  - search
+  - search:
+      # The search requires every word of a query, and its only setting is what separates words. So the separator also
+      # takes the filler words of a question, and the last letter of "nodes" and "stored". A word matches as a prefix.
+      separator: "[\\s\\-_,:;!?=\\[\\]()\\\\\"`/]+|\\.(?!\\d)|['’](?:s|t)?\\b|(?<=\\w{3})s\\b|(?<=\\w{3}e)d\\b|\\b(?:\
+        [Hh]ow|[Ww]hat|[Ww]here|[Ww]hen|[Ww]hich|[Ww]hy|[Cc]an|[Dd]o|[Dd]oes|[Ii]s|[Aa]re|[Ss]hould|[Ww]ill|[Tt]he|\
+        [Aa]n?|[Ii]|[Mm]y|me|we|you|it|its|this|that|there|be|to|of|in|on|at|for|from|with|and|or|if|happens?|\
+        much|many|needs?|want|supports?|possible|way|use|using|retinue)\\b"
   - mkdocstrings:
       handlers:
         python:
@@ -45,6 +51,7 @@ markdown_extensions:
       generic: true
       inline_syntax: [dollar]
   - docs.tools.formulas:MathML
+  - docs.tools.whole_words:WholeWords
   - toc:
       permalink: true
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}} # the anchors that GitHub derives
@@ -52,6 +59,7 @@ markdown_extensions:
 nav:
   - Overview: README.md
   - Contents: docs/README.md
+  - docs/faq.md
   - Guide:
       - docs/tutorial.md
       - docs/guarantees.md

@@ -15,6 +15,10 @@ ROOT = Path(__file__).resolve().parents[2]
 ASSETS = (".png", ".svg", ".css")
 THEME = ("docs/pictures/logo.svg", "docs/tools/website.css")
 LANGUAGES = {".py": "python", ".yaml": "yaml", ".yml": "yaml"}
+UNSEARCHED = "---\nsearch:\n  exclude: true\n---\n\n"
+"""The front matter of a page that the search leaves out."""
+HISTORY = re.compile(r"CHANGELOG|decisions/\d")
+"""The paths of the changelog and the numbered decisions. In a search, they would crowd out the manual."""
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 
 
@@ -30,7 +34,8 @@ def collect(folder: Path) -> None:
         target.parent.mkdir(parents=True, exist_ok=True)
         if source.suffix == ".md":
             text = source.read_text(encoding="utf-8")
-            target.write_text(RELATIVE_LINK.sub(lambda link: _site_path(link[0]), text), encoding="utf-8")
+            page = RELATIVE_LINK.sub(lambda link: _site_path(link[0]), text)
+            target.write_text(UNSEARCHED + page if HISTORY.search(path) else page, encoding="utf-8")
             parent = posixpath.dirname(path)
             pending += [posixpath.normpath(posixpath.join(parent, link)) for link in RELATIVE_LINK.findall(text)]
         elif source.suffix in ASSETS:
@@ -46,7 +51,7 @@ def _site_path(path: str) -> str:
 def _code_page(source: Path) -> str:
     """A page that shows a file, or the source files of a folder. The search leaves it out."""
     files = [file for file in sorted(source.iterdir()) if file.suffix in LANGUAGES] if source.is_dir() else [source]
-    page = f"---\nsearch:\n  exclude: true\n---\n\n# {source.relative_to(ROOT)}\n"
+    page = f"{UNSEARCHED}# {source.relative_to(ROOT)}\n"
     for file in files:
         language = LANGUAGES.get(file.suffix, "text")
         page += f'\n````{language} title="{file.name}"\n{file.read_text(encoding="utf-8")}````\n'
