@@ -23,7 +23,7 @@ def test_a_phone_shows_the_workload_the_answers_and_a_whole_short_table(tmp_path
     expect(page.locator("h2 + p strong")).to_contain_text(["1,200.0 ms at quorum 1, but 1 of 2 writes failed.", "Yes"])
     expect(page.locator("img:visible")).to_have_count(2)
     expect(page.locator("figcaption:visible")).to_have_count(0)
-    latencies = [f"1,200 ({theory})" for theory in (167, 129, 451, 602)]
+    latencies = [f"1200 ({theory})" for theory in (167, 129, 451, 602)]
     expect(page.locator("td:visible")).to_have_text(["1", *latencies, "0", "1"])
     assert page.locator(".wide:visible").evaluate("table => table.scrollWidth <= table.clientWidth")
     assert page.evaluate("document.documentElement.scrollWidth") <= 390

@@ -11,8 +11,7 @@ from statistics import median
 from typing import NamedTuple
 
 from retinue.checking.diagnosis import counted
-from retinue.core.events import Outcome
-from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings
+from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings, acknowledged
 from retinue.lab.options import Delivery
 from retinue.lab.reports.figures import Panel, Series, plot
 from retinue.lab.results import Analysis, Plot, grouped
@@ -77,7 +76,7 @@ def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) ->
     """Whether the writes could overtake each other, and their receipts show which did. A failed write has none."""
     if not (writes and settings.has_spread and settings.delivery is Delivery.INDEPENDENT):
         return False
-    if any(write.outcome != Outcome.COMMITTED.value or len(write.delays_ms) != settings.followers for write in writes):
+    if len(acknowledged(writes)) < len(writes) or any(len(write.delays_ms) != settings.followers for write in writes):
         return False
     overhead_ms = median(write.latency_ms - (write.drawn_ms or 0) for write in writes)
     return overhead_ms <= MAX_OVERHEAD_SHARE * (settings.max_delay_ms - settings.min_delay_ms)

@@ -1,4 +1,4 @@
-"""Tables, verdicts and plots of the `quorum` experiment.
+"""Tables and verdicts of the `quorum` experiment.
 
 Each entry that `_row` returns is a column; this package's `__init__.py` has an example.
 """
@@ -6,7 +6,7 @@ Each entry that `_row` returns is a column; this package's `__init__.py` has an 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -18,28 +18,31 @@ from retinue.lab.experiments.contract import (
     no_theory,
 )
 from retinue.lab.experiments.quorum_analyses import explain_latency, explain_replicas
-from retinue.lab.experiments.quorum_race import Race, old_by_quorum, race_analysis, race_of, race_plot
+from retinue.lab.experiments.quorum_plots import plots_of
+from retinue.lab.experiments.quorum_race import Race, old_by_quorum, race_analysis, race_of
 from retinue.lab.experiments.quorum_samples import (
     AT_ONCE,
     BEHIND,
     DIVERGED,
+    OLD_WITHOUT_VERSIONS,
     PASSED_ON,
     READ,
     REPLICA,
     RESPONDED,
     SETTLED,
+    STATISTICS,
     WRITE,
     QuorumSample,
     QuorumSettings,
+    acknowledged,
+    compared_cells,
 )
 from retinue.lab.inference import allowed_ms, fit_p_value, fit_verdict, latency_verdict, standard_error_in_order
 from retinue.lab.options import Delivery
-from retinue.lab.reports.figures import Panel, Series, curve, plot, points
 from retinue.lab.results import (
     UNDECIDED,
     Analysis,
     Latency,
-    Plot,
     ResultTable,
     Row,
     Summary,
@@ -49,15 +52,6 @@ from retinue.lab.results import (
     judged,
     table,
 )
-
-STATISTICS = {
-    "mean": ("mean (ms)", "expected (ms)"),
-    "median": ("p50 (ms)", "expected p50 (ms)"),
-    "p95": ("p95 (ms)", "expected p95 (ms)"),
-    "p99": ("p99 (ms)", "expected p99 (ms)"),
-}
-"""The statistics of the plot and of the key table, each with its measured column and its column of theory."""
-OLD_WITHOUT_VERSIONS = "old without versions"
 
 PUBLISHED_MEANS_MS = (209.5, 367.0, 520.0, 657.9, 838.7)
 PUBLISHED_DIFFERING = (40, 29, 20, 10, 0)
@@ -79,7 +73,7 @@ def report_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Repo
     race = race_of(settings, samples)
     old = old_by_quorum(race)
     rows = [_row(settings, quorum, here, old.get(quorum)) for quorum, here in grouped(samples, "quorum").items()]
-    return Report(_summary(settings, samples, rows, race), _plots(settings, samples, rows, race))
+    return Report(_summary(settings, samples, rows, race), plots_of(settings, samples, rows, race))
 
 
 def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row], race: Race) -> Summary:
@@ -92,7 +86,7 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
     ]
     verdicts = _verdicts(settings, rows)
     latency = explain_latency(settings, rows, verdicts.get("latency_as_theory"))
-    replicas = explain_replicas(settings, rows, _cells(samples))
+    replicas = explain_replicas(settings, rows, compared_cells(samples))
     analyses = [
         Analysis("How does the quorum change the latency?", "latency", " ".join(latency)),
         Analysis("Do the replicas match the leader?", "replicas", " ".join(replicas)),
@@ -135,84 +129,10 @@ def _violations(rows: Sequence[Row]) -> list[str]:
     return [f"{counted(diverged, 'cell')} still differed from the leader's after settling."] if diverged else []
 
 
-def _plots(
-    settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row], race: Race
-) -> Iterator[Plot]:
-    yield from _latency_plots(settings, samples, rows)
-    if cells := _cells(samples):
-        yield _replicas_plot(settings, rows, cells)
-    if any(row[OLD_WITHOUT_VERSIONS] for row in rows):
-        yield race_plot(race)
-
-
-def _replicas_plot(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Plot:
-    series = [
-        Series("right after the last write", points(rows, "quorum", BEHIND)),
-        Series("after settling", points(rows, "quorum", DIVERGED)),
-    ]
-    return plot(
-        "replicas",
-        "How many cells differ from the leader's. A cell is one key on one follower.",
-        Panel(
-            f"Replicas against the leader, {settings.delays}",
-            f"write quorum (of {settings.followers} followers)",
-            f"cells that differ (of {cells:,})",
-            series,
-            ticks=[row["quorum"] for row in rows],
-            bars=True,
-            top=1.15 * max(1, *(count for each in series for _, count in each.points)),
-        ),
-    )
-
-
-def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row]) -> Iterator[Plot]:
-    """Plot latency by quorum, and its cumulative distribution."""
-    acknowledged = grouped(_acknowledged(samples), "quorum")
-    latencies = {quorum: [write.latency_ms for write in done] for quorum, done in acknowledged.items()}
-    if not latencies:
-        return
-    times_ms = np.linspace(0, np.nanmax([row["p99 (ms)"] for row in rows]), 200)
-    shares = np.linspace(0.05, 1, 20)
-    theory = {row["quorum"]: settings.theory(row["quorum"], row["pieces/s"]) for row in rows}
-    yield plot(
-        "latency",
-        "How long a write takes when that many followers must confirm it.",
-        Panel(
-            f"Write latency by write quorum, {settings.delays}",
-            f"write quorum (of {settings.followers} followers)",
-            "latency (ms)",
-            [
-                Series(name, points(rows, "quorum", measured), points(rows, "quorum", expected), hollow=name != "mean")
-                for name, (measured, expected) in STATISTICS.items()
-            ],
-            ticks=tuple(latencies),
-        ),
-    )
-    yield plot(
-        "cumulative",
-        "The fraction of writes acknowledged within a given time. Each point is 5 % of the writes.",
-        Panel(
-            f"Cumulative distribution of write latency, {settings.delays}",
-            "latency (ms)",
-            "acknowledged by then (%)",
-            [
-                Series(
-                    f"quorum {quorum}",
-                    curve(np.quantile(ms, shares), 100 * shares),
-                    curve(times_ms, 100 * dist.cdf(times_ms)) if dist else (),
-                )
-                for quorum, ms in latencies.items()
-                for dist in [theory[quorum]]
-            ],
-            top=100,
-        ),
-    )
-
-
 def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample], old_cells: int | None) -> Row:
     """The row of one quorum. Each entry is a column of the report, of `--details` and of `lab compare`."""
     writes = [sample for sample in samples if sample.kind == WRITE]
-    done = _acknowledged(samples)
+    done = acknowledged(samples)
     seen = Latency.of(write.latency_ms for write in done)
     chunks_per_s = _chunks_per_s(samples)
     theory, independent = settings.theory(quorum, chunks_per_s), settings.delivery is Delivery.INDEPENDENT
@@ -349,15 +269,6 @@ def _conclusion(rows: Sequence[Row], equality: Verdict) -> str:
         return equality.why
     ended = equality.why[0].lower() + equality.why[1:]
     return f"The cluster itself adds {max(overheads_ms):,.1f} ms a write; {ended}"
-
-
-def _acknowledged(samples: Sequence[QuorumSample]) -> list[QuorumSample]:
-    return [sample for sample in samples if sample.kind == WRITE and sample.outcome == Outcome.COMMITTED.value]
-
-
-def _cells(samples: Sequence[QuorumSample]) -> int:
-    """The number of follower cells in the largest comparison with the leader."""
-    return max(sum(sample.cells for sample in here) for here in grouped(samples, "quorum", "moment").values())
 
 
 def _differing(samples: Sequence[QuorumSample], moment: str) -> int | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Sequence
 from types import MappingProxyType
 from typing import Annotated, Any, Literal
 
@@ -10,13 +11,23 @@ import msgspec
 from msgspec import Meta
 
 from retinue.checking.diagnosis import counted
+from retinue.core.events import Outcome
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
+from retinue.lab.results import grouped
 from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
 
 WRITE, READ, REPLICA, PASSED_ON = "write", "read", "replica", "passed on"
 AT_ONCE, SETTLED = "at once", "settled"
 RESPONDED = "answered"
 BEHIND, DIVERGED = "cells behind", "different for good"
+OLD_WITHOUT_VERSIONS = "old without versions"
+STATISTICS = {
+    "mean": ("mean (ms)", "expected (ms)"),
+    "median": ("p50 (ms)", "expected p50 (ms)"),
+    "p95": ("p95 (ms)", "expected p95 (ms)"),
+    "p99": ("p99 (ms)", "expected p99 (ms)"),
+}
+"""The statistics of the plot and of the key table, each with its measured column and its column of theory."""
 
 # Cost of a write without delays; used only to estimate the remaining time.
 ORDINARY_WRITE_MS = 2.0
@@ -122,3 +133,13 @@ class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
     detail: str = ""
     delays_ms: list[float] = []
     """Of a write: its simulated delay to each follower, in the order of their names; empty if they are unknown."""
+
+
+def acknowledged(samples: Sequence[QuorumSample]) -> list[QuorumSample]:
+    """The writes that were acknowledged."""
+    return [sample for sample in samples if sample.kind == WRITE and sample.outcome == Outcome.COMMITTED.value]
+
+
+def compared_cells(samples: Sequence[QuorumSample]) -> int:
+    """The number of follower cells in the largest comparison with the leader."""
+    return max(sum(sample.cells for sample in here) for here in grouped(samples, "quorum", "moment").values())

@@ -42,9 +42,9 @@ def _format_cell(cell: TableCell, decimals: int) -> str:
         return "-"
     if isinstance(cell, str):
         return safe(cell)
-    if isinstance(cell, tuple):
+    if isinstance(cell, tuple):  # Without thousands separators, four pairs of some seconds fit a terminal.
         measured, theory = cell
-        return f"{measured:,.{decimals}f} ({theory:,.{decimals}f})"
+        return f"{measured:.{decimals}f} ({theory:.{decimals}f})"
     return f"{cell:,.{decimals}f}" if isinstance(cell, float) else f"{cell:,}"
 
 
