@@ -79,3 +79,8 @@ def rows_of(summary: Summary, number: int = 0) -> list[dict[str, Any]]:
     """The rows of the first table, or of another one, by column."""
     table = summary.tables[number]
     return [dict(zip(table.columns, row, strict=True)) for row in table.rows]
+
+
+def answers_of(summary: Summary) -> list[str]:
+    """The first sentence of each analysis, without its full stop."""
+    return [analysis.text.partition(". ")[0].removesuffix(".") for analysis in summary.analyses]

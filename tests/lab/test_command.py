@@ -213,6 +213,8 @@ def test_runs_are_listed_compared_and_reported_again(tmp_path: Path, capsys: pyt
     assert cli.main(["lab", "compare", str(runs[0]), str(runs[1]), "--out", str(tmp_path / "compared")]) == 0
     printed = capsys.readouterr().out
     assert "mean B/A" in printed
+    assert "B's mean latency is" in printed
+    assert "B: This run is simulated" in printed
     assert len(printed.splitlines()) <= 18
     assert (only_folder(tmp_path / "compared") / "comparison.png").is_file()
     before = (runs[0] / "report.html").read_text()

@@ -339,8 +339,7 @@ def _show(arguments: argparse.Namespace, name: str, rows: Iterable[Mapping[str, 
 
 def _compare(arguments: argparse.Namespace) -> int:
     from retinue.lab.experiments.legacy import comparable
-    from retinue.lab.reports.comparison import Compared, compare, draw_comparison
-    from retinue.lab.reports.page import REPORT, write_page
+    from retinue.lab.reports.comparison import Compared, compare, conclusion, simulation_notices, write_comparison
 
     a, b = (
         Compared(label, given.resolve(), comparable(folders.read_record(given)))
@@ -348,16 +347,18 @@ def _compare(arguments: argparse.Namespace) -> int:
     )
     tables = compare(a, b)
     folder = folders.create(arguments.out, "compare")
-    write_page(folder, draw_comparison(a, b), title="Two runs compared", question=a.record.question, tables=tables)
+    page = write_comparison(folder, a, b, tables)
     if arguments.json:
-        _print_json({"folder": str(folder), "tables": tables})
+        _print_json({"folder": str(folder), "conclusion": conclusion(a, b), "tables": tables})
     else:
-        print_lines(*brief(Summary(tables=tables, reading=[]), [f"Report: {folder / REPORT}"]))
+        last = [*textwrap.wrap(conclusion(a, b), WIDTH), *simulation_notices(a, b), f"Report: {page}"]
+        print_lines(*brief(Summary(tables=tables), last))
     return EXIT_DONE
 
 
 def _advice(arguments: argparse.Namespace) -> int:
-    from retinue.lab.advice.quorums import advise, summary_of, write_report
+    from retinue.lab.advice.quorums import advise, summary_of
+    from retinue.lab.advice.report import write_report
 
     probes = parse("--probes", arguments.probes, Count)
     quorum = None if arguments.quorum is None else parse("--quorum", arguments.quorum, Count)

@@ -14,7 +14,8 @@ import pytest
 from retinue import cli
 from retinue.lab.advice import probes
 from retinue.lab.advice.probes import NEVER_MS, Probed, every_quorum, literal
-from retinue.lab.advice.quorums import advice_from, plot_of, summary_of, table_of, write_report
+from retinue.lab.advice.quorums import advice_from, summary_of, table_of
+from retinue.lab.advice.report import write_report
 from retinue.lab.reports.text import lines_of
 
 PROBED = Probed(
@@ -59,6 +60,8 @@ def test_the_configured_quorum_is_lowered_only_on_request_and_with_a_warning():
 def test_a_replica_that_never_acknowledges_is_not_a_spare():
     probed = msgspec.structs.replace(PROBED, choices=every_quorum([[1.0], [2.0], [NEVER_MS]]))
     assert [row.goes_on_without for row in advice_from(probed).quorums] == [1, 0, 0]
+    assert summary_of(advice_from(probed))[5].startswith("Warning: far is not responding")
+    assert "not responding" not in " ".join(advice_from(PROBED).warnings), "a few timeouts are not enough"
 
 
 def test_names_are_escaped_in_lines_plots_and_pages(tmp_path):
@@ -69,21 +72,6 @@ def test_names_are_escaped_in_lines_plots_and_pages(tmp_path):
     page = write_report(tmp_path, advice).read_text()
     assert "Warning: $POD_NAME_$ZONE" in page
     assert "<b>{quorum}" not in page
-
-
-def test_the_plot_labels_fault_tolerance_and_latency_of_each_quorum() -> None:
-    drawn = [text.get_text() for text in plot_of(advice_from(PROBED)).figure.axes[0].texts]
-    assert drawn[:9] == [
-        "Survives no loss",
-        "waits for no replica",
-        "half within 1.0 ms, 95 % within 1.0 ms",
-        "Survives 1 loss (now)",
-        "waits for near",
-        "half within 11 ms, 95 % within 20 ms",
-        "Survives 2 losses",
-        "waits for far too",
-        "half within 39 ms, but some not within 2 s",
-    ]
 
 
 def test_no_round_of_probes_starts_after_the_time_limit(monkeypatch: pytest.MonkeyPatch) -> None:

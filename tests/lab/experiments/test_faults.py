@@ -18,7 +18,7 @@ from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, median_latency_ms, outages
-from retinue.lab.experiments.faults_report import Bin, FinalState, TrialResult
+from retinue.lab.experiments.faults_report import Bin, FailureCount, FinalState, TrialResult
 from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import NAMED
@@ -26,8 +26,9 @@ from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.targets.contract import Action, Unsuitable
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import SimulatedTarget
+from tests.lab.plots import assert_readable
 from tests.lab.serving import serving, store_routes
-from tests.lab.simulating import on_target
+from tests.lab.simulating import answers_of, on_target, rows_of
 
 QUICK = FaultsSettings(seed=1, duration_s=1.0, clients=6, settle_s=30)
 
@@ -145,6 +146,67 @@ def test_a_schedule_that_fails_keeps_its_result_and_its_history() -> None:
     summary = Faults().report(QUICK, ran.samples).summary
     assert summary.violations == []
     assert {verdict.answer for verdict in summary.verdicts.values()} == {UNDECIDED}
+    assert answers_of(summary)[0] == "This run cannot tell whether an acknowledged write is lost"
+    assert "lost" not in summary.tables[0].columns
+
+
+def test_the_plot_and_the_tables_count_the_same_attempts() -> None:
+    [result] = run(quick(schedule="leader-killed", duration_s=2.1)).samples
+    summary, [plot] = Faults().report(QUICK, [result])
+    bars = {bars.get_label(): sum(bars.datavalues) for bars in plot.figure.axes[0].containers}
+    [attempts] = rows_of(summary, 2)
+    [errors] = [rows_of(summary, number) for number, made in enumerate(summary.tables) if "error" in made.columns]
+    assert bars["committed"] == attempts["committed"] >= result.committed
+    assert bars["not written"] == attempts["not written"] > 0
+    assert attempts["not written"] == sum(row["attempts"] for row in errors if row["outcome"] == "not written")
+    lost, outage = answers_of(summary)
+    assert lost == f"No: 0 of {result.committed} acknowledged writes were lost in a run with 1 fault"
+    assert outage.startswith(f"The longest outage lasted {rows_of(summary)[0]['longest outage (ms)']} ms")
+    assert_readable(plot)
+
+
+def test_rare_errors_are_counted_too() -> None:
+    complaints = [FailureCount(20 - number, "unknown", f"error {number}") for number in range(10)]
+    summary = Faults().report(QUICK, [TrialResult(schedule="s", quorum=3, complaints=complaints)]).summary
+    assert summary.tables[-1].rows[-1] == ["other errors", "unknown", 12 + 11]
+
+
+@pytest.mark.parametrize(
+    ("endings", "answer"),
+    [
+        ([ending()], "No: 0 of 9 acknowledged writes were lost in a run with no faults"),
+        ([ending(lost=["a"], unlisted_losses=2)], "Yes: 3 of 9 acknowledged writes were lost"),
+        ([ending(broken=["a read went back"])], "but the run violated another guarantee"),
+        ([ending(), None], "0 of 9 acknowledged writes were lost in a run with no faults, but 1 more schedule could"),
+    ],
+)
+def test_the_answer_is_no_only_if_all_was_checked_and_kept(endings: list[FinalState | None], answer: str) -> None:
+    results = [TrialResult(schedule="s", quorum=3, committed=9, ending=each) for each in endings]
+    given = answers_of(Faults().report(QUICK, results).summary)[0]
+    assert answer in given
+    assert given.startswith("No") == answer.startswith("No")
+
+
+def test_only_the_outcomes_that_are_drawn_are_explained() -> None:
+    def explanation(*found: Bin) -> str:
+        return Faults().report(QUICK, [TrialResult(schedule="s", quorum=3, bins=list(found))]).summary.analyses[1].text
+
+    assert explanation(Bin(0, committed=5)).startswith("There was no outage, and writes were 100 % available.")
+    assert "Waited through" not in explanation(Bin(0, committed=5, not_written=1))
+    assert "Waited through" in explanation(Bin(0, committed=5), Bin(200, waiting=1))
+    assert "plot" not in explanation(Bin(0))
+
+
+def test_of_many_schedules_those_with_the_longest_outages_are_drawn() -> None:
+    found = [Bin(at_ms, committed=1) for at_ms in range(0, 4000, 200)]
+    results = [
+        TrialResult(schedule=f"seed {seed}", quorum=3, bins=found, longest_outage_ms=seed)
+        for seed in range(323300, 323340)
+    ]
+    _, overview = Faults().report(QUICK, results).plots
+    assert overview.figure.axes[0].get_yticklabels()[0].get_text() == "seed 323339, quorum 3"
+    assert overview.caption.startswith("30 of 40 schedules")
+    assert_readable(overview)
 
 
 @pytest.mark.parametrize(
@@ -187,6 +249,8 @@ def attempt(begun_ms: float, ended_ms: float, outcome: Outcome = Outcome.COMMITT
 def test_attempts_count_in_the_bin_in_which_they_end() -> None:
     attempts = [attempt(1000, 1010), attempt(1100, 1250, Outcome.NOT_WRITTEN), attempt(1190, 1210, Outcome.UNKNOWN)]
     assert bins(attempts, 1000, 1400) == [Bin(0, committed=1), Bin(200, not_written=1, unknown=1)]
+    assert bins(attempts, 1000, 1350) == bins(attempts, 1000, 1400), "the last bin may be shorter"
+    assert bins([attempt(0, 250)], 0, 250) == [Bin(0, committed=1)], "or longer"
 
 
 def test_an_unusually_slow_attempt_counts_as_unavailable() -> None:

@@ -10,7 +10,7 @@ from retinue.lab.experiments.ordering import KINDS, Ordering, OrderingSample, Or
 from retinue.lab.options import Delivery, NetworkConditions
 from retinue.lab.results import NO, YES
 from retinue.lab.targets.contract import Target
-from tests.lab.simulating import on_target, rows_of, run_simulated
+from tests.lab.simulating import answers_of, on_target, rows_of, run_simulated
 
 SETTINGS = OrderingSettings(seed=1, rates=(20, 200), duration_s=4.0)
 
@@ -53,6 +53,21 @@ def test_failures_are_excluded_and_reported(samples: list[OrderingSample]) -> No
     summary = Ordering().report(SETTINGS, [*samples, failed]).summary
     assert rows_of(summary) == rows_of(Ordering().report(SETTINGS, samples).summary)
     assert summary.verdicts["writes_acknowledged"].answer == NO
+    assert answers_of(summary)[0].endswith(", but 1 of 2,001 writes failed")
+    nothing = Ordering().report(SETTINGS, [failed]).summary
+    assert answers_of(nothing) == ["No write was acknowledged, so the cost is unknown"]
+
+
+def test_the_answer_has_the_means_at_the_highest_rate_of_all_kinds(samples: list[OrderingSample]) -> None:
+    summary = Ordering().report(SETTINGS, samples).summary
+    means = [row["mean (ms)"] for row in rows_of(summary) if row["writes/s"] == 200]
+    assert answers_of(summary)[0] == (
+        f"At 200 writes per second, the mean latency was {means[0]:.0f} ms with independent delays, {means[1]:.0f} ms "
+        f"if acknowledged in order and {means[2]:.0f} ms with links in order"
+    )
+    assert [measured for measured, _ in summary.key_table.rows[-1][1:]] == means
+    interrupted = [sample for sample in samples if not (sample.in_order and sample.rate_per_s == 200)]
+    assert answers_of(Ordering().report(SETTINGS, interrupted).summary)[0].startswith("At 20 writes per second")
 
 
 def test_the_network_is_as_before_afterwards() -> None:
@@ -70,8 +85,9 @@ def test_the_network_is_as_before_afterwards() -> None:
 
 
 def test_plots_of_a_run_that_ended_early(samples: list[OrderingSample]) -> None:
-    [plot] = Ordering().report(SETTINGS, samples[:1]).plots
-    assert len(plot.figure.axes) == 2, "mean and p95"
+    mean, p95 = Ordering().report(SETTINGS, samples[:1]).plots
+    for plot in (mean, p95):
+        assert len(plot.figure.axes[0].lines) == 2 * 2, "no theory is drawn for the links that were not measured"
 
 
 def test_low_rates_last_until_there_are_enough_writes() -> None:

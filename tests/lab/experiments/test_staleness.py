@@ -4,7 +4,7 @@ import pytest
 
 from retinue.lab.experiments.staleness import ReadSample, Staleness, StalenessSettings
 from retinue.lab.results import NO, UNDECIDED, YES
-from tests.lab.simulating import drawn, rows_of, run_simulated
+from tests.lab.simulating import answers_of, drawn, rows_of, run_simulated
 
 SETTINGS = StalenessSettings(seed=1, writes=200, writes_per_s=100.0, session_reads=3, at_ms=(0, 200, 500, 1000))
 
@@ -72,16 +72,40 @@ def test_a_server_that_is_further_behind_than_its_delays_is_noticed() -> None:
 
 def test_reads_without_a_response_are_counted_separately() -> None:
     summary = Staleness().report(SETTINGS, [read(), read(answered=False, write=2)]).summary
-    assert summary.tables[0].notes == ["1 reads got no response and are not counted."]
+    assert summary.tables[0].notes[-1] == "The figures leave out 1 read that got no response."
+    assert answers_of(summary) == [
+        "Right after the acknowledgement, the share of stale reads was 0 % at quorum 1, but 1 read got no response"
+    ]
     assert rows_of(summary)[0]["quorum 1 (%)"] == 0
     assert set(summary.verdicts) == {"stale_as_theory"}, "a server without sessions is measured all the same"
-    assert summary.reading[-1] == "To read a fresh value, read at the leader, or wait."
+    assert summary.analyses[0].text.endswith("To read a fresh value, read at the leader, or wait.")
 
 
 def test_nothing_but_session_reads_is_summarized_too() -> None:
     summary = Staleness().report(SETTINGS, [read(session=True)]).summary
     assert (summary.violations, set(summary.verdicts)) == ([], {"session_reads_fresh"})
     assert list(Staleness().report(SETTINGS, [read(session=True)]).plots) == []
+    assert answers_of(summary)[0].startswith("This run cannot tell")
+
+
+def test_the_answers_have_the_smallest_and_the_largest_quorum(samples: list[ReadSample]) -> None:
+    summary = Staleness().report(SETTINGS, samples).summary
+    stale, readers = answers_of(summary)
+    assert stale.endswith(f"was {rows_of(summary)[0]['quorum 1 (%)']:.3g} % at quorum 1 and 0 % at quorum 5")
+    assert readers.endswith("a client had to read 5 followers at quorum 1 and 1 follower at quorum 5")
+
+
+def test_a_write_that_no_follower_has_is_part_of_the_answer() -> None:
+    summary = Staleness().report(SETTINGS, [read(stale=True, node=f"follower{n}") for n in range(1, 6)]).summary
+    assert answers_of(summary)[1].startswith("Even all were too few: at quorum 1")
+
+
+def test_without_reads_at_the_acknowledgement_only_later_times_are_reported() -> None:
+    summary, plots = Staleness().report(SETTINGS, [read(due_ms=200.0, stale=True), read(quorum=3, due_ms=500.0)])
+    assert answers_of(summary) == [
+        "At 200 ms after the acknowledgement, the share of stale reads was 100 % at quorum 1"
+    ]
+    assert [plot.name for plot in plots] == ["staleness-over-time"]
 
 
 def test_plots_show_what_was_measured(samples: list[ReadSample]) -> None:

@@ -18,7 +18,7 @@ from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.redis import RedisConnection
 from tests.lab.serving import rude_server
-from tests.lab.simulating import rows_of, run_simulated
+from tests.lab.simulating import answers_of, rows_of, run_simulated
 from tests.waiting import in_loop
 
 SETTINGS = ThroughputSettings(seed=1)
@@ -192,9 +192,26 @@ def test_the_summary_has_the_highest_rates_first() -> None:
     assert busy.verdicts["generator_had_reserves"].answer == NO
 
 
+def test_the_answers_have_the_highest_rates_and_the_failures() -> None:
+    assert answers_of(Throughput().report(SETTINGS, SAMPLES).summary) == [
+        (
+            "The cluster handled up to 2,000 writes per second (quorum 1, 64 clients) and 4,500 reads per second "
+            "(64 clients), but 2 of 26,752 requests failed"
+        ),
+        "The p99 latency of writes (quorum 1) was 20 ms with 1 client and 20 ms with 64 clients",
+    ]
+    assert answers_of(Throughput().report(SETTINGS, [measurement(virtual=True)]).summary)[0].startswith("The simulated")
+
+
+def test_without_a_successful_request_there_is_no_rate_and_no_latency() -> None:
+    summary = Throughput().report(SETTINGS, [measurement(count=0, failures=9, p50_ms=0.0, p99_ms=0.0)]).summary
+    assert all(answer.startswith("No request succeeded") for answer in answers_of(summary))
+    assert not any("p99 (ms)" in table.columns for table in summary.tables)
+
+
 def test_plots_of_complete_and_partial_runs() -> None:
     names = [plot.name for plot in Throughput().report(SETTINGS, SAMPLES).plots]
-    assert names == ["throughput-over-clients", "throughput-over-rate"]
+    assert names == ["throughput-over-clients", "throughput-latency-over-clients", "throughput-over-rate"]
     assert list(Throughput().report(SETTINGS, [measurement(count=0, p50_ms=0.0, p99_ms=0.0)]).plots) == []
     for samples in (SAMPLES[:1], SAMPLES[-1:]):
         for plot in Throughput().report(SETTINGS, samples).plots:

@@ -10,10 +10,15 @@ import pytest
 
 from retinue.errors import SettingsError
 from retinue.lab import results
+from retinue.lab.experiments import EXPERIMENTS
+from retinue.lab.experiments.legacy import comparable
 from retinue.lab.experiments.quorum import QuorumSettings
 from retinue.lab.reports import comparison
-from retinue.lab.results import Summary
+from retinue.lab.reports.folder import read_record
+from retinue.lab.results import NO, Summary, Verdict
 from tests.lab.reports.test_reports import record
+from tests.lab.simulating import drawn
+from tests.releases.recorded import FORMAT_3, unpack
 
 
 def run(label: str, rows: list[dict[str, Any]], **changes: Any) -> comparison.Compared:
@@ -45,3 +50,50 @@ def test_runs_of_different_experiments_are_not_compared() -> None:
     for other in (run("B", rows, experiment="ordering"), run("B", [{"quorum": 2, "mean (ms)": 1.0}])):
         with pytest.raises(SettingsError, match="no row in common"):
             comparison.compare(run("A", rows), other)
+
+
+def means(label: str, *means_ms: float | None, **changes: Any) -> comparison.Compared:
+    return run(label, [{"quorum": k, "mean (ms)": ms} for k, ms in enumerate(means_ms, 1)], **changes)
+
+
+@pytest.mark.parametrize(
+    ("means_ms", "conclusion"),
+    [
+        ((100.0, 200.0), "The mean latency is the same in both runs."),
+        ((150.0,), "The mean latency is 150 ms in B and 100 ms in A (quorum 1)."),
+        ((None, None), "The runs have no mean latency that can be compared."),
+        (
+            (101.0, 50.0),
+            (
+                "B's mean latency is higher in 1 and lower in 1 of 2 cases; the largest gap is 50 ms against "
+                "A's 200 ms (quorum 2)."
+            ),
+        ),
+    ],
+)
+def test_the_conclusion_compares_what_both_runs_measured(means_ms: tuple[float, ...], conclusion: str) -> None:
+    assert comparison.conclusion(means("A", 100.0, 200.0), means("B", *means_ms)) == conclusion
+
+
+def test_the_conclusion_names_a_flawed_run() -> None:
+    tables = means("A", 1.0).record.summary.tables
+    violated = means("A", summary=Summary(tables=tables, violations=["A write was lost."]))
+    failed = means("B", summary=Summary(tables=tables, verdicts={"writes_acknowledged": Verdict(NO, "")}))
+    assert comparison.conclusion(violated, failed).endswith("but A violated a guarantee and requests failed in B.")
+    assert comparison.conclusion(means("A", 1.0, state="interrupted"), means("B", 1.0)).endswith("A is not complete.")
+
+
+def test_the_page_opens_with_the_conclusion_and_plots_only_shared_rows(tmp_path: Path) -> None:
+    a, b = means("A", 100.0, 200.0), means("B", 150.0, settings=msgspec.to_builtins(QuorumSettings(writes=7)))
+    html = comparison.write_comparison(tmp_path, a, b, comparison.compare(a, b)).read_text()
+    assert comparison.conclusion(a, b) in html[: html.index("<img")]
+    assert "differ in writes (100 in A, 7 in B)." in html
+    [plot] = comparison.draw_comparison(a, b)
+    assert (drawn(plot, "A"), drawn(plot, "B")) == ([100], [150])
+
+
+@pytest.mark.parametrize("experiment", EXPERIMENTS)
+def test_every_experiment_has_a_main_figure_in_its_first_table(experiment: str, tmp_path: Path) -> None:
+    folder = unpack(FORMAT_3, "results", tmp_path) / experiment
+    a, b = (comparison.Compared(label, folder, comparable(read_record(folder))) for label in "AB")
+    assert "is the same in both runs" in comparison.conclusion(a, b)

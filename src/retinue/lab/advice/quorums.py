@@ -9,8 +9,6 @@ from __future__ import annotations
 import importlib
 import math
 from collections.abc import Iterable, Sequence
-from pathlib import Path
-from typing import Any
 from urllib.parse import SplitResult
 
 import msgspec
@@ -18,10 +16,8 @@ import msgspec
 from retinue.checking.diagnosis import counted
 from retinue.errors import SettingsError
 from retinue.lab.advice.probes import TIMEOUT_MS, Choice, Probed
-from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure
-from retinue.lab.reports.page import REPORT, write_page
-from retinue.lab.reports.text import lines_of, safe
-from retinue.lab.results import Plot, ResultTable, table
+from retinue.lab.reports.text import lines_of
+from retinue.lab.results import ResultTable, table
 from retinue.lab.urls import database_url, refusal
 
 KINDS = (
@@ -30,8 +26,6 @@ KINDS = (
     | dict.fromkeys(("postgres", "postgresql"), "postgresql")
 )
 """The module in `retinue.lab.advice.probes` for each URL scheme."""
-
-QUESTION = "What would it cost to survive more losses?"
 
 
 class QuorumAdvice(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +69,8 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] = []
     lower_bound: bool = False
     """Whether real writes are slower than the probes; `warnings` has the reason."""
+    reason: str = ""
+    """One sentence on why `quorum` is the one that the settings are for."""
 
     @property
     def nodes(self) -> int:
@@ -91,6 +87,11 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
         """Warnings to read before changing anything."""
         withheld = [f"{'One setting withheld' if self.settings else 'Settings withheld'}: {self.withheld}"]
         return [f"Warning: {warning}" for warning in self.warnings] + (withheld if self.withheld else [])
+
+    @property
+    def suggested(self) -> QuorumAdvice | None:
+        """The row of `quorum`; `None` if the cluster has too few replicas for it."""
+        return _row_of(self.quorums, self.quorum, self.nodes)
 
     def is_current(self, row: QuorumAdvice) -> bool:
         """Whether this is the current quorum."""
@@ -131,13 +132,13 @@ def advice_from(probed: Probed, quorum: int | None = None) -> Advice:
             f"{', '.join(map(str, possible)) or 'no quorum'}."
         )
     rows = _rows(probed.choices)
-    row = next((row for row in rows if (row.quorum, row.nodes) == (chosen, nodes)), None)
+    row = _row_of(rows, chosen, nodes)
     stalls = _why_writes_would_stall(row, chosen, nodes - 1)
     settings = [
         Suggestion(purpose=purpose.format(quorum=chosen), line=line.format(quorum=chosen))
         for purpose, line in (() if stalls else probed.settings)
     ]
-    warnings = [*probed.warnings]
+    warnings = [*_unresponsive_warnings(probed), *probed.warnings]
     if settings and chosen < probed.configured:
         warnings.append(f"As requested, this lowers the quorum from {probed.configured} to {chosen}.")
     elif settings and row and not row.goes_on_without and all(each.nodes == nodes for each in rows):
@@ -155,12 +156,41 @@ def advice_from(probed: Probed, quorum: int | None = None) -> Advice:
         withheld=" ".join(filter(None, (probed.withheld, stalls))),
         warnings=warnings,
         lower_bound=probed.lower_bound,
+        reason="You requested this quorum." if quorum is not None else _reason(chosen, nodes),
     )
+
+
+def _row_of(rows: Iterable[QuorumAdvice], quorum: int, nodes: int) -> QuorumAdvice | None:
+    return next((row for row in rows if (row.quorum, row.nodes) == (quorum, nodes)), None)
+
+
+def _reason(quorum: int, nodes: int) -> str:
+    """Why a quorum is suggested if the user requested none."""
+    if quorum > nodes // 2:
+        return "Your configuration has this quorum; pass --quorum to get the settings for a lower one."
+    return f"This is the smallest quorum that puts each write on a majority of the {counted(nodes, 'node')}."
+
+
+def _timed_out(choices: Iterable[Choice]) -> list[Choice]:
+    """The choices at which most probes timed out."""
+    return [choice for choice in choices if choice.latencies_ms and _quantile(choice.latencies_ms, 0.5) is None]
+
+
+def _unresponsive_warnings(probed: Probed) -> list[str]:
+    """A warning for each replica that usually missed the timeout, if the probes tried every quorum."""
+    if not all(choice.latencies_ms for choice in probed.choices):
+        return []
+    return [
+        f"{probed.replicas[choice.quorum - 1]} is not responding: most probes that needed it timed out after "
+        f"{TIMEOUT_MS / 1000:g} s. Check this replica and its link."
+        for choice in _timed_out(probed.choices)
+        if choice.quorum
+    ]
 
 
 def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
     """The figures of each choice. A connected replica that never acknowledges does not count as a spare."""
-    unresponsive = sum(bool(choice.latencies_ms) and _quantile(choice.latencies_ms, 0.5) is None for choice in choices)
+    unresponsive = len(_timed_out(choices))
     return [
         QuorumAdvice(
             quorum=choice.quorum,
@@ -199,7 +229,7 @@ def table_of(advice: Advice) -> ResultTable:
     """
     rows = []
     for row in advice.quorums:
-        last = _last_to_ack(advice, row)
+        last = last_to_ack(advice, row)
         name, number = ("quorum", row.quorum) if advice.is_chosen else ("members", row.nodes)
         rows.append(
             {
@@ -223,7 +253,7 @@ def summary_of(advice: Advice) -> list[str]:
     return [*lines_of(table_of(advice)), *advice.cautions, *settings, advice.note]
 
 
-def _last_to_ack(advice: Advice, row: QuorumAdvice) -> str | None:
+def last_to_ack(advice: Advice, row: QuorumAdvice) -> str | None:
     """The replica that usually completes this quorum, with its round-trip time; `None` if unknown."""
     if not row.quorum:
         return "no replica"
@@ -236,94 +266,3 @@ def _last_to_ack(advice: Advice, row: QuorumAdvice) -> str | None:
             return None
         replica += f" (round trip {distance_ms:.1f} ms)"
     return f"{replica} or a new member" if row.nodes > advice.nodes else replica
-
-
-# --- the report ---
-
-ROW_INCHES = 0.78
-BAR, ABOVE_BAR = 0.3, 0.37
-"""Bar height, and the offset of its heading above the bar's centre; bars are 1 apart."""
-PALE = "#a5cbe2"
-"""Colour of all bars except the current quorum's."""
-
-
-def write_report(folder: Path, advice: Advice) -> Path:
-    """Write the report page (plot, table, settings) and the plot's PNG. Returns the page's path."""
-    settings = table(
-        "How to change it", [{"": setting.purpose, "line to copy": setting.line} for setting in advice.settings]
-    )
-    write_page(
-        folder,
-        [plot_of(advice)],
-        title="Write quorums of a running cluster",
-        question="How long would a write take if it waited for more replicas?",
-        reading=[advice.note],
-        alerts=[("partial", caution) for caution in advice.cautions],
-        tables=[*([settings] if advice.settings else []), table_of(advice)],
-    )
-    return folder / REPORT
-
-
-def plot_of(advice: Advice) -> Plot:
-    """Plot latency by number of failures survived, with the replica that decides it."""
-    figure = new_figure(8.4, 1.9 + ROW_INCHES * len(advice.quorums))
-    figure.set_layout_engine("constrained", w_pad=0.15, h_pad=0.15)
-    axes = new_axes(figure, "write latency (ms)")
-    axes.grid(visible=False)
-    axes.spines["left"].set_visible(False)
-    axes.set_yticks([])
-    axes.set_ylim(len(advice.quorums) - 0.6, -0.7)
-    for position, row in enumerate(advice.quorums):
-        _draw_heading(axes, advice, row, position)
-        _draw_times(axes, advice, row, position)
-    longest_ms = max(row.p95_ms or row.p50_ms or 0.0 for row in advice.quorums)
-    axes.set_xlim(0, 1.55 * longest_ms or 1)
-    above: dict[str, Any] = {"xycoords": "axes fraction", "textcoords": "offset points", "color": INK}
-    axes.annotate(QUESTION, (0, 1), xytext=(0, 24), fontsize=15, fontweight="bold", **above)
-    probes = f"{counted(advice.probes, 'probe')}{' each' if advice.is_chosen else ''}"
-    probes += "; real writes take longer" if advice.lower_bound else ""
-    axes.annotate(safe(f"{advice.cluster}, {probes}"), (0, 1), xytext=(0, 7), fontsize=11, **above)
-    return Plot("advice", "Bars: median latency. Lines: 95th percentile.", figure)
-
-
-def _draw_heading(axes: Any, advice: Advice, row: QuorumAdvice, position: int) -> None:
-    """Label a bar with the failures that its quorum survives and the replica that it waits for."""
-    survives = f"Survives {counted(row.survives_losses, 'loss', 'losses') if row.survives_losses else 'no loss'}"
-    if not advice.is_chosen:
-        survives = f"{row.nodes} members: {survives.lower()}"
-    if advice.is_current(row):
-        survives += " (now)"
-    heading = axes.text(0, position - ABOVE_BAR, survives, color=INK, fontsize=11, fontweight="bold", va="center")
-    if last := _last_to_ack(advice, row):
-        waits = f"waits for {safe(last)}{' too' if row.quorum > 1 else ''}"
-        beside: dict[str, Any] = {"xycoords": heading, "xytext": (8, 0), "textcoords": "offset points", "va": "center"}
-        axes.annotate(waits, (1, 0.5), color=QUIET, fontsize=10, **beside)
-
-
-def _draw_times(axes: Any, advice: Advice, row: QuorumAdvice, position: int) -> None:
-    """Draw a bar to p50, a line from there to p95, and both values."""
-    colour = COLOURS[0] if advice.write_quorum is None or advice.is_current(row) else PALE
-    end_ms = row.p95_ms or row.p50_ms or 0.0
-    if row.p50_ms is not None:
-        axes.barh(position, row.p50_ms, BAR, color=colour)
-        axes.plot([row.p50_ms, end_ms], [position, position], color=colour, linewidth=2.5, solid_capstyle="butt")
-    beside: dict[str, Any] = {"xytext": (6 if end_ms else 0, 0), "textcoords": "offset points", "va": "center"}
-    axes.annotate(
-        _latency_label(advice, row), (end_ms, position), color=INK if end_ms else QUIET, fontsize=10, **beside
-    )
-
-
-def _latency_label(advice: Advice, row: QuorumAdvice) -> str:
-    """The latency label of a row."""
-    timeout = f"{TIMEOUT_MS / 1000:g} s"
-    if row.nodes != advice.nodes:
-        return f"cannot be measured with {advice.nodes} members"
-    if row.p50_ms is None:
-        return f"most time out after {timeout}"
-    if row.p95_ms is None:
-        return f"half within {_short(row.p50_ms)}, but some not within {timeout}"
-    return f"half within {_short(row.p50_ms)}, 95 % within {_short(row.p95_ms)}"
-
-
-def _short(ms: float) -> str:
-    return f"{ms:.1f} ms" if ms < 10 else f"{ms:.0f} ms"

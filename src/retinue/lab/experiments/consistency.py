@@ -23,12 +23,13 @@ from retinue.checking.replicas import difference
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.catching_up import snapshots_after
+from retinue.lab.experiments.consistency_answers import BEHIND, DIVERGED, EQUAL_AFTER, explain_equality, explain_lag
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
 from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
-from retinue.lab.reports.figures import INK, Panel, Series, curve, new_figure, plot
-from retinue.lab.results import UNDECIDED, YES, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.reports.figures import INK, PANEL_INCHES, Panel, Series, curve, new_figure, plot, title
+from retinue.lab.results import UNDECIDED, YES, Analysis, Plot, Row, Summary, Verdict, grouped, judged, table
 from retinue.lab.settling import ReplicaDumps
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.theory import Array, Load, simulated
@@ -37,7 +38,8 @@ from retinue.lab.theory import Array, Load, simulated
 SHORTEST_SETTLING_MS = 20.0
 
 EQUAL = "equal"
-BEHIND, DIVERGED = "cells behind", "different for good"
+LAG_PLOT, GRID_PLOT = "consistency-over-time", "consistency-grid"
+KEY_COLUMNS = ("quorum", BEHIND, "expected", EQUAL_AFTER, DIVERGED)
 
 
 class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
@@ -93,6 +95,16 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
         """The keys of a burst."""
         return [f"key{number:0{len(str(self.keys))}d}" for number in range(1, self.keys + 1)]
 
+    @property
+    def workload(self) -> str:
+        """The sentence that states the workload."""
+        writes = self.keys * self.writes_per_key
+        deletes = f", and then {counted(self.deletes, 'delete')}" if self.deletes else ""
+        return (
+            f"The workload at each quorum is {counted(self.rounds, 'burst')} of {counted(writes, 'write')} to "
+            f"{counted(self.keys, 'key')}, {min(self.concurrency, writes):,} at a time{deletes}."
+        )
+
     def expected(self, quorum: int) -> ExpectedLag | None:
         """The expected lag after a burst at this write quorum; `None` if the delivery order is unknown."""
         if self.delivery is Delivery.UNKNOWN:
@@ -140,10 +152,11 @@ class ExpectedLag:
         low, high = np.quantile(means, [0.025, 0.975])
         return float(low), float(high)
 
-    @property
-    def equal_ms(self) -> float:
-        """The mean time from the last acknowledgement until every follower has the last write of every key."""
-        return float(np.maximum(self._left_ms.max(axis=(1, 2)), 0.0).mean())
+    def equal_ms(self, bursts: int) -> float:
+        """The mean time from the last acknowledgement until no cell is behind, in the slowest of `bursts` bursts."""
+        times_ms = np.sort(np.maximum(self._left_ms.max(axis=(1, 2)), 0.0))
+        chances_of_slowest = np.diff(np.linspace(0, 1, times_ms.size + 1) ** bursts)
+        return float(times_ms @ chances_of_slowest)
 
 
 class CellSample(msgspec.Struct, frozen=True, kw_only=True):
@@ -209,33 +222,34 @@ def _summary(
     settings: ConsistencySettings, samples: Sequence[CellSample], quorums: Mapping[int, Sequence[CellSample]]
 ) -> Summary:
     rows = [_row(settings, quorum, here) for quorum, here in quorums.items()]
-    name = f"Replicas after the last write: {settings.followers} followers, {settings.delays}"
+    setup = f"{settings.followers} followers, {settings.delays}"
     equality = _equality(settings, rows)
     if equality.answer == YES and any(sample.leader_empty for sample in samples):
         equality = Verdict(UNDECIDED, "The leader showed none of the keys that were written: nothing was compared.")
-    first, last = rows[0], rows[-1]
-    explained = ": their entries are in flight. A larger quorum makes writes slower and reduces the lag"
+    compared = not all(sample.leader_empty for sample in samples)
+    lag = " ".join(explain_lag(rows, equality, compared=compared))
+    equal = " ".join([*explain_equality(rows, equality), _grid_caption(settings)])
     left = {quorum: diverged_cells(settings, here) for quorum, here in quorums.items()}
     diverged = [cell for cells in left.values() for cell in cells]
     return Summary(
         tables=[
-            table(name, rows, *_notes(settings, samples), printed=5),
+            table(f"Replicas after the last write: {setup}", rows, *_notes(settings, samples)),
             table(
                 "Cells behind at the last acknowledgement, by follower",
-                [
-                    {"quorum": quorum, "bursts": len(grouped(here, "round"))}
-                    | {node: len(_differing(cells, 0.0)) for node, cells in grouped(here, "node").items()}
-                    for quorum, here in quorums.items()
-                ],
+                [_followers_row(quorum, here) for quorum, here in quorums.items()],
+                "Each figure is the mean over the bursts.",
             ),
         ],
-        reading=[
-            (
-                f"{first[BEHIND]:,.1f} of {first['cells']} cells are behind after the last write at write quorum "
-                f"{first['quorum']}, and {last[BEHIND]:,.1f} at {last['quorum']}"
-                f"{explained if equality.answer == YES else ''}."
-            )
+        analyses=[
+            Analysis("How far are the followers behind?", LAG_PLOT, lag),
+            Analysis("Do all replicas end up equal?", GRID_PLOT, equal),
         ],
+        workload=settings.workload,
+        key_table=table(
+            f"Cells behind the leader: {setup}",
+            ({column: row[column] for column in KEY_COLUMNS} for row in rows),
+            *_key_notes(settings),
+        ),
         conclusion=equality.why,
         verdicts={"replicas_equal": equality},
         violations=[_divergence(settings, diverged)] if diverged else [],
@@ -261,12 +275,12 @@ def _plots(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSam
     ]
     if len(polls_ms) > 1:
         yield plot(
-            "consistency-over-time",
-            "Cells (key x follower) that differ from the leader, mean per burst. Lines: simulated bursts.",
+            LAG_PLOT,
+            "Cells (key x follower) that differ from the leader, as a mean over the bursts.",
             Panel(
                 f"How fast the followers catch up, {settings.delays}",
                 "time after the last acknowledgement (ms)",
-                "cells (key x follower) behind",
+                "cells behind (mean over bursts)",
                 series,
             ),
         )
@@ -278,7 +292,7 @@ def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSampl
     bursts, lag = grouped(samples, "round"), settings.expected(quorum)
     at_first = _differing(samples, 0.0)
     states = Counter(sample.state for sample in at_first)
-    equal_ms = Latency.of(ms for burst in bursts.values() if (ms := _equal_from_ms(burst)) is not None)
+    equal_ms = [ms for burst in bursts.values() if (ms := _equal_from_ms(burst)) is not None]
     low, high = lag.interval(len(bursts)) if lag else (None, None)
     settled = sum(max(sample.moment_ms for sample in burst) >= settings.settled_ms for burst in bursts.values())
     cells = len({(sample.node, sample.key) for sample in samples})
@@ -286,14 +300,14 @@ def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSampl
         "quorum": quorum,
         BEHIND: len(at_first) / len(bursts),
         "expected": float(lag.cells_behind([0.0])[0]) if lag else None,
-        "equal after (ms)": equal_ms.mean_ms,
+        EQUAL_AFTER: max(equal_ms) if len(equal_ms) == len(bursts) else None,
         DIVERGED: len(diverged_cells(settings, samples)) if settled else None,
-        "expected equal (ms)": lag and lag.equal_ms,
+        "expected equal (ms)": lag and lag.equal_ms(len(bursts)),
         "expected, lowest": low,
         "expected, highest": high,
-        "missing": states["missing"],
-        "older": states["older"],
-        "other": len(at_first) - states["missing"] - states["older"],
+        "missing": states["missing"] / len(bursts),
+        "older": states["older"] / len(bursts),
+        "other": (len(at_first) - states["missing"] - states["older"]) / len(bursts),
         "cells": cells,
         "bursts settled": settled,
         "failed writes": sum(burst[0].unacknowledged for burst in bursts.values()),
@@ -301,13 +315,33 @@ def _row(settings: ConsistencySettings, quorum: int, samples: Sequence[CellSampl
     }
 
 
+def _followers_row(quorum: int, samples: Sequence[CellSample]) -> Row:
+    bursts = len(grouped(samples, "round"))
+    behind = {node: len(_differing(cells, 0.0)) / bursts for node, cells in grouped(samples, "node").items()}
+    return {"quorum": quorum, "bursts": bursts, **behind}
+
+
+def _key_notes(settings: ConsistencySettings) -> list[str]:
+    """The explanations of the `KEY_COLUMNS`."""
+    *polls_ms, _ = settings.offsets_ms
+    polls = f"every {polls_ms[1]:g} ms" if len(polls_ms) > 1 else "at the last acknowledgement"
+    return [
+        "Cells behind: those that differ from the leader's at the last acknowledgement, as a mean over the bursts.",
+        (
+            "Equal after: the first comparison from which on nothing differed in any burst. The replicas are compared "
+            f"{polls}, and once more after settling."
+        ),
+        "Different for good: the cells that differ after settling, as a sum over the bursts.",
+    ]
+
+
 def _notes(settings: ConsistencySettings, samples: Sequence[CellSample]) -> list[str]:
     notes = [
-        "Cells behind: keys of a follower that differ from the leader's after the last write, mean of all bursts.",
-        "In 95 % of runs this mean lies between the expected lowest and highest.",
-        "Missing, older and other are sums over all bursts.",
-        f"Equal after: the first comparison (one every {settings.offsets_ms[1]:g} ms) from which on nothing differed.",
-        "If sends were dropped: the divergence in a system that stops replicating once the quorum is met.",
+        *_key_notes(settings),
+        "In 95 % of runs, the cells behind lie between the expected lowest and highest.",
+        "Expected equal: when the last cell of the slowest burst should catch up; the next comparison shows it.",
+        "Missing, older and other are the kinds of cells behind. Failed writes are a sum over the bursts.",
+        "If sends were dropped: the divergence of one burst if replication stopped once the quorum is met.",
         "A university laboratory published such numbers: 40, 29, 20, 10 and 0 cells of 50 for quorum 1 to 5.",
     ]
     if not all(sample.versioned for sample in samples):
@@ -370,8 +404,13 @@ def diverged_cells(settings: ConsistencySettings, samples: Sequence[CellSample])
 def _equal_from_ms(burst: Sequence[CellSample]) -> float | None:
     """The time from which all replicas stayed equal; `None` if they never were."""
     offsets_ms = sorted({sample.moment_ms for sample in burst})
-    unequal_ms = max((sample.moment_ms for sample in burst if sample.state != EQUAL), default=-1.0)
+    unequal_ms = _last_difference_ms(burst)
     return next((moment_ms for moment_ms in offsets_ms if moment_ms > unequal_ms), None)
+
+
+def _last_difference_ms(samples: Iterable[CellSample]) -> float:
+    """The time of the last comparison in which one of these cells differed; negative if none did."""
+    return max((sample.moment_ms for sample in samples if sample.state != EQUAL), default=-1.0)
 
 
 CELL_STYLES = {
@@ -384,43 +423,56 @@ CELL_STYLES = {
 }
 """Colour and marker of each cell state; the markers keep the grid readable in greyscale."""
 
-MAX_KEYS_SHOWN = 24
+MAX_KEYS_SHOWN = 12
+
+
+def _grid_caption(settings: ConsistencySettings) -> str:
+    keys = f"the {MAX_KEYS_SHOWN} keys that differed longest" if settings.keys > MAX_KEYS_SHOWN else "every key"
+    return f"The plot shows the burst of each quorum that differed longest: {keys} (across) at every follower (down)."
 
 
 def _grid(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSample]]) -> Plot:
-    """Every key at every follower in the first burst of each quorum: at first, halfway, and at the last snapshot."""
-    figure = new_figure(8.4, 0.75 * len(quorums) + 1.6)
-    panels: Any = figure.subplots(len(quorums), 3, squeeze=False)
+    """The cells of one burst of each quorum: at the last acknowledgement, a little later, and after settling."""
+    *polls_ms, settled_ms = settings.offsets_ms
+    later_ms = min(polls_ms, key=lambda ms: abs(ms - polls_ms[-1] / 3))
+    headings = {later_ms: f"{later_ms:,g} ms later", 0.0: "at once", settled_ms: "after settling"}
+    figure = new_figure(PANEL_INCHES, 0.65 * len(quorums) + 1.3)
+    panels: Any = figure.subplots(len(quorums), len(headings), squeeze=False)
     seen: set[str] = set()
     for row, (quorum, samples) in zip(panels, quorums.items(), strict=True):
-        moments = grouped(next(iter(grouped(samples, "round").values())), "moment_ms")
-        halfway_ms = min(moments, key=lambda ms: abs(ms - settings.longest_delay_ms(0.999) / 3))
-        polls_ms = sorted({min(moments), halfway_ms, max(moments)})
-        for axes, moment_ms in zip(row, polls_ms, strict=False):
-            _draw_cells(axes, moments[moment_ms])
-            seen |= {cell.state for cell in moments[moment_ms]}
+        shown = _shown_cells(samples)
+        for axes, moment_ms in zip(row, sorted(headings), strict=True):
+            axes.set(xticks=[], yticks=[], frame_on=False)
+            # The last comparison of another server may come later than scheduled.
+            if cells := [cell for cell in shown if min(cell.moment_ms, settled_ms) == moment_ms]:
+                _draw_cells(axes, cells)
+                seen |= {cell.state for cell in cells}
             if quorum == min(quorums):
-                when = f"{moment_ms:,g} ms later" if moment_ms else "at the last acknowledgement"
-                axes.set_title(when, fontsize=10, color=INK)
-        for axes in row[len(polls_ms) :]:
-            axes.set_axis_off()
-        row[0].set_ylabel(f"quorum {quorum}", fontsize=10, color=INK)
+                axes.set_xlabel(headings[moment_ms], fontsize=10, color=INK)
+                axes.xaxis.set_label_position("top")
+        row[0].set_ylabel(f"quorum\n{quorum}", fontsize=10, color=INK, rotation=0, ha="right", va="center")
     marks = [
         Line2D([], [], linestyle="", marker="s", markersize=9, color=colour, label=state)
         for state, (colour, _) in CELL_STYLES.items()
         if state in seen
     ]
     axes_legend = "columns: keys; rows: followers"
-    figure.legend(handles=marks, loc="outside lower center", ncols=len(marks), frameon=False, title=axes_legend)
-    heading = f"Cells that differ from the leader's, {settings.delays}"
-    figure.suptitle(heading, x=0.01, ha="left", color=INK, fontsize=12, fontweight="bold")
-    caption = "One burst of each quorum: every key (across) at every follower (down), compared with the leader."
-    return Plot("consistency-grid", caption, figure)
+    figure.legend(handles=marks, loc="outside lower center", ncols=3, frameon=False, title=axes_legend)
+    title(panels[0][0], "Cells after the last acknowledgement")
+    return Plot(GRID_PLOT, _grid_caption(settings), figure)
+
+
+def _shown_cells(samples: Sequence[CellSample]) -> list[CellSample]:
+    """The samples of the burst that differed longest, and of its `MAX_KEYS_SHOWN` keys that differed longest."""
+    burst = max(grouped(samples, "round").values(), key=_last_difference_ms)
+    by_key = grouped(burst, "key")
+    keys = sorted(by_key, key=lambda key: _last_difference_ms(by_key[key]), reverse=True)[:MAX_KEYS_SHOWN]
+    return [cell for cell in burst if cell.key in keys]
 
 
 def _draw_cells(axes: Any, cells: Sequence[CellSample]) -> None:
     states = list(CELL_STYLES)
-    by_node = {node: here[:MAX_KEYS_SHOWN] for node, here in grouped(cells, "node").items()}
+    by_node = grouped(cells, "node")
     wide = max(map(len, by_node.values()))
     matrix = np.full((len(by_node), wide), np.nan)
     for y, here in enumerate(by_node.values()):
@@ -430,7 +482,6 @@ def _draw_cells(axes: Any, cells: Sequence[CellSample]) -> None:
     colours = ListedColormap([colour for colour, _ in CELL_STYLES.values()])
     axes.pcolormesh(matrix, cmap=colours, vmin=-0.5, vmax=len(CELL_STYLES) - 0.5, edgecolors="white", shading="nearest")
     axes.invert_yaxis()
-    axes.set(xticks=[], yticks=[], frame_on=False)
 
 
 class _Burst:

@@ -40,6 +40,7 @@ from retinue.lab.experiments.contract import (
 from retinue.lab.experiments.faults_report import (
     BIN_MS,
     NO_FAULTS,
+    OUTAGE_MS,
     Bin,
     FailureCount,
     FinalState,
@@ -76,9 +77,6 @@ CATCH_UP_LIMIT_MS = 60_000.0
 
 PROMOTE_AFTER_MS = 3000.0
 """If no write commits for this long after all faults are healed, the expected leader is promoted (again)."""
-
-OUTAGE_MS = 300.0
-"""The shortest gap between committed writes that counts as an outage; shorter gaps occur by chance."""
 
 PROBE_TIMEOUT_MS = 10_000.0
 
@@ -135,8 +133,11 @@ class FaultsSettings(ExperimentSettings, frozen=True, kw_only=True):
 
 
 def bins(attempts: Sequence[Attempt], begun_ms: float, ended_ms: float) -> list[Bin]:
-    """Divide the time from `begun_ms` to `ended_ms` into bins; `at_ms` is relative to `begun_ms`."""
-    count = max(1, int((ended_ms - begun_ms) // BIN_MS))
+    """Divide the time from `begun_ms` to `ended_ms` into bins; `at_ms` is relative to `begun_ms`.
+
+    The last bin may be up to half shorter or longer, so that every attempt is counted.
+    """
+    count = max(1, round((ended_ms - begun_ms) / BIN_MS))
     stalled_ms = max(BIN_MS, 2 * median_latency_ms(attempts))
     outcomes: list[dict[str, int]] = [{} for _ in range(count)]
 
@@ -146,9 +147,9 @@ def bins(attempts: Sequence[Attempt], begun_ms: float, ended_ms: float) -> list[
 
     for attempt in attempts:
         first = int((attempt.begun_ms - begun_ms) // BIN_MS)
-        last = int((attempt.ended_ms - begun_ms) // BIN_MS)
+        last = min(int((attempt.ended_ms - begun_ms) // BIN_MS), count - 1)
         note(last, attempt.outcome.value)
-        for number in range(first + 1, min(last, count)):
+        for number in range(first + 1, last):
             if begun_ms + (number + 1) * BIN_MS - attempt.begun_ms >= stalled_ms:
                 note(number, "waiting")
     return [Bin(number * BIN_MS, **found) for number, found in enumerate(outcomes)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from statistics import median
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 from matplotlib.colors import LinearSegmentedColormap
@@ -14,8 +14,9 @@ from matplotlib.patches import Patch
 
 from retinue.checking.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.checking.replicas import NodeFacts, summed
-from retinue.lab.reports.figures import COLOURS, INK, QUIET, new_axes, new_figure, title
-from retinue.lab.results import NO, UNDECIDED, YES, Plot, Row, Summary, Verdict, all_of, grouped, table
+from retinue.lab.experiments.faults_answers import explain_availability, explain_losses
+from retinue.lab.reports.figures import COLOURS, INK, PANEL_INCHES, QUIET, new_axes, new_figure, title
+from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, Summary, Verdict, all_of, grouped, table
 from retinue.lab.schedules import REPAIRS, ActionRecord
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.targets.contract import Action
@@ -30,7 +31,15 @@ NO_FAULTS = "no faults"
 BIN_MS = 200.0
 """The width of the bins in which writes are counted."""
 
+OUTAGE_MS = 300.0
+"""The shortest gap between committed writes that counts as an outage; shorter gaps occur by chance."""
+
 MAX_ERRORS_LISTED = 8
+MAX_SCHEDULES_DRAWN = 30
+
+OUTCOMES_PLOT = "outcomes"
+BARS_INCHES, LABEL_INCHES = 2.2, 0.18
+"""The height of the tallest bar in the plot of outcomes, and that of each action's label above it."""
 
 OUTCOMES = (
     ("committed", "committed", COLOURS[0], ""),
@@ -39,6 +48,13 @@ OUTCOMES = (
     ("waiting", "waited through", "#d9d9d9", ""),
 )
 """The stacked counts of a bin, bottom up: field, label, colour, hatch."""
+
+MEANINGS = {
+    "not_written": "Not written: the attempt had no effect.",
+    "unknown": "Unknown: the attempt may have been written.",
+    "waiting": "Waited through: the attempt was in flight during the whole bar, and unusually slow.",
+}
+"""The explanation of each outcome but the commit, by field."""
 
 MARKS = {
     Action.KILL: ("v", INK),
@@ -55,6 +71,14 @@ AVAILABLE = LinearSegmentedColormap.from_list("available", ["#7a2b00", COLOURS[3
 """From nothing committed (dark) to everything (nearly white); darker is worse, also in greyscale."""
 
 BIN_S = BIN_MS / 1000
+
+LEGEND_STYLE: dict[str, Any] = {
+    "frameon": False,
+    "fontsize": 10,
+    "handlelength": 1.2,
+    "handletextpad": 0.4,
+    "columnspacing": 0.8,
+}
 
 
 # --- samples; times are in ms since the schedule began ---
@@ -140,6 +164,22 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
         shares = [share for each in self.bins if (share := each.available) is not None]
         return sum(shares) / len(shares) if shares else None
 
+    @property
+    def faults(self) -> int:
+        """The number of faults that were injected."""
+        return sum(record.action in REPAIRS and not record.detail for record in self.deeds)
+
+    @property
+    def lost(self) -> int | None:
+        """The number of acknowledged writes that were lost; `None` if the leader's data was not checked."""
+        if self.ending and (self.ending.compared or self.ending.losses):
+            return len(self.ending.losses)
+        return None
+
+    def attempts(self, outcome: str) -> int:
+        """The sum of one field over all bins."""
+        return sum(getattr(each, outcome) for each in self.bins)
+
     def answer(self, question: str) -> str:
         """The verdict on `EQUAL`, `KEPT` or `LINEARIZABLE`."""
         return self.ending.answers[question] if self.ending else UNDECIDED
@@ -170,42 +210,43 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
     broken = [f"{result.schedule}: {each}." for result in results if result.ending for each in result.ending.broken]
     violations = [each.summary for each in defects] + broken
     verdicts = _verdicts(results, bool(violations))
-    failures = Counter[tuple[str, str]]()
-    for result in results:
-        for failure in result.complaints:
-            failures[failure.outcome, failure.detail] += failure.times
     tables = [
         table(
             _heading(results),
             [_quorum_row(quorum, found) for quorum, found in grouped(results, "quorum").items()],
-            "Available: the fraction of write attempts that committed, per 200 ms, averaged over the schedules.",
+            "Acknowledged and lost count writes. A write that is retried counts once.",
+            "Available: the share of write attempts that committed, per 200 ms, averaged over time and the schedules.",
             printed=6,
         ),
         table(
             "Schedules",
             [_row(result) for result in results],
-            "Refused: not written (includes deletes of missing keys). Unknown: may have been written.",
             "Recovery: from the last repair in an outage until a write was committed again, the longest of a schedule.",
+        ),
+        table(
+            "Write attempts by outcome",
+            [_attempts_row(result) for result in results],
+            "These are the sums of the bars in a plot of outcomes. A write that is retried has several attempts.",
+            "The delete of a missing key counts as a committed attempt, but not as an acknowledged write.",
         ),
         table(
             "Times after a repair",
             _times(results),
             "Caught up: the node has all that had been acknowledged when it was repaired.",
         ),
-        table(
-            "What clients were told when a write did not commit",
-            [
-                {"answer": detail, "outcome": outcome, "times": times}
-                for (outcome, detail), times in failures.most_common(MAX_ERRORS_LISTED)
-            ],
-            keys=2,
-        ),
+        table("The errors of attempts that did not commit, in all schedules", _errors(results), keys=2),
         table("Keys on which followers differ from the leader for good", _differences(results)),
         table("Faults found", [{"fault": each.name, "seen": each.seen, "cure": each.cure} for each in defects]),
     ]
+    losses = " ".join(explain_losses(results, verdicts, violated=bool(violations)))
+    availability = " ".join([*explain_availability(results, OUTAGE_MS), *_outcomes_caption(results)])
     return Summary(
         tables=[made for made in tables if made.rows],
-        reading=_reading(results),
+        analyses=[
+            Analysis("Is any acknowledged write lost?", "", losses),
+            Analysis("What happens to the writes?", OUTCOMES_PLOT, availability),
+        ],
+        key_table=tables[0],
         conclusion=" ".join(verdicts[name].why for name in (KEPT, LINEARIZABLE) if verdicts[name].answer == YES),
         verdicts=verdicts,
         violations=violations,
@@ -215,19 +256,20 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
 def _heading(results: Sequence[TrialResult]) -> str:
     if results[0].schedule == NO_FAULTS:
         return "Writes without faults, to a cluster that was not started here"
-    injected = sum(record.action in REPAIRS for result in results for record in result.deeds)
+    injected = sum(result.faults for result in results)
     return f"Writes while nodes fail: {counted(injected, 'fault')} in {counted(len(results), 'schedule')}"
 
 
 def _quorum_row(quorum: int, results: Sequence[TrialResult]) -> Row:
     shares = [result.available for result in results if result.available is not None]
+    losses = [result.lost for result in results if result.lost is not None]
     return {
         "quorum": quorum or "as configured",
         "schedules": len(results),
-        "committed": sum(result.committed for result in results),
+        "acknowledged": sum(result.committed for result in results),
         "available (%)": round(100 * sum(shares) / len(shares)) if shares else None,
         "longest outage (ms)": round(max(result.longest_outage_ms for result in results)),
-        "lost": sum(len(result.ending.losses) for result in results if result.ending),
+        "lost": sum(losses) if losses else None,
     }
 
 
@@ -236,19 +278,37 @@ def _row(result: TrialResult) -> Row:
     return {
         "schedule": result.schedule,
         "quorum": result.quorum or None,
-        "faults": sum(record.action in REPAIRS for record in result.deeds),
+        "faults": result.faults,
         "take-overs": sum(record.action is Action.PROMOTE and not record.detail for record in result.deeds),
-        "committed": result.committed,
-        "refused": result.refused,
-        "unknown": result.unknown,
+        "acknowledged writes": result.committed,
         "available (%)": None if result.available is None else round(100 * result.available),
         "longest outage (ms)": round(result.longest_outage_ms),
         "recovery (ms)": round(max(recoveries)) if recoveries else None,
-        "lost": len(ending.losses) if ending and ending.compared else None,
+        "lost": result.lost,
         "one order": result.answer(LINEARIZABLE),
         "replicas equal": result.answer(EQUAL),
         "after (s)": ending.waited_ms / 1000 if ending else None,
     }
+
+
+def _attempts_row(result: TrialResult) -> Row:
+    counts = {label: result.attempts(outcome) for outcome, label, *_ in OUTCOMES if outcome != "waiting"}
+    return {"schedule": result.schedule, **counts}
+
+
+def _errors(results: Sequence[TrialResult]) -> list[Row]:
+    """The most frequent errors, and for each outcome one row with all its other errors."""
+    failures = Counter[tuple[str, str]]()
+    for result in results:
+        for failure in result.complaints:
+            failures[failure.outcome, failure.detail] += failure.times
+    shown = Counter[tuple[str, str]]()
+    for rank, ((outcome, detail), times) in enumerate(failures.most_common()):
+        shown[outcome, detail if rank < MAX_ERRORS_LISTED else "other errors"] += times
+    return [
+        {"error": detail, "outcome": outcome.replace("_", " "), "attempts": times}
+        for (outcome, detail), times in shown.items()
+    ]
 
 
 def _times(results: Sequence[TrialResult]) -> list[Row]:
@@ -313,49 +373,61 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     return found | {"promises_kept": Verdict(overall, why[overall])}
 
 
-def _reading(results: Sequence[TrialResult]) -> list[str]:
-    if results[0].schedule == NO_FAULTS:
-        return ["No faults were injected; some writes were overwritten or deleted while in flight."]
-    return [
-        "The schedule with the longest outage: write attempts by outcome, and the actions on each node.",
-        "A small quorum tolerates more failed followers for writes, but needs more live nodes for a take-over.",
-    ]
-
-
 # --- plots ---
 
 
 def draw(results: Sequence[TrialResult]) -> Iterator[Plot]:
     """All plots for which there is enough data."""
-    worst = max(results, key=lambda result: (result.longest_outage_ms, result.schedule))
-    if any(sum(each[1:]) for each in worst.bins):
-        yield _outcomes(worst)
-    if len(results) > 1:
+    if caption := " ".join(_outcomes_caption(results)):
+        yield _outcomes(_longest_outages(results)[0], caption)
+    if len(_longest_outages(results)) > 1:
         yield _overview(results)
 
 
-def _outcomes(result: TrialResult) -> Plot:
-    """Plot one schedule's writes by outcome, with the actions above them."""
-    figure = new_figure(9.5, 4.4 + 0.16 * len(result.deeds))
-    axes = new_axes(figure, "time since the schedule began (s)", f"writes per {BIN_MS:.0f} ms")
-    top = _stack(axes, result.bins)
-    step = 0.062 * top
+def _longest_outages(results: Sequence[TrialResult]) -> list[TrialResult]:
+    """The schedules with write attempts, the one with the longest outage first."""
+    attempted = [result for result in results if result.available is not None]
+    return sorted(attempted, key=lambda result: (result.longest_outage_ms, result.schedule), reverse=True)
+
+
+def _outcomes_caption(results: Sequence[TrialResult]) -> Iterator[str]:
+    """The sentences that explain the plot of outcomes, and only what it draws; none if there is no plot."""
+    for worst in _longest_outages(results)[:1]:
+        which = " of the schedule with the longest outage" if len(results) > 1 and worst.longest_outage_ms else ""
+        yield f"The plot counts the write attempts{which} when they end; a write that is retried has several."
+        yield from (meaning for outcome, meaning in MEANINGS.items() if worst.attempts(outcome))
+
+
+def _outcomes(result: TrialResult, caption: str) -> Plot:
+    """Plot one schedule's write attempts by outcome, with the actions above them."""
+    figure = new_figure(PANEL_INCHES, BARS_INCHES + LABEL_INCHES * len(result.deeds) + 1.7)
+    axes = new_axes(figure, "time since the schedule began (s)", f"attempts per {BIN_MS:.0f} ms")
+    top, end_s = _stack(axes, result.bins), result.bins[-1].at_ms / 1000 + BIN_S
+    step = top * LABEL_INCHES / BARS_INCHES
     for number, record in enumerate(result.deeds):
-        at_s, height = record.at_ms / 1000, top * 1.04 + step * (len(result.deeds) - number)
-        axes.vlines(at_s, 0, height, color=INK, linewidth=0.6, linestyle=(0, (2, 2)), zorder=3)
-        _mark(axes, record, height)
-        label = f"{record.action.value} {record.node}{' (failed)' if record.detail else ''}"
-        axes.annotate(label, (at_s, height), (6, 0), textcoords="offset points", va="center", fontsize=8.5, color=INK)
-    axes.set_xlim(0, result.bins[-1].at_ms / 1000 + BIN_S)
+        _draw_action(axes, record, top * 1.04 + step * (len(result.deeds) - number), end_s)
+    axes.set_xlim(0, end_s)
     axes.set_ylim(0, top * 1.08 + step * (len(result.deeds) + 0.5))
     axes.set_yticks([tick for tick in axes.get_yticks() if 0 <= tick <= top * 1.05])
-    title(axes, f"Writes by outcome: {result.schedule}{f', quorum {result.quorum}' if result.quorum else ''}")
-    figure.legend(loc="outside lower center", ncols=len(OUTCOMES), frameon=False, fontsize=9.5)
-    return Plot(
-        "outcomes",
-        "Write attempts, counted when they end. Waited through: in flight during the whole bar, and unusually slow.",
-        figure,
-    )
+    title(axes, f"Write attempts by outcome:\n{_name(result)}")
+    figure.legend(loc="outside lower center", ncols=len(OUTCOMES), **LEGEND_STYLE)
+    return Plot(OUTCOMES_PLOT, caption, figure)
+
+
+def _name(result: TrialResult) -> str:
+    return f"{result.schedule}, quorum {result.quorum}" if result.quorum else result.schedule
+
+
+def _draw_action(axes: Axes, record: ActionRecord, height: float, end_s: float) -> None:
+    """Draw a line up to an action's marker, and its label on the side that has more space."""
+    at_s = record.at_ms / 1000
+    axes.vlines(at_s, 0, height, color=INK, linewidth=0.6, linestyle=(0, (2, 2)), zorder=3)
+    _mark(axes, record, height)
+    label = f"{record.action.value} {record.node}{' (failed)' if record.detail else ''}"
+    offset, side = (7, "left") if at_s < 0.55 * end_s else (-7, "right")
+    backing = {"facecolor": "white", "linewidth": 0, "pad": 0.5}
+    style: dict[str, Any] = {"ha": side, "va": "center", "fontsize": 10, "color": INK, "bbox": backing}
+    axes.annotate(label, (at_s, height), (offset, 0), textcoords="offset points", zorder=5, **style)
 
 
 def _stack(axes: Axes, found: Sequence[Bin]) -> float:
@@ -364,7 +436,7 @@ def _stack(axes: Axes, found: Sequence[Bin]) -> float:
     for outcome, label, colour, hatch in OUTCOMES:
         heights = [float(getattr(each, outcome)) for each in found]
         if any(heights):
-            style = {"color": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0.3, "label": label}
+            style = {"color": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0, "label": label}
             axes.bar(starts_s, heights, BIN_S, bottom=below, align="edge", **style)  # type: ignore[arg-type]
         below = [one + other for one, other in zip(below, heights, strict=True)]
     return max(below) or 1.0
@@ -378,9 +450,10 @@ def _mark(axes: Axes, record: ActionRecord, y: float) -> None:
     axes.plot(record.at_ms / 1000, y, marker, markersize=size, mfc=face, mec=rim, markeredgewidth=0.7, zorder=4)
 
 
-def _overview(results: Sequence[TrialResult]) -> Plot:
-    """Plot one row per schedule: the fraction of writes that committed, and the actions."""
-    figure = new_figure(9.5, 1.6 + 0.24 * len(results))
+def _overview(everything: Sequence[TrialResult]) -> Plot:
+    """Plot one row per schedule: the share of attempts that committed, and the actions."""
+    results = _longest_outages(everything)[:MAX_SCHEDULES_DRAWN]
+    figure = new_figure(PANEL_INCHES, 1.9 + LABEL_INCHES * len(results))
     axes = new_axes(figure, "time since the schedule began (s)")
     for row, result in enumerate(results):
         for each in result.bins:
@@ -388,12 +461,11 @@ def _overview(results: Sequence[TrialResult]) -> Plot:
                 axes.barh(row, BIN_S, left=each.at_ms / 1000, height=0.82, color=AVAILABLE(each.available), linewidth=0)
         for record in result.deeds:
             _mark(axes, record, row)
-    names = [f"{result.schedule}, quorum {result.quorum}" for result in results]
-    axes.set_yticks(range(len(results)), names, fontsize=8.5, color=INK)
+    axes.set_yticks(range(len(results)), [_name(result) for result in results], fontsize=9, color=INK)
     axes.set_ylim(len(results) - 0.4, -0.6)
     axes.set_xlim(0, max(result.bins[-1].at_ms for result in results) / 1000 + BIN_S)
     axes.grid(visible=False)
-    title(axes, "Share of writes committed, by schedule")
+    title(axes, "Attempts committed")
     shades = [
         Patch(facecolor=AVAILABLE(share), edgecolor=QUIET, linewidth=0.4, label=label)
         for share, label in ((1.0, "all committed"), (0.5, "half"), (0.0, "none"))
@@ -404,10 +476,10 @@ def _overview(results: Sequence[TrialResult]) -> Plot:
         for action, (marker, face) in MARKS.items()
         if action in seen
     ]
-    figure.legend(handles=[*shades, *marks], loc="outside lower center", ncols=10, frameon=False, fontsize=8.5)
+    figure.legend(handles=[*shades, *marks], loc="outside lower center", ncols=4, **LEGEND_STYLE)
     return Plot(
         "availability",
-        "Each row is a schedule; darker means fewer committed writes per 200 ms. Filled markers are faults, hollow "
-        "ones are repairs, and a star is a promotion.",
+        f"{len(results):,} of {counted(len(everything), 'schedule')}, those with the longest outages first. "
+        "Darker means that a smaller share of the write attempts committed.",
         figure,
     )

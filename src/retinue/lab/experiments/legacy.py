@@ -51,11 +51,13 @@ def restore(record: RunRecord) -> ConvertedRun:
 
 
 def comparable(record: RunRecord) -> RunRecord:
-    """The record with rebuilt tables if its summary has no verdicts: that format has other column names."""
-    if record.summary.verdicts or not record.samples.rows:
+    """The record with rebuilt tables, because releases differ in the names and meanings of columns."""
+    if not record.samples.rows:
         return record
     experiment, settings, samples = restore(record)
-    return msgspec.structs.replace(record, summary=experiment.report(settings, samples).summary)
+    summary = experiment.report(settings, samples).summary
+    verdicts = record.summary.verdicts | summary.verdicts  # The verdict on restarts does not come from the samples.
+    return msgspec.structs.replace(record, summary=msgspec.structs.replace(summary, verdicts=verdicts))
 
 
 def _rows(samples: Samples) -> list[Row]:

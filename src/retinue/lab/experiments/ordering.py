@@ -7,6 +7,7 @@ also yields a third latency, without more writes: that of a server which acknowl
 from __future__ import annotations
 
 import itertools
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Annotated, Any
 
@@ -21,11 +22,29 @@ from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in
 from retinue.lab.loads import IN_FLIGHT_LIMIT, new_key_prefix, open_loop
 from retinue.lab.options import LARGEST, Count, ExperimentSettings, LargestDelay, check_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
-from retinue.lab.results import Latency, Plot, Row, Summary, all_succeeded, grouped, table
+from retinue.lab.reports.phrases import but_failed, listed, rounded
+from retinue.lab.results import YES, Analysis, Latency, Plot, ResultTable, Row, Summary, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.theory import acks_in_order, links_in_order
 
 INDEPENDENT, ACKNOWLEDGED, LINKS = KINDS = ("independent delays", "acknowledged in order", "links in order")
+CONDITIONS = {
+    INDEPENDENT: "with independent delays",
+    ACKNOWLEDGED: "if acknowledged in order",
+    LINKS: "with links in order",
+}
+"""How a sentence names each kind of order."""
+
+CAUSES = (
+    "With independent delays a write waits only for its own entries, at any write rate. "
+    "On an in-order link, such as one TCP connection, a late entry blocks all later ones."
+)
+COMPUTED = (
+    '"Acknowledged in order" is computed from the run with independent delays, as if each write had waited for all '
+    "earlier ones."
+)
+
+MEAN_PLOT, P95_PLOT = "ordering-latency-over-rate", "ordering-p95-over-rate"
 
 KEYS = 100
 # At low rates the run is extended to this many writes, because the mean of fewer is too noisy.
@@ -126,66 +145,77 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
     acknowledged = all_succeeded(
         sum(sample.acknowledged for sample in samples), len(samples), "writes were acknowledged"
     )
-    means = {(row["order"], row["writes/s"]): row["mean (ms)"] for row in rows}
-    highest = max(settings.rates)
-    compared = ", ".join(f"{means[kind, highest]:,.0f} ms ({kind})" for kind in KINDS if (kind, highest) in means)
+    as_theory = latency_verdict((row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in rows)
+    failures = but_failed(sum(not sample.acknowledged for sample in samples), len(samples), "writes")
+    analyses = [Analysis("What does order cost?", MEAN_PLOT, "No write was acknowledged, so the cost is unknown.")]
+    if rows:
+        mean = f"{_at_highest_rate(rows, 'mean')}{failures}. {CAUSES} {as_theory.why}"
+        p95 = f"{_at_highest_rate(rows, 'p95')}. Of the acknowledged writes, 95 % took at most this long. {COMPUTED}"
+        analyses = [
+            Analysis("What does order cost?", MEAN_PLOT, mean),
+            Analysis("What does it cost the slow writes?", P95_PLOT, p95),
+        ]
     return Summary(
         tables=[
             table(
                 f"Latency at write quorum {settings.quorum} by order and rate, {settings.simulated_delay}",
                 rows,
                 "Writes arrive at random (Poisson); latency counts from the intended start.",
-                "Acknowledged in order: the run with independent delays, as if writes were acknowledged in order.",
+                "The figures count only acknowledged writes.",
+                COMPUTED,
                 keys=2,
-                printed=6,
             )
         ],
-        reading=[
-            "With independent delays a write waits only for its own entries, at any write rate.",
-            "On an in-order link, such as one TCP connection, a late entry blocks all later ones.",
-        ],
-        conclusion=f"At {highest:,g} writes/s the mean latency is {compared}." if compared else acknowledged.why,
-        verdicts={
-            "writes_acknowledged": acknowledged,
-            "latency_as_theory": latency_verdict(
-                (row["mean (ms)"], row["expected (ms)"], row["allowed ± (ms)"]) for row in rows
-            ),
-        },
+        analyses=analyses,
+        workload=f"Writes start at random times, at quorum {settings.quorum}, with {settings.simulated_delay}.",
+        key_table=_means_table(rows) if rows else None,
+        conclusion=acknowledged.why if acknowledged.answer == YES else "",
+        verdicts={"writes_acknowledged": acknowledged, "latency_as_theory": as_theory},
     )
+
+
+def _at_highest_rate(rows: Sequence[Row], statistic: str) -> str:
+    """The sentence with one statistic of each kind of order, at the highest rate that has the most kinds."""
+    counts = Counter(row["writes/s"] for row in rows)
+    rate = max(counts, key=lambda rate: (counts[rate], rate))
+    latencies = listed(
+        f"{rounded(row[f'{statistic} (ms)'])} ms {CONDITIONS[row['order']]}" for row in rows if row["writes/s"] == rate
+    )
+    return f"At {rate:,g} writes per second, the {statistic} latency was {latencies}"
+
+
+def _means_table(rows: Sequence[Row]) -> ResultTable:
+    """One row per rate, with the mean latency of each kind of order."""
+    by_rate: dict[float, Row] = {}
+    for row in sorted(rows, key=lambda row: row["writes/s"]):
+        cells = by_rate.setdefault(row["writes/s"], {"writes/s": row["writes/s"]})
+        cells[row["order"]] = (row["mean (ms)"], float(row["expected (ms)"]))
+    return table("Mean latency in ms, with theory in parentheses", by_rate.values())
 
 
 def _plots(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Plot]:
-    """Plot mean and p95 latency by rate."""
+    """Plot mean and p95 latency by rate, for the kinds of order that have rows."""
     if not rows:
         return
     rates = np.geomspace(min(settings.rates) / 1.5, max(settings.rates) * 1.5, 25)
-    dists = {kind: [(float(rate), _dist(settings, kind, float(rate))) for rate in rates] for kind in KINDS}
-    figures: Sequence[tuple[str, str, Callable[[Any], float]]] = (
-        ("Mean latency", "mean (ms)", lambda dist: dist.mean()),
-        ("p95 latency", "p95 (ms)", lambda dist: float(dist.icdf(0.95))),
+    kinds = dict.fromkeys(row["order"] for row in rows)
+    dists = {kind: [(float(rate), _dist(settings, kind, float(rate))) for rate in rates] for kind in kinds}
+    figures: Sequence[tuple[str, str, str, Callable[[Any], float]]] = (
+        (MEAN_PLOT, "Mean latency", "mean (ms)", lambda dist: dist.mean()),
+        (P95_PLOT, "p95 latency", "p95 (ms)", lambda dist: float(dist.icdf(0.95))),
     )
-    yield plot(
-        "ordering-latency-over-rate",
-        "With independent delays latency does not depend on the rate; in order it rises to the largest delay.",
-        *(
-            Panel(
-                f"{heading}, write quorum {settings.quorum}",
-                "writes per second",
-                "latency (ms)",
-                [
-                    Series(
-                        kind,
-                        points([row for row in rows if row["order"] == kind], "writes/s", column),
-                        [(rate, expected(dist)) for rate, dist in dists[kind]],
-                    )
-                    for kind in KINDS
-                ],
-                ticks=sorted(settings.rates),
-                log="x",
+    for name, heading, column, expected in figures:
+        series = [
+            Series(
+                kind,
+                points([row for row in rows if row["order"] == kind], "writes/s", column),
+                [(rate, expected(dist)) for rate, dist in dists[kind]],
             )
-            for heading, column, expected in figures
-        ),
-    )
+            for kind in kinds
+        ]
+        title = f"{heading}, write quorum {settings.quorum}"
+        panel = Panel(title, "writes per second", "latency (ms)", series, ticks=sorted(settings.rates), log="x")
+        yield plot(name, f"{heading} by write rate, for each kind of order.", panel)
 
 
 def _rows(settings: OrderingSettings, samples: Sequence[OrderingSample]) -> list[Row]:

@@ -10,7 +10,7 @@ import asyncio
 import functools
 import math
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean
 from types import MappingProxyType
 from typing import Annotated, Any
@@ -20,6 +20,7 @@ import numpy as np
 from msgspec import Meta
 from scipy import stats
 
+from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import (
@@ -35,10 +36,13 @@ from retinue.lab.inference import BLOCKS, standard_error
 from retinue.lab.loads import new_key_prefix, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, curve, plot, points
-from retinue.lab.results import UNDECIDED, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.reports.phrases import ends, listed, rounded
+from retinue.lab.results import UNDECIDED, YES, Analysis, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.tasks import tasks
 from retinue.lab.theory import MAX_DRAWN_WRITES, Array, Load, missed_by_readers, simulated, stale_probability
+
+TIME_PLOT, READERS_PLOT = "staleness-over-time", "staleness-over-readers"
 
 ENOUGH_SESSION_READS = 10_000
 
@@ -78,6 +82,12 @@ class StalenessSettings(SeveralQuorums, frozen=True, kw_only=True):
     def default_quorums(self) -> tuple[int, ...]:
         """The smallest, the middle and the largest."""
         return some_quorums(self.followers)
+
+    @property
+    def workload(self) -> str:
+        """The sentence that states the workload."""
+        writes = f"{counted(self.writes, 'write')}, {self.writes_per_s:,g} per second"
+        return f"The workload at each quorum is {writes}, and reads of them."
 
 
 class ReadSample(msgspec.Struct, frozen=True, kw_only=True):
@@ -145,12 +155,14 @@ def _summary(
     known = settings.delivery is not Delivery.UNKNOWN
     totals = [_against_theory(settings, quorum, reads) for quorum, reads in local.items() if known]
     waits = [_session_row(quorum, reads) for quorum, reads in sessions.items()]
-    failed = sum(not read.answered for read in samples)
+    failed = sum(not read.answered for read in samples if not read.session)
     tables = [
         table(
             f"Stale reads by time since the write: {settings.followers} followers, {settings.delays}",
             _pivot(by_time, "time (ms)"),
-            *([f"{failed} reads got no response and are not counted."] if failed else []),
+            "Each figure is a share of the reads without a session token.",
+            "Expected: by theory, for the times at which the reads were really served.",
+            *([f"The figures leave out {counted(failed, 'read')} that got no response."] if failed else []),
         ),
         table(
             "Reading several random followers right after the write: how often none of them has it",
@@ -168,8 +180,13 @@ def _summary(
         verdicts["session_reads_fresh"] = _freshness(waits)
     return Summary(
         tables=[made for made in tables if made.rows],
-        reading=_reading(by_time, has_sessions=bool(waits)),
-        conclusion=" ".join(verdict.why for verdict in verdicts.values()),
+        analyses=[
+            Analysis("How often is a read stale?", TIME_PLOT, " ".join(_explain_times(by_time, failed, verdicts))),
+            *_readers_analysis(readers),
+        ],
+        workload=settings.workload,
+        key_table=tables[0] if by_time else None,
+        conclusion=" ".join(verdict.why for verdict in verdicts.values() if verdict.answer == YES),
         verdicts=verdicts,
         violations=[
             f"{row['stale']} of {row['reads']} reads with a session token were stale at quorum {row['quorum']}."
@@ -204,7 +221,7 @@ def _plots(settings: StalenessSettings, by_time: Sequence[Row], readers: Sequenc
             )
         )
     yield plot(
-        "staleness-over-time",
+        TIME_PLOT,
         "The probability that a random follower misses an acknowledged write, with 95 % intervals.",
         Panel(
             f"Stale reads at a random follower, {settings.delays}",
@@ -213,8 +230,10 @@ def _plots(settings: StalenessSettings, by_time: Sequence[Row], readers: Sequenc
             over_time,
         ),
     )
+    if not readers:
+        return
     yield plot(
-        "staleness-over-readers",
+        READERS_PLOT,
         "How often none of several followers, read right after the acknowledgement, has the write.",
         Panel(
             "Reading several followers at once",
@@ -280,9 +299,14 @@ def _by_time(settings: StalenessSettings, quorum: int, reads: Sequence[ReadSampl
 
 
 def _by_readers(settings: StalenessSettings, quorum: int, reads: Sequence[ReadSample]) -> list[Row]:
-    """How often `readers` random followers all lack a write at +0 ms, over all sets of that size."""
+    """How often `readers` random followers all lack a write at +0 ms, over all sets of that size.
+
+    There are no rows unless all followers were read at once.
+    """
     writes = grouped([read for read in reads if read.due_ms == 0], "write").values()
     missing = [sum(read.stale for read in here) for here in writes if len(here) == settings.followers]
+    if not missing:
+        return []
     rows = []
     for readers in range(1, settings.followers + 1):
         sets = math.comb(settings.followers, readers)
@@ -292,7 +316,7 @@ def _by_readers(settings: StalenessSettings, quorum: int, reads: Sequence[ReadSa
             {
                 "quorum": quorum,
                 "followers read": readers,
-                "stale (%)": 100 * fmean(missed) if missed else None,
+                "stale (%)": 100 * fmean(missed),
                 "expected (%)": None if settings.delivery is Delivery.UNKNOWN else expected,
             }
         )
@@ -362,17 +386,42 @@ def _freshness(waits: Sequence[Row]) -> Verdict:
     return judged([answer], yes=seen, no=seen, undecided=f"{seen} At least {ENOUGH_SESSION_READS:,} reads are needed.")
 
 
-def _reading(by_time: Sequence[Row], *, has_sessions: bool) -> list[str]:
-    if not by_time:
-        return ["No read without a session token got a response."]
-    first = {row["quorum"]: row for row in reversed(by_time)}
-    seen = ", ".join(f"{row['stale (%)']:.0f} % at quorum {quorum}" for quorum, row in sorted(first.items()))
-    return [
-        f"{by_time[0]['time (ms)']:g} ms after the acknowledgement, a random follower lacks the write in {seen}.",
-        "To read a fresh value, read at the leader, wait, or send the session token of the write."
-        if has_sessions
-        else "To read a fresh value, read at the leader, or wait.",
-    ]
+def _explain_times(by_time: Sequence[Row], failed: int, verdicts: Mapping[str, Verdict]) -> Iterator[str]:
+    """How many reads were stale at the earliest time, and how to avoid them. `failed`: the reads without a response."""
+    if by_time:
+        first_ms = min(row["time (ms)"] for row in by_time)
+        earliest = ends([row for row in by_time if row["time (ms)"] == first_ms])
+        seen = listed(f"{rounded(row['stale (%)'])} % at quorum {row['quorum']}" for row in earliest)
+        when = f"At {first_ms:,g} ms after" if first_ms else "Right after"
+        failures = f", but {counted(failed, 'read')} got no response" if failed else ""
+        yield f"{when} the acknowledgement, the share of stale reads was {seen}{failures}."
+        yield "A stale read at a follower misses the write. The whiskers are 95 % confidence intervals."
+    else:
+        yield "This run cannot tell, because no read without a session token got a response."
+    yield from (verdict.why for verdict in verdicts.values())
+    if "session_reads_fresh" in verdicts:
+        yield "To read a fresh value, read at the leader, wait, or send the session token of the write."
+    else:
+        yield "To read a fresh value, read at the leader, or wait."
+
+
+def _readers_analysis(readers: Sequence[Row]) -> Iterator[Analysis]:
+    """How many followers a client had to read to find every write; nothing if they were not all read at once."""
+    if not readers:
+        return
+    quorums = [*dict.fromkeys(row["quorum"] for row in readers)]
+    fewest = {row["quorum"]: row["followers read"] for row in reversed(readers) if not row["stale (%)"]}
+    if lacking := [quorum for quorum in quorums if quorum not in fewest]:
+        answer = f"Even all were too few: at quorum {lacking[0]}, some writes were acknowledged but on no follower."
+    else:
+        needed = listed(f"{counted(fewest[quorum], 'follower')} at quorum {quorum}" for quorum in ends(quorums))
+        answer = f"To find every write right after its acknowledgement, a client had to read {needed}."
+    yield Analysis(
+        "How many followers must a client read?",
+        READERS_PLOT,
+        f"{answer} At quorum k, at least k of the n followers should have the write, so any n - k + 1 followers "
+        "include one of them. The plot shows how often all followers that were read lacked the write.",
+    )
 
 
 async def _measure(target: Target, settings: StalenessSettings, quorum: int, run: Run[ReadSample]) -> None:

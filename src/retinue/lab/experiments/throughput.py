@@ -26,10 +26,11 @@ from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
 from retinue.lab.experiments.restarts import switch_quorum
+from retinue.lab.experiments.throughput_answers import explain_latencies, explain_rates
 from retinue.lab.loads import closed_loop, new_key_prefix, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points
-from retinue.lab.results import NO, YES, Latency, Plot, Row, Summary, Verdict, all_succeeded, grouped, table
+from retinue.lab.results import NO, YES, Analysis, Latency, Plot, Row, Summary, Verdict, all_succeeded, grouped, table
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.redis import RedisConnection
 
@@ -52,6 +53,9 @@ LINEAR_RANGE = 20
 
 CLOSED, OPEN = "closed", "open"
 WRITE, READ = "write", "read"
+
+SUCCEEDED = "succeeded (1/s)"
+RATE_PLOT, LATENCY_PLOT = "throughput-over-clients", "throughput-latency-over-clients"
 
 ClientProtocol = Literal["http", "resp"]
 HTTP: Final = "http"
@@ -131,13 +135,18 @@ class Case(msgspec.Struct, frozen=True):
     value_bytes: int = 100
 
     @property
+    def details(self) -> list[str]:
+        """What sets these requests apart from others of their kind; default values are omitted."""
+        quorum = f"quorum {self.quorum}" if self.quorum else ""
+        protocol = "Redis protocol" if self.door == RESP else ""
+        pipeline = f"pipeline {self.pipeline}" if self.pipeline > 1 else ""
+        size = f"{self.value_bytes:,} B" if self.value_bytes != 100 else ""
+        return [detail for detail in (quorum, protocol, pipeline, size) if detail]
+
+    @property
     def name(self) -> str:
-        """A short label; default values are omitted."""
-        quorum = f", quorum {self.quorum}" if self.quorum else ""
-        protocol = ", Redis protocol" if self.door == RESP else ""
-        pipeline = f", pipeline {self.pipeline}" if self.pipeline > 1 else ""
-        size = f", {self.value_bytes:,} B" if self.value_bytes != 100 else ""
-        return f"{self.kind}s{quorum}{protocol}{pipeline}{size}"
+        """A short label."""
+        return ", ".join([f"{self.kind}s", *self.details])
 
 
 class LoadSample(Case, frozen=True, kw_only=True):
@@ -260,10 +269,11 @@ def _summary(
         table(
             f"Highest rates: {counted(settings.followers, 'follower')}, {where}",
             [_best(name, results) for name, results in _closed(samples).items()],
+            "Each row has the highest rate of successful requests in the closed loop, with its clients and its p99.",
             printed=5,
         ),
         table(
-            "Closed loop: each client sends the next request when the last is answered",
+            "Closed loop: each client waits for a response before its next request",
             [row for results in closed.values() for row in results],
             "Reads go to all nodes in turn, and with --door resp to the leader.",
             "Generator CPU: the share of one processor that the load generator used.",
@@ -278,7 +288,11 @@ def _summary(
     ]
     return Summary(
         tables=[made for made in tables if made.rows],
-        reading=_reading(virtual, opened),
+        analyses=[
+            Analysis("How many requests per second?", RATE_PLOT, " ".join(explain_rates(samples))),
+            Analysis("How does latency grow with the load?", LATENCY_PLOT, " ".join(explain_latencies(samples))),
+        ],
+        key_table=tables[0] if closed else None,
         conclusion=" ".join(verdict.why for verdict in verdicts.values() if verdict.answer == YES),
         verdicts=verdicts,
     )
@@ -289,37 +303,35 @@ def _plots(settings: ThroughputSettings, virtual: bool, closed: Rows, opened: Se
     closed = {name: succeeded for name, rows in closed.items() if (succeeded := _with_successes(rows))}
     opened = _with_successes(opened)
     if closed:
-        yield _clients_plot(closed, virtual)
+        yield from _clients_plots(closed, virtual)
     if opened:
         quantiles = [
             Series(name, points(opened, "offered (1/s)", f"{name} (ms)"), joined=True) for name in ("p50", "p95", "p99")
         ]
         heading = f"Latency at fixed rates: {settings.open_case.name}"
-        caption = "Writes at a fixed rate: a queue builds up near the highest rate of the closed loop."
+        caption = "Writes at a fixed rate. Latency counts from the scheduled start, so it includes queueing."
         panel = Panel(heading, "offered writes per second", "latency (ms)", quantiles, log=_log_axis(quantiles))
         yield plot("throughput-over-rate", caption, panel)
 
 
 def _with_successes(rows: Sequence[Row]) -> list[Row]:
-    return [row for row in rows if row["answered (1/s)"]]
+    return [row for row in rows if row[SUCCEEDED]]
 
 
-def _clients_plot(closed: Rows, virtual: bool) -> Plot:
+def _clients_plots(closed: Rows, virtual: bool) -> Iterator[Plot]:
     rates, latencies = (
         [Series(name, points(rows, "clients", column), joined=True) for name, rows in closed.items()]
-        for column in ("answered (1/s)", "p99 (ms)")
+        for column in (SUCCEEDED, "p99 (ms)")
     )
     counts = sorted({row["clients"] for rows in closed.values() for row in rows})
-    caption = (
-        "Each client waits for its response before the next request: past saturation, more clients only wait longer."
+    yield plot(
+        RATE_PLOT,
+        "Successful requests per second, by the number of clients.",
+        Panel("Throughput", "clients", "successful requests per second", rates, counts, "xy" if virtual else "x"),
     )
-    log = "x"
-    if virtual:
-        caption, log = "On virtual time nothing saturates, so the rate grows with the clients.", "xy"
-    return plot(
-        "throughput-over-clients",
-        caption,
-        Panel("Throughput", "clients", "requests per second", rates, counts, log),
+    yield plot(
+        LATENCY_PLOT,
+        "The p99 latency of successful requests, by the number of clients.",
         Panel("p99 latency", "clients", "latency (ms)", latencies, counts, f"x{_log_axis(latencies)}"),
     )
 
@@ -339,10 +351,10 @@ def _best(name: str, results: Sequence[LoadSample]) -> Row:
     best = max(results, key=lambda sample: sample.per_second)
     return {
         "requests": name,
-        "per second": round(best.per_second),
+        "per second": best.per_second,
         "clients": best.clients,
-        "p99 (ms)": best.p99_ms,
-        f"p50 of {counted(results[0].clients, 'client')} (ms)": results[0].p50_ms,
+        "p99 (ms)": _row(best)["p99 (ms)"],
+        f"p50 of {counted(results[0].clients, 'client')} (ms)": _row(results[0])["p50 (ms)"],
     }
 
 
@@ -353,16 +365,16 @@ def _log_axis(series: Sequence[Series]) -> str:
 
 
 def _row(sample: LoadSample) -> Row:
+    """The row of a measurement. Without a successful request, its latencies are empty."""
     return {
         "requests": sample.name,
         "clients": sample.clients or None,
         "offered (1/s)": sample.rate_per_s or None,
-        "answered (1/s)": sample.per_second,
-        "mean (ms)": sample.mean_ms,
-        "p50 (ms)": sample.p50_ms,
-        "p95 (ms)": sample.p95_ms,
-        "p99 (ms)": sample.p99_ms,
-        "max (ms)": sample.max_ms,
+        SUCCEEDED: sample.per_second,
+        **{
+            f"{name} (ms)": getattr(sample, f"{name}_ms") if sample.count else None
+            for name in ("mean", "p50", "p95", "p99", "max")
+        },
         "failures": sample.failures,
         "first failure": sample.first_failure or None,
         "generator CPU (%)": None if sample.virtual else 100 * sample.client_cpu,
@@ -380,22 +392,6 @@ def _verdicts(samples: Sequence[LoadSample], virtual: bool) -> dict[str, Verdict
         else:
             verdicts["generator_had_reserves"] = Verdict(YES, f"{why}.")
     return verdicts
-
-
-def _reading(virtual: bool, opened: Sequence[Row]) -> list[str]:
-    if virtual:
-        return [
-            "These are not the rates of any machine: on virtual time computation is free, so nothing saturates.",
-            "They show only concurrency against delay, by Little's law: rate = clients / latency.",
-        ]
-    reading = ["One client waits for every response; many share work such as disk syncs, until a resource saturates."]
-    if opened:
-        first, last = opened[0], opened[-1]
-        reading.append(
-            f"At a fixed rate the p99 is {first['p99 (ms)']:,.1f} ms at {first['offered (1/s)']:,.0f} writes/s and "
-            f"{last['p99 (ms)']:,.1f} ms at {last['offered (1/s)']:,.0f}: plan for well below the highest rate."
-        )
-    return reading
 
 
 # --- measuring ---

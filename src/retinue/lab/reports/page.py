@@ -51,7 +51,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         reading=[*reading, summary.conclusion],
         tables=[
             ResultTable(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
-            *summary.tables,
+            *(made for made in summary.tables if made != summary.key_table),
             facts("Settings", shown_settings(record)),
             facts("Where it was measured", where | {f"version of {name}": v for name, v in record.versions.items()}),
         ],

@@ -11,6 +11,7 @@ from retinue import tokens
 from retinue.client.asynchronous import AsyncClient
 from retinue.errors import ClusterError, KeyNotFound, QuorumTimeout, RetinueError
 from retinue.lab.advice.probes import LIGHT_LOAD, NEVER_MS, TIMEOUT_MS, Probed, literal, probe_each
+from retinue.lab.reports.invocation import as_typed
 from retinue.lab.urls import http_url
 
 
@@ -34,7 +35,7 @@ async def probe(url: SplitResult, probes: int) -> Probed:
             choices, nearest = await probe_each(replicas, probes, write)
         finally:
             await _delete(client, key)
-    line = f"retinue config --url {literal(shlex.quote(address))} write_quorum={{quorum}}"
+    line = literal(as_typed(f"retinue config --url {shlex.quote(address)}")) + " write_quorum={quorum}"
     return Probed(
         cluster=f"the cluster at {address}",
         choices=choices,
