@@ -15,7 +15,7 @@ from matplotlib.patches import Patch
 from retinue.checking.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.checking.replicas import NodeFacts, summed
 from retinue.lab.experiments.faults_answers import explain_availability, explain_losses
-from retinue.lab.reports.figures import COLOURS, INK, PANEL_INCHES, QUIET, new_axes, new_figure, title
+from retinue.lab.reports.figures import COLOURS, INK, LEGEND_STYLE, PANEL_INCHES, QUIET, new_axes, new_figure, title
 from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, Summary, Verdict, all_of, grouped, table
 from retinue.lab.schedules import REPAIRS, ActionRecord
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
@@ -71,14 +71,6 @@ AVAILABLE = LinearSegmentedColormap.from_list("available", ["#7a2b00", COLOURS[3
 """From nothing committed (dark) to everything (nearly white); darker is worse, also in greyscale."""
 
 BIN_S = BIN_MS / 1000
-
-LEGEND_STYLE: dict[str, Any] = {
-    "frameon": False,
-    "fontsize": 10,
-    "handlelength": 1.2,
-    "handletextpad": 0.4,
-    "columnspacing": 0.8,
-}
 
 
 # --- samples; times are in ms since the schedule began ---
@@ -378,9 +370,10 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
 
 def draw(results: Sequence[TrialResult]) -> Iterator[Plot]:
     """All plots for which there is enough data."""
-    if caption := " ".join(_outcomes_caption(results)):
-        yield _outcomes(_longest_outages(results)[0], caption)
-    if len(_longest_outages(results)) > 1:
+    ranked = _longest_outages(results)
+    if ranked:
+        yield _outcomes(ranked[0], " ".join(_outcomes_caption(results)))
+    if len(ranked) > 1:
         yield _overview(results)
 
 
@@ -392,10 +385,13 @@ def _longest_outages(results: Sequence[TrialResult]) -> list[TrialResult]:
 
 def _outcomes_caption(results: Sequence[TrialResult]) -> Iterator[str]:
     """The sentences that explain the plot of outcomes, and only what it draws; none if there is no plot."""
-    for worst in _longest_outages(results)[:1]:
-        which = " of the schedule with the longest outage" if len(results) > 1 and worst.longest_outage_ms else ""
-        yield f"The plot counts the write attempts{which} when they end; a write that is retried has several."
-        yield from (meaning for outcome, meaning in MEANINGS.items() if worst.attempts(outcome))
+    ranked = _longest_outages(results)
+    if not ranked:
+        return
+    worst = ranked[0]
+    which = " of the schedule with the longest outage" if len(results) > 1 and worst.longest_outage_ms else ""
+    yield f"The plot counts the write attempts{which} when they end; a write that is retried has several."
+    yield from (meaning for outcome, meaning in MEANINGS.items() if worst.attempts(outcome))
 
 
 def _outcomes(result: TrialResult, caption: str) -> Plot:

@@ -101,6 +101,7 @@ PANEL_HEIGHT_INCHES = 3.8
 STACKED_HEIGHT_INCHES = 3.0
 HEADING_CHARACTERS = 40
 MAX_LEGEND_COLUMNS = 6
+LEGEND_STYLE: dict[str, Any] = {"frameon": False, "handlelength": 1.2, "handletextpad": 0.4, "columnspacing": 0.8}
 
 WIDE_RANGE = 500
 """A logarithmic axis that spans a larger factor has ticks only at powers of ten; others also at 2 and 5."""
@@ -178,10 +179,9 @@ def _legend(figure: Any, heading: str | None) -> None:
     for axes in figure.axes:
         for handle, name in zip(*axes.get_legend_handles_labels(), strict=True):
             handles.setdefault(name, handle)
-    style = {"frameon": False, "handlelength": 1.2, "handletextpad": 0.4, "columnspacing": 0.8}
     for columns in range(min(len(handles), MAX_LEGEND_COLUMNS), 0, -1):
         legend = figure.legend(
-            handles.values(), handles, loc="outside lower center", ncols=columns, title=heading, **style
+            handles.values(), handles, loc="outside lower center", ncols=columns, title=heading, **LEGEND_STYLE
         )
         extent = legend.get_window_extent()
         if columns == 1 or extent.width <= figure.bbox.width:
