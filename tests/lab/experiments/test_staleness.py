@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import numpy as np
 import pytest
 
 from retinue.lab.experiments.staleness import ReadSample, Staleness, StalenessSettings
@@ -113,6 +114,13 @@ def test_plots_show_what_was_measured(samples: list[ReadSample]) -> None:
     stale = [row["quorum 1 (%)"] for row in rows_of(Staleness().report(SETTINGS, samples).summary)]
     assert drawn(over_time, "quorum 1") == stale
     assert len(over_readers.figure.axes[0].lines) == 2 * 3, "points and theory for each quorum"
+
+
+def test_a_late_read_is_drawn_where_the_line_has_its_expected_share() -> None:
+    summary, plots = Staleness().report(SETTINGS, [read(begun_ms=90.0, ended_ms=110.0)])
+    theory, *_, point = next(plots).figure.axes[0].lines
+    expected = rows_of(summary)[0]["expected 1 (%)"]
+    assert np.interp(point.get_xdata(), *theory.get_data()) == pytest.approx([expected], abs=0.1)
 
 
 def test_the_usual_session_reads_are_enough() -> None:

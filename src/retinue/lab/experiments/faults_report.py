@@ -391,6 +391,7 @@ def _outcomes_caption(results: Sequence[TrialResult]) -> Iterator[str]:
     worst = ranked[0]
     which = " of the schedule with the longest outage" if len(results) > 1 and worst.longest_outage_ms else ""
     yield f"The plot counts the write attempts{which} when they end; a write that is retried has several."
+    yield "The last bar can cover more or less time than the others."
     yield from (meaning for outcome, meaning in MEANINGS.items() if worst.attempts(outcome))
 
 

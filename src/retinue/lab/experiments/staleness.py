@@ -161,7 +161,7 @@ def _summary(
             f"Stale reads by time since the write: {settings.followers} followers, {settings.delays}",
             _pivot(by_time, "time (ms)"),
             "Each figure is a share of the reads without a session token.",
-            "Expected: by theory, for the times at which the reads were really served.",
+            "A read is served a little after its scheduled time. The plot and the expected share use the time served.",
             *([f"The figures leave out {counted(failed, 'read')} that got no response."] if failed else []),
         ),
         table(
@@ -208,7 +208,7 @@ def _plots(settings: StalenessSettings, by_time: Sequence[Row], readers: Sequenc
         over_time.append(
             Series(
                 name,
-                points(time_rows, "time (ms)", "stale (%)"),
+                points(time_rows, "served (ms)", "stale (%)"),
                 curve(times_ms, 100 * _theory(settings, quorum, times_ms)),
                 intervals=points(time_rows, "lowest (%)", "highest (%)"),
             )
@@ -275,8 +275,13 @@ def _late_ms(delay: Any, load: Load) -> Array:
 
 
 def _expected(settings: StalenessSettings, quorum: int, reads: Sequence[ReadSample]) -> Array:
-    """The probability that each read is stale, assuming it was served halfway between request and response."""
-    return _theory(settings, quorum, np.array([max(0.0, (read.begun_ms + read.ended_ms) / 2) for read in reads]))
+    """The probability that each read is stale."""
+    return _theory(settings, quorum, np.array([_served_ms(read) for read in reads]))
+
+
+def _served_ms(read: ReadSample) -> float:
+    """When a read was served, assuming that it was halfway between request and response."""
+    return max(0.0, (read.begun_ms + read.ended_ms) / 2)
 
 
 def _by_time(settings: StalenessSettings, quorum: int, reads: Sequence[ReadSample]) -> list[Row]:
@@ -288,6 +293,7 @@ def _by_time(settings: StalenessSettings, quorum: int, reads: Sequence[ReadSampl
             {
                 "quorum": quorum,
                 "time (ms)": due_ms,
+                "served (ms)": fmean(map(_served_ms, here)),
                 "stale (%)": 100 * stale / len(here),
                 "expected (%)": 100 * float(_expected(settings, quorum, here).mean()),
                 "lowest (%)": 100 * float(interval.low),
