@@ -1,20 +1,26 @@
 """A probe gives `ok` only if the run gave its defect the chance to show."""
 
+import asyncio
+
 import pytest
 
 from retinue.core.events import Outcome
 from retinue.exercise.probes import defects
 from retinue.exercise.probes.delays import SingleWrites
+from retinue.exercise.probes.failures import FailureProbes
 from retinue.exercise.probes.findings import Finding, Grid, Verdict
 from retinue.exercise.probes.procedure import final_findings
 from retinue.exercise.probes.subject import Put, Subject, pools_at
 from retinue.exercise.probes.tracking import Copy, Tracked
+from retinue.exercise.probes.waiting import Pace
 from retinue.exercise.result import Checked
 from retinue.lab.targets.contract import Written
 from retinue.lab.targets.dialects import DIALECTS
 from retinue.lab.targets.foreign.discovery import Api
+from retinue.lab.targets.foreign.schemas import ReadRoute, ValueSchema
 from tests.exercise.processes import checked_running, findings_of
 from tests.exercise.variants import draw
+from tests.lab.serving import serving
 
 FOLLOWERS = [f"follower{number}" for number in range(1, 6)]
 SPREAD = [100, 300, 500, 700, 900]
@@ -68,6 +74,17 @@ def test_replicas_count_as_compared_if_any_of_their_probes_decided():
     skipped = Finding("lost sends", Verdict.SKIPPED, "")
     assert Checked(name="", findings=[skipped]).result == "undecided"
     assert Checked(name="", findings=[skipped, Finding("old value wins", Verdict.OK, "")]).result == "pass"
+
+
+@pytest.mark.parametrize(("status", "verdict"), [(404, Verdict.OK), (503, Verdict.SKIPPED)])
+def test_a_leader_that_refuses_reads_cannot_show_a_failed_write(status, verdict):
+    subject = Subject(print)
+    reader = ReadRoute(DIALECTS["set"].read, ValueSchema(("value",)))
+    failed = Put("k", "v", Written(outcome=Outcome.UNKNOWN, begun_ms=0, ended_ms=0))
+    with serving({"GET /get/{key}": lambda *_: (status, {})}) as url:
+        subject.connect(pools_at({"leader": url}), Api(DIALECTS["set"], reader=reader))
+        asyncio.run(FailureProbes(subject, None, Pace(0, 0, 0))._probe_visible(failed, []))
+    assert subject.verdict(defects.FAILED_WRITE_VISIBLE) is verdict
 
 
 def test_lost_sends_and_a_lock_for_each_key_are_not_cleared_at_the_full_quorum():

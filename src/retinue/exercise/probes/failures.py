@@ -118,7 +118,7 @@ class FailureProbes:
             f"running: {len(self._waited_ms)} writes were not acknowledged in {min(self._waited_ms) / 1000:.1f} s"
         )
         picture = self._picture(paused, Action.PAUSE, "waits", "bad")
-        recipe = self._recipe(paused, Action.PAUSE, "the write fails or times out, or takes far longer than any delay")
+        recipe = self._recipe(paused, Action.PAUSE, "the write fails, or takes far longer than any delay")
         subject.found(defect, evidence, picture, recipe)
 
     async def probe_too_few_paused(self, quorum: int) -> None:
@@ -233,13 +233,15 @@ class FailureProbes:
 
     async def _probe_visible(self, put: Put, dead: Sequence[str]) -> None:
         subject, defect = self._subject, defects.FAILED_WRITE_VISIBLE
-        is_visible = await subject.holds(subject.leader, put.key, put.value)
-        if is_visible:
+        seen = await subject.target.read(subject.leader, put.key)
+        if seen.cell is not None and seen.cell.value == put.value:
             what = "a write that failed" if put.written.response else "a write that is not acknowledged"
             picture = self._picture(dead, Action.KILL, "has the value", "bad")
             recipe = self._recipe(dead, Action.KILL, "the write does not succeed, but the leader has its value")
             subject.found(defect, f"{what} can be read from the leader", picture, recipe)
-        elif is_visible is None:
+        elif not seen.responded and seen.status:
+            subject.conclude(Verdict.SKIPPED, "the leader refuses reads without its followers", defect)
+        elif not seen.responded:
             advice = "let the leader serve reads while a write waits"
             subject.conclude(
                 Verdict.UNDECIDED, "the leader serves no reads without its followers", defect, advice=advice

@@ -100,4 +100,4 @@ def overwrite_after(restart: str) -> Recipe:
     """An overwrite after the command that restarts the leader."""
     before = 'for n in 1 2 3; do write_key "old$n"; done'
     steps = [before, _SETTLE, restart, "sleep 5", "write_key new", _SETTLE, *_READ_ALL]
-    return Recipe(steps, "the leader has the new value, and the followers an old one")
+    return Recipe(steps, "only the leader has the new value")
