@@ -36,7 +36,16 @@ from retinue.lab.options import (
     with_implied,
 )
 from retinue.lab.reports import folder as folders
-from retinue.lab.reports.text import SIMULATED, WIDTH, brief, lines_of, print_lines, print_table, verdict_line
+from retinue.lab.reports.text import (
+    SIMULATED,
+    WIDTH,
+    analysis_lines,
+    brief,
+    lines_of,
+    print_lines,
+    print_table,
+    verdict_line,
+)
 from retinue.lab.results import ResultTable, Summary
 from retinue.lab.tasks import run_client, run_here
 from retinue.lab.urls import http_url, http_urls, refusal
@@ -185,6 +194,7 @@ def _experiment(arguments: argparse.Namespace) -> int:
         last.append("The report has the plots, and explains them.")
         last.append(f"Report: {measured.folder / 'report.html'}")
         if arguments.details:
+            print_lines(*analysis_lines(summary))
             for table in summary.tables:
                 print_table(table)
             print_lines(*(verdict_line(name, verdict) for name, verdict in summary.verdicts.items()))

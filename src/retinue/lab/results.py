@@ -138,20 +138,15 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The findings of a run."""
 
     tables: list[ResultTable]
-    """The report shows all. The first is printed and used to compare runs, so it has few columns.
-
-    Its title states what was measured, and how.
-    """
-    reading: list[str] = []
-    """Sentences that explain the first plot; with `conclusion` they open the report."""
+    """The report shows all. The first is used to compare runs, and its title states what was measured, and how."""
     analyses: list[Analysis] = []
-    """If there are any, they open the report in place of the first plot and `reading`."""
+    """They open the report. Only the summaries that earlier releases saved lack them."""
     workload: str = ""
     """One sentence that states what was sent."""
     key_table: ResultTable | None = None
     """A short table, which the report shows unfolded and the command prints in place of the first table."""
     conclusion: str = ""
-    """One sentence, printed below the first table, on what the table does not show."""
+    """One sentence, which the command prints below the table, on what the table does not show."""
     verdicts: dict[str, Verdict] = {}
     """By name, such as `replicas_equal`; only the checks that this run made."""
     violations: list[str] = []

@@ -21,6 +21,7 @@ from retinue.lab.reports.figures import Panel, Series, new_figure, plot
 from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, Summary, Verdict
 
 EVIL = "</pre><script>alert(1)</script>\x1b[31m"
+FINE = [Analysis("How was it?", "made", "It was fine.")]
 SAMPLES = [
     QuorumSample(kind=WRITE, quorum=1, begun_ms=0.5, latency_ms=2.0, acked_by=["a", "b"], acked_ms=[1.0, 2.0]),
     QuorumSample(kind=WRITE, quorum=1, begun_ms=1.0, latency_ms=3.0, drawn_ms=1.5, detail='said "no", twice'),
@@ -40,7 +41,7 @@ def record(**changes: Any) -> folder.RunRecord:
         "ended": folder.utc_now(),
         "state": folder.COMPLETE,
         "samples": folder.as_table(QuorumSample, SAMPLES),
-        "summary": Summary(tables=[], reading=["It was fine."]),
+        "summary": Summary(tables=[], analyses=FINE),
         "versions": {"python": "3.11"},
         "host": {"cores": 2},
     }
@@ -125,7 +126,7 @@ def report(folder: Path, summary: Summary, **changes: Any) -> str:
 
 
 def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
-    found = Page(report(tmp_path, Summary(tables=[results.table("T", [{"a": 1}])], reading=["Fine."])))
+    found = Page(report(tmp_path, Summary(tables=[results.table("T", [{"a": 1}])], analyses=FINE)))
     assert [tag for tag in ("script", "iframe", "object", "form", "base", "a") if found.all(tag)] == []
     [policy] = [meta["content"] for meta in found.all("meta") if meta.get("http-equiv") == "Content-Security-Policy"]
     assert str(policy).startswith("default-src 'none'; img-src data:; style-src 'unsafe-inline'")
@@ -138,25 +139,25 @@ def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
 def test_text_from_a_server_is_escaped(tmp_path: Path) -> None:
     table = ResultTable(title=EVIL, columns=[EVIL], rows=[[EVIL]], notes=[EVIL])
     evil = {"title": EVIL, "target": EVIL, "command": EVIL, "note": EVIL, "state": folder.FAILED, "host": {EVIL: EVIL}}
-    html = report(tmp_path, Summary(tables=[table], reading=[EVIL], violations=[EVIL]), **evil)
+    html = report(tmp_path, Summary(tables=[table], workload=EVIL, violations=[EVIL]), **evil)
     assert Page(html).all("script") == []
     assert "\x1b" not in text.format_cells(table)[0][0]
 
 
 def test_an_analysis_is_escaped_and_needs_no_plot(tmp_path: Path) -> None:
-    found = Page(report(tmp_path, Summary(tables=[], reading=[], analyses=[Analysis(EVIL, "absent", EVIL)])))
+    found = Page(report(tmp_path, Summary(tables=[], analyses=[Analysis(EVIL, "absent", EVIL)])))
     assert (len(found.all("h2")), found.all("script")) == (1, [])
 
 
 def test_an_empty_list_is_shown_as_what_it_means(tmp_path: Path) -> None:
-    html = report(tmp_path, Summary(tables=[], reading=[]))
+    html = report(tmp_path, Summary(tables=[]))
     assert re.search(">distances_ms</td><td[^>]*>none<", html)
     assert re.search(">quorums</td><td[^>]*>default<", html)
 
 
 def test_alerts_come_before_the_plot(tmp_path: Path) -> None:
     verdicts = {f"it_is_{answer}": Verdict(answer, f"Seen {answer}.") for answer in (YES, NO, UNDECIDED)}
-    summary = Summary(tables=[], reading=[], verdicts=verdicts, violations=["Key x was lost."])
+    summary = Summary(tables=[], analyses=FINE, verdicts=verdicts, violations=["Key x was lost."])
     html = report(tmp_path, summary, state=folder.INTERRUPTED, note="interrupted after 3 % of the run.")
     above = html[: html.index("<img")]
     for message in ("3 % of the run", "Key x was lost.", "Seen no.", "Seen undecided."):
@@ -189,9 +190,7 @@ def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
     columns = ["quorum", *(f"figure {number} (ms)" for number in range(20))]
     table = ResultTable(title="T", columns=columns, rows=[[quorum, *[1234.5] * 20] for quorum in range(99)])
     verdicts = {f"number_{number}": Verdict(NO, "Because of much. " * 20) for number in range(9)}
-    summary = Summary(
-        tables=[table], reading=[], conclusion="It is so. " * 30, verdicts=verdicts, violations=["Lost. " * 40]
-    )
+    summary = Summary(tables=[table], conclusion="It is so. " * 30, verdicts=verdicts, violations=["Lost. " * 40])
     lines = text.brief(summary, ["Report: here"], "interrupted")
     assert len(lines) <= 23
     assert max(map(len, lines)) <= 80
@@ -205,7 +204,7 @@ def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
 def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None:
     table = ResultTable(title="T", columns=["quorum"], rows=[[quorum] for quorum in range(9)])
     violations = [f"fault {number}: {'evidence ' * words}: cause-{number}." for number in range(count)]
-    lines = text.brief(Summary(tables=[table], reading=[], violations=violations), ["Seed", "Report"])
+    lines = text.brief(Summary(tables=[table], violations=violations), ["Seed", "Report"])
     printed = " ".join(lines)
     shown = printed.count("Violation: ")
     assert shown >= min(count, 2)

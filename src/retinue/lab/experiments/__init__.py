@@ -5,8 +5,8 @@ To add a column to `retinue lab quorum`, add an entry to the dictionary that `_r
     "fastest (ms)": min((write.latency_ms for write in done), default=None),
 
 It then appears in the report, `results.json`, `--details` and `retinue lab compare`; without `--details` the command
-prints the first five columns. `retinue lab report FOLDER` adds it to an earlier run. A new measurement also needs a
-field with a default in `QuorumSample`, set in `_Load`. The other experiments have the same structure.
+prints only the columns of `_key_row`. `retinue lab report FOLDER` adds it to an earlier run. A new measurement also
+needs a field with a default in `QuorumSample`, set in `_Load`. The other experiments have the same structure.
 """
 
 from __future__ import annotations

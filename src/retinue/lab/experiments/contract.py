@@ -30,7 +30,7 @@ def no_theory(settings: ExperimentSettings) -> str:
 
 
 class Report(NamedTuple):
-    """Summary and plots of a run. Plots are drawn lazily; those of the analyses, or else the first, head the page."""
+    """Summary and plots of a run. Plots are drawn lazily; those of the analyses head the page."""
 
     summary: Summary
     plots: Iterator[Plot]

@@ -30,11 +30,19 @@ def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Ve
         yield from _effect_of_delays(settings, known)
     if known[0]["expected (ms)"] is not None:
         yield f"Theory predicts {_expected_at_ends(known)}."
+    if own_work := own_work_of(rows):
+        yield f"{own_work}."
     if as_theory is not None:
         yield as_theory.why
     if failed := sum(row["failed"] for row in rows):
         yield f"These figures leave out {counted(failed, 'write')} that got no acknowledgement."
     yield from _likely_cause(settings, known)
+
+
+def own_work_of(rows: Sequence[Row]) -> str:
+    """A clause on what a write takes beyond its simulated delay; empty if the server does not report its delays."""
+    overheads_ms = [row["overhead p50 (ms)"] for row in rows if not math.isnan(row["overhead p50 (ms)"])]
+    return f"The cluster itself adds {max(overheads_ms):,.1f} ms a write" if overheads_ms else ""
 
 
 def _expected_at_ends(rows: Sequence[Row]) -> str:

@@ -17,7 +17,7 @@ from retinue.lab.experiments.contract import (
     Report,
     no_theory,
 )
-from retinue.lab.experiments.quorum_analyses import explain_latency, explain_replicas
+from retinue.lab.experiments.quorum_analyses import explain_latency, explain_replicas, own_work_of
 from retinue.lab.experiments.quorum_plots import plots_of
 from retinue.lab.experiments.quorum_race import Race, old_by_quorum, race_analysis, race_of
 from retinue.lab.experiments.quorum_samples import (
@@ -264,11 +264,11 @@ def _verdicts(settings: QuorumSettings, rows: Sequence[Row]) -> dict[str, Verdic
 
 
 def _conclusion(rows: Sequence[Row], equality: Verdict) -> str:
-    overheads_ms = [row["overhead p50 (ms)"] for row in rows if not math.isnan(row["overhead p50 (ms)"])]
-    if not overheads_ms:
+    own_work = own_work_of(rows)
+    if not own_work:
         return equality.why
     ended = equality.why[0].lower() + equality.why[1:]
-    return f"The cluster itself adds {max(overheads_ms):,.1f} ms a write; {ended}"
+    return f"{own_work}; {ended}"
 
 
 def _differing(samples: Sequence[QuorumSample], moment: str) -> int | None:

@@ -65,7 +65,7 @@ class RunRecord(msgspec.Struct, kw_only=True):
     samples: Samples
     versions: dict[str, str]
     host: Mapping[str, str | int | None]
-    summary: Summary = Summary(tables=[], reading=[])
+    summary: Summary = Summary(tables=[])
     """Empty until the samples have been summarized."""
     preset: str = ""
     note: str = ""

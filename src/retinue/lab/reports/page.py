@@ -38,7 +38,6 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         [name.replace("_", " "), verdict.answer, verdict.why] for name, verdict in summary.verdicts.items()
     ]
     where: dict[str, object] = {"target": record.target, "begun": record.begun, "ended": record.ended, **record.host}
-    reading = [f"Target: {record.target}.", record.delay_note] if summary.analyses else summary.reading
     write_page(
         folder,
         plots,
@@ -48,7 +47,7 @@ def write_report(folder: Path, record: RunRecord, plots: Iterable[Plot]) -> None
         workload=summary.workload,
         analyses=summary.analyses,
         key_table=summary.key_table,
-        reading=[*reading, summary.conclusion],
+        setup=f"Target: {record.target}. {record.delay_note}",
         tables=[
             ResultTable(title="What was judged", columns=["question", "answer", "why"], rows=verdicts),
             *(made for made in summary.tables if made != summary.key_table),
@@ -80,12 +79,12 @@ def write_page(
     *,
     title: str,
     question: str,
+    analyses: Sequence[Analysis],
     tables: Sequence[ResultTable],
     alerts: Sequence[tuple[str, str]] = (),
     workload: str = "",
-    analyses: Sequence[Analysis] = (),
     key_table: ResultTable | None = None,
-    reading: Sequence[str] = (),
+    setup: str = "",
     command: str = "",
     files: Sequence[str] = (),
 ) -> None:
@@ -106,7 +105,7 @@ def write_page(
         alerts=alerts,
         analyses=analyses,
         plots=rendered,
-        reading=reading,
+        setup=setup,
         key_table=key_table,
         tables=tables,
         command=command,

@@ -126,6 +126,14 @@ def _wrapped(message: str) -> list[str]:
     return lines if len(lines) <= _MAX_MESSAGE_LINES else [*lines[:2], "  ...", *lines[3 - _MAX_MESSAGE_LINES :]]
 
 
+def analysis_lines(summary: Summary) -> list[str]:
+    """The workload and each analysis, as paragraphs."""
+    lines = textwrap.wrap(summary.workload, WIDTH)
+    for analysis in summary.analyses:
+        lines += ["", analysis.question, *textwrap.wrap(analysis.text, WIDTH, break_on_hyphens=False)]
+    return [*lines, ""]
+
+
 def print_table(table: ResultTable) -> None:
     """Print a table on standard output, with its title above and its notes below."""
     print("\n".join([*lines_of(table), *map(safe, table.notes)]), end="\n\n")
