@@ -1,16 +1,15 @@
 """A replicated key-value store with four defects on purpose. Each has a switch that cures it, such as VERSIONS=on."""
 
 import json
-import logging
 import os
 import random
 import sys
 import threading
 import time
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import unquote
+from urllib.request import ProxyHandler, build_opener
 
 
 def switch(name: str) -> bool:
@@ -25,13 +24,12 @@ KEEP_SENDING = switch("KEEP_SENDING")  # cures "lost sends"
 VERSIONS = switch("VERSIONS")  # cures "old value wins", which is the race
 TOMBSTONES = switch("TOMBSTONES")  # cures "delete comes back"
 READ_ONLY_FOLLOWERS = switch("READ_ONLY_FOLLOWERS")  # cures "follower takes writes"
-
 PORT = int(os.environ.get("PORT", 9000))
 FOLLOWERS = [PORT + number for number in (1, 2, 3, 4, 5)]
 WRITE_QUORUM = int(os.environ.get("WRITE_QUORUM", 3))
 MAX_DELAY_S = float(os.environ.get("MAX_DELAY_MS", 1000)) / 1000
 TIMEOUT_S = MAX_DELAY_S + 5
-log = logging.getLogger(__name__)
+http = build_opener(ProxyHandler({}))  # an HTTP client that uses no web proxy
 
 
 class Node(ThreadingHTTPServer):
@@ -41,29 +39,31 @@ class Node(ThreadingHTTPServer):
 
     def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", port), Handler)
-        self.port, self.is_leader = port, port == PORT
-        self.lock = threading.RLock()
+        self.port, self.is_leader, self.lock = port, port == PORT, threading.RLock()
         self.data: dict[str, str] = {}
         self.put_versions: dict[str, int] = {}  # the version of each key's newest put
         self.tombstones: dict[str, int] = {}  # the version of each key's newest delete
 
-    def write(self, change: dict) -> bool:
-        """Apply a client's change as its key's next version, and return whether it got its quorum."""
-        key = change["key"]
+    def write(self, change: dict) -> tuple[int, dict]:
+        """Apply a client's put or delete as its key's next version, and return the status and body of the response."""
+        if READ_ONLY_FOLLOWERS and not self.is_leader:
+            return 403, {"error": f"only the leader, on port {PORT}, takes writes"}
         with self.lock:  # so that no two changes of a key get the same version
-            change["version"] = max(self.put_versions.get(key, 0), self.tombstones.get(key, 0)) + 1
+            change["version"] = 1 + max(self.put_versions.get(change["key"], 0), self.tombstones.get(change["key"], 0))
             self.apply(change)
-        return replicate(change) if self.is_leader else True
+        if self.is_leader and not replicate(change):
+            return 503, {"error": f"fewer than {WRITE_QUORUM} followers confirmed the write in time"}
+        return 200, {"status": "success"}
 
     def apply(self, change: dict) -> None:
         """Store a put, or a delete, which is a change without a value. Without the cures, the last arrival wins."""
-        key, version = change["key"], change["version"]
+        key, version = change["key"], change.get("version", 0)
         with self.lock:
             put, deleted = self.put_versions.get(key, 0), self.tombstones.get(key, 0)
             is_ignored = (VERSIONS and version < put) or (TOMBSTONES and version < deleted)
             if version < max(put, deleted):
                 outcome = "ignored" if is_ignored else "applied"
-                log.info("%s: %s version %s arrived after %s: %s", self.port, key, version, max(put, deleted), outcome)
+                sys.stderr.write(f"{self.port}: {key} version {version} arrived after {max(put, deleted)}: {outcome}\n")
             if is_ignored:
                 return
             if "value" in change:
@@ -79,8 +79,7 @@ def replicate(change: dict) -> bool:
     confirmed, responded = threading.Semaphore(0), threading.Event()
     for follower in FOLLOWERS:
         threading.Thread(target=send, args=(change, follower, confirmed, responded), daemon=True).start()
-    deadline = time.monotonic() + TIMEOUT_S
-    has_quorum = all(confirmed.acquire(timeout=deadline - time.monotonic()) for _ in range(WRITE_QUORUM))
+    has_quorum = all(confirmed.acquire(timeout=TIMEOUT_S) for _ in range(WRITE_QUORUM))
     responded.set()
     return has_quorum
 
@@ -89,18 +88,12 @@ def send(change: dict, follower: int, confirmed: threading.Semaphore, responded:
     """Send a change to one follower after a random delay, and repeat it until the follower confirms."""
     time.sleep(random.uniform(0, MAX_DELAY_S))  # noqa: S311 - a simulated network, no secret
     while KEEP_SENDING or not responded.is_set():  # The defect: "the client has its response, so why go on?"
-        try:
-            with closing(HTTPConnection("127.0.0.1", follower, timeout=TIMEOUT_S)) as connection:
-                connection.request("POST", "/replicate", json.dumps(change))
-                response = connection.getresponse()
-                response.read()
-                if response.status == 200:
-                    confirmed.release()
-                    return
-        except (OSError, HTTPException) as error:
-            log.info("%s: %s", follower, error)
+        with suppress(OSError):
+            http.open(f"http://127.0.0.1:{follower}/replicate", json.dumps(change).encode(), TIMEOUT_S).read()
+            confirmed.release()
+            return
         time.sleep(1)
-    log.info("%s: %s version %s was never sent", follower, change["key"], change["version"])
+    sys.stderr.write(f"{follower}: {change['key']} version {change['version']} was never sent\n")
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -110,42 +103,24 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         """Serve /all and /get/KEY."""
-        if self.path == "/all":
-            self.reply(200, self.server.data.copy())
-        elif self.path.startswith("/get/"):
-            self.reply(200, {"value": self.server.data.get(unquote(self.path.removeprefix("/get/")))})
-        else:
-            self.reply(404, {"error": "no such route"})
+        key = unquote(self.path.removeprefix("/get/"))
+        self.reply(200, self.server.data.copy() if self.path == "/all" else {"value": self.server.data.get(key)})
 
     def do_POST(self) -> None:
         """Serve /set for clients, and /replicate for the leader."""
         try:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            if self.path == "/set":
-                self.write({"key": str(body["key"]), "value": body["value"]})
-            elif self.path == "/replicate" and not self.server.is_leader:
+            if self.path == "/replicate" and not self.server.is_leader:
                 self.server.apply(body)
                 self.reply(200, {"status": "success"})  # also for an ignored change: the follower has a newer one
             else:
-                self.reply(404, {"error": "no such route"})
+                self.reply(*self.server.write({"key": str(body["key"]), "value": body["value"]}))
         except (KeyError, TypeError, ValueError):
             self.reply(400, {"error": "the body must be JSON with a key and a value"})
 
     def do_DELETE(self) -> None:
         """Serve /delete/KEY."""
-        if self.path.startswith("/delete/"):
-            self.write({"key": unquote(self.path.removeprefix("/delete/"))})
-        else:
-            self.reply(404, {"error": "no such route"})
-
-    def write(self, change: dict) -> None:
-        """Respond to a client's put or delete."""
-        if READ_ONLY_FOLLOWERS and not self.server.is_leader:
-            self.reply(403, {"error": f"only the leader, on port {PORT}, takes writes"})
-        elif self.server.write(change):
-            self.reply(200, {"status": "success"})
-        else:
-            self.reply(503, {"error": f"fewer than {WRITE_QUORUM} followers confirmed the write in time"})
+        self.reply(*self.server.write({"key": unquote(self.path.removeprefix("/delete/"))}))
 
     def reply(self, status: int, body: dict) -> None:
         """Send a response as JSON."""
@@ -158,7 +133,6 @@ class Handler(BaseHTTPRequestHandler):
         """Log no line for each request."""
 
 
-logging.basicConfig(level=logging.INFO, format="%(message)s")
 for node in [Node(port) for port in (*FOLLOWERS, PORT)]:
     threading.Thread(target=node.serve_forever).start()
 print(f"leader on port {PORT}, followers on {FOLLOWERS}", flush=True)

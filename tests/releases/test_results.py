@@ -53,7 +53,8 @@ def test_a_report_is_made_again_and_keeps_the_samples(release: str, name: str, t
     assert after["samples"] == before["samples"]
     assert after["settings"] == ADDED_SETTINGS.get(name, {}) | before["settings"]
     assert after.keys() >= before.keys()
-    assert after["summary"].keys() >= before["summary"].keys()
+    assert after["summary"].keys() >= before["summary"].keys() - {"reading"}
+    assert after["summary"]["analyses"], "they have the sentences that `reading` had"
     assert after["summary"]["key_figures"]
     assert "<img" in (file.parent / "report.html").read_text()
 
