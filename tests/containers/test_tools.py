@@ -1,8 +1,10 @@
 """The README's way with Docker: the services `test`, `perf` and `retinue`."""
 
+import html
 import json
 import os
 import pty
+import re
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -66,6 +68,17 @@ def test_the_tools_keep_the_settings_from_the_shell_and_the_report_belongs_to_th
     assert project.run("ps", "--quiet") == containers
     assert project.request("leader", "/config").json()["write_quorum"] == 1
     terminal.run("docker compose down --volumes")
+
+
+def test_the_report_has_the_race_and_commands_for_compose(running):
+    terminal, _ = running
+    printed = terminal.run(f"{RUN} perf --writes 20 --keys 2 --quorums 5")
+    page = (terminal.directory / printed.rpartition("Report: ")[2].strip()).read_text()
+    assert re.search(r"Without versions, \d+ of 10 cells", page)
+    for command in re.findall("<pre>(.*)</pre>", page):
+        assert command.startswith(f"{RUN} retinue lab ")
+        assert "Report: results/" in terminal.run(html.unescape(command))
+    terminal.run("rm -r results")
 
 
 @pytest.mark.parametrize("variable", ["REQUIRE_TOKEN", "RETINUE_TLS"])
