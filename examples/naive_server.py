@@ -27,6 +27,7 @@ READ_ONLY_FOLLOWERS = switch("READ_ONLY_FOLLOWERS")  # cures "follower takes wri
 PORT = int(os.environ.get("PORT", 9000))
 FOLLOWERS = [PORT + number for number in (1, 2, 3, 4, 5)]
 WRITE_QUORUM = int(os.environ.get("WRITE_QUORUM", 3))
+MIN_DELAY_S = float(os.environ.get("MIN_DELAY_MS", 0)) / 1000
 MAX_DELAY_S = float(os.environ.get("MAX_DELAY_MS", 1000)) / 1000
 TIMEOUT_S = MAX_DELAY_S + 5
 http = build_opener(ProxyHandler({}))  # an HTTP client that uses no web proxy
@@ -86,7 +87,7 @@ def replicate(change: dict) -> bool:
 
 def send(change: dict, follower: int, confirmed: threading.Semaphore, responded: threading.Event) -> None:
     """Send a change to one follower after a random delay, and repeat it until the follower confirms."""
-    time.sleep(random.uniform(0, MAX_DELAY_S))  # noqa: S311 - a simulated network, no secret
+    time.sleep(random.uniform(MIN_DELAY_S, MAX_DELAY_S))  # noqa: S311 - a simulated network, no secret
     while KEEP_SENDING or not responded.is_set():  # The defect: "the client has its response, so why go on?"
         with suppress(OSError):
             http.open(f"http://127.0.0.1:{follower}/replicate", json.dumps(change).encode(), TIMEOUT_S).read()
@@ -101,33 +102,36 @@ class Handler(BaseHTTPRequestHandler):
 
     server: Node
 
-    def do_GET(self) -> None:
-        """Serve /all and /get/KEY."""
-        key = unquote(self.path.removeprefix("/get/"))
-        self.reply(200, self.server.data.copy() if self.path == "/all" else {"value": self.server.data.get(key)})
+    def route(self) -> tuple[int, dict]:
+        """The status and the body of the response to this request."""
+        node, content = self.server, self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        match self.command, unquote(self.path).split("/", 2)[1:]:
+            case "GET", ["all"]:
+                return 200, node.data.copy()
+            case "GET", ["get", key]:
+                return 200, {"value": node.data.get(key)}
+            case "POST", ["set"]:
+                body = json.loads(content)
+                return node.write({"key": str(body["key"]), "value": body["value"]})
+            case "DELETE", ["delete", key]:
+                return node.write({"key": key})
+            case "POST", ["replicate"] if not node.is_leader:  # A follower trusts that only the leader calls this.
+                node.apply(json.loads(content))
+                return 200, {"status": "success"}  # also for an ignored change: the follower has a newer one
+        return 404, {"error": "no such route"}
 
-    def do_POST(self) -> None:
-        """Serve /set for clients, and /replicate for the leader."""
+    def respond(self) -> None:
+        """Send the response as JSON."""
         try:
-            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            if self.path == "/replicate" and not self.server.is_leader:
-                self.server.apply(body)
-                self.reply(200, {"status": "success"})  # also for an ignored change: the follower has a newer one
-            else:
-                self.reply(*self.server.write({"key": str(body["key"]), "value": body["value"]}))
+            status, body = self.route()
         except (KeyError, TypeError, ValueError):
-            self.reply(400, {"error": "the body must be JSON with a key and a value"})
-
-    def do_DELETE(self) -> None:
-        """Serve /delete/KEY."""
-        self.reply(*self.server.write({"key": unquote(self.path.removeprefix("/delete/"))}))
-
-    def reply(self, status: int, body: dict) -> None:
-        """Send a response as JSON."""
+            status, body = 400, {"error": "the body must be JSON with a key and a value"}
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
         self.end_headers()
         self.wfile.write(json.dumps(body).encode())
+
+    do_GET = do_POST = do_DELETE = respond  # noqa: N815 - the names that http.server calls
 
     def log_message(self, *_: object) -> None:
         """Log no line for each request."""

@@ -70,17 +70,6 @@ def test_the_tools_keep_the_settings_from_the_shell_and_the_report_belongs_to_th
     terminal.run("docker compose down --volumes")
 
 
-def test_the_report_has_the_race_and_commands_for_compose(running):
-    terminal, _ = running
-    printed = terminal.run(f"{RUN} perf --writes 20 --keys 2 --quorums 5")
-    page = (terminal.directory / printed.rpartition("Report: ")[2].strip()).read_text()
-    assert re.search(r"Without versions, \d+ of 10 cells", page)
-    for command in re.findall("<pre>(.*)</pre>", page):
-        assert command.startswith(f"{RUN} retinue lab ")
-        assert "Report: results/" in terminal.run(html.unescape(command))
-    terminal.run("rm -r results")
-
-
 @pytest.mark.parametrize("variable", ["REQUIRE_TOKEN", "RETINUE_TLS"])
 def test_the_nodes_do_not_start_without_a_protection_that_is_set(student, variable):
     terminal, _ = student
@@ -95,6 +84,18 @@ def test_the_column_of_the_readme(student):
     assert "All 6 nodes agree on 0 keys" in printed
     assert {"report.html", "latency.png", "replicas.png"} <= {f.name for f in terminal.directory.glob("results/*/*")}
     assert project.run("ps", "--all", "--quiet") == ""
+
+
+def test_the_report_has_the_race_and_commands_for_compose(running):
+    terminal, _ = running
+    printed = terminal.run(f"{RUN} perf --writes 20 --keys 2 --quorums 5")
+    page = (terminal.directory / printed.rpartition("Report: ")[2].strip()).read_text()
+    assert re.search(r"Without versions, \d+ of 10 cells", page)
+    for command in re.findall("<pre>(.*)</pre>", page):
+        assert command.startswith(f"{RUN} retinue lab ")
+        (terminal.directory / "pasted.sh").write_text(html.unescape(command))  # so that its ports stay as they are
+        assert "Report: results/" in terminal.run("sh pasted.sh")
+    terminal.run("rm -r results pasted.sh")
 
 
 @pytest.mark.parametrize("fault", ["kill leader", "kill leader follower2 follower5", "promote"])

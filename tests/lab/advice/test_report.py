@@ -14,22 +14,22 @@ from retinue.lab.advice.report import answer_of, plot_of, write_report
 from tests.lab.advice.test_quorums import PROBED
 from tests.lab.plots import assert_readable
 
-FIGURES = "it survives 1 loss, and half of the probes took at most 11 ms."
+FIGURES = "it survives 1 loss, and half of the probes took at most 11 ms"
 BY_SIZE = [Choice(1, 3, [11.0]), Choice(2, 5, [])]
 
 
 @pytest.mark.parametrize(
     ("changes", "answer"),
     [
-        ({}, f"Keep quorum 1, which is set with “quorum = 1”: {FIGURES}"),
-        ({"write_quorum": None}, f"Use quorum 1, which is set with “quorum = 1”: {FIGURES}"),
+        ({}, f"Keep quorum 1: {FIGURES} (Wait for 1: “quorum = 1”)."),
+        ({"write_quorum": None}, f"Use quorum 1: {FIGURES} (Wait for 1: “quorum = 1”)."),
         (
             {"settings": (), "withheld": "Why."},
-            f"No setting is suggested for quorum 1, for the reason above; {FIGURES}",
+            f"No setting is suggested for quorum 1, for the reason above; {FIGURES}.",
         ),
         ({"configured": 2}, "No setting is suggested: probes timed out at quorum 2, so writes would stall too."),
         ({"configured": 3}, "No setting is suggested: the configured quorum 3 needs more than the 2 replicas found."),
-        ({"choices": BY_SIZE}, f"The quorum cannot be set, and is 1 with 3 members: {FIGURES}"),
+        ({"choices": BY_SIZE}, f"The quorum cannot be set, and is 1 with 3 members: {FIGURES}."),
     ],
 )
 def test_the_answer_names_a_setting_only_if_it_is_safe(changes: dict[str, Any], answer: str) -> None:
@@ -48,7 +48,7 @@ def test_the_plot_labels_each_quorum_with_its_fault_tolerance_and_latency() -> N
     assert [text.get_text() for text in plot.figure.axes[0].texts] == [
         "Quorum 0 (now): survives no loss",
         "waits for no replica",
-        "half within 1.0 ms, 95 % within 1.0 ms",
+        "half within 1 ms, 95 % within 1 ms",
         "Quorum 1 (suggested): survives 1 loss",
         "waits for near",
         "half within 11 ms, 95 % within 20 ms",

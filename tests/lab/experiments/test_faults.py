@@ -153,7 +153,9 @@ def test_a_schedule_that_fails_keeps_its_result_and_its_history() -> None:
 def test_the_plot_and_the_tables_count_the_same_attempts() -> None:
     [result] = run(quick(schedule="leader-killed", duration_s=2.1)).samples
     summary, [plot] = Faults().report(QUICK, [result])
-    bars = {bars.get_label(): sum(bars.datavalues) for bars in plot.figure.axes[0].containers}
+    drawn = plot.figure.axes[0].containers
+    bars = {bars.get_label(): round(sum(bar.get_height() * bar.get_width() / 0.2 for bar in bars)) for bars in drawn}
+    assert drawn[0][-1].get_width() != pytest.approx(0.2), "the last bar has its true length"
     [attempts] = rows_of(summary, 2)
     [errors] = [rows_of(summary, number) for number, made in enumerate(summary.tables) if "error" in made.columns]
     assert bars["committed"] == attempts["committed"] >= result.committed

@@ -59,6 +59,17 @@ def test_an_interrupted_run_counts_the_quorums_that_it_finished():
     assert race_text([*SAMPLES, put(4, [900, 900], quorum=2), put(5, [1, 1], quorum=2)]) == race_text(SAMPLES)
 
 
+def test_only_the_full_quorum_shows_that_waiting_is_no_cure():
+    assert "no cure" not in race_text(SAMPLES)
+    at_full_quorum = [put(1, [100, 900], quorum=2), put(2, [700, 200], quorum=2), replica(2, SETTLED)]
+    text = race_text([*SAMPLES, *at_full_quorum])
+    assert "the quorums 1 and 2. Waiting for all followers is no cure: it would still leave 1 old cell." in text
+
+
+def test_writes_that_do_not_overlap_have_no_late_copy():
+    assert "None of the 4 copies" in race_text([WRITES[0], put(2, [1, 1], begun_ms=1000.0), replica(1, SETTLED)])
+
+
 LACKING = {
     "no delays in the receipts": ({}, [msgspec.structs.replace(sample, delays_ms=[]) for sample in SAMPLES]),
     "a follower without a delay": ({}, [*SAMPLES, put(4, [5])]),

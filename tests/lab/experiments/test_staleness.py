@@ -75,11 +75,11 @@ def test_reads_without_a_response_are_counted_separately() -> None:
     summary = Staleness().report(SETTINGS, [read(), read(answered=False, write=2)]).summary
     assert summary.tables[0].notes[-1] == "The figures leave out 1 read that got no response."
     assert answers_of(summary) == [
-        "Right after the acknowledgement, the share of stale reads was 0 % at quorum 1, but 1 read got no response"
+        "About 2 ms after the acknowledgement, the share of stale reads was 0 % at quorum 1, but 1 read got no response"
     ]
     assert rows_of(summary)[0]["quorum 1 (%)"] == 0
     assert set(summary.verdicts) == {"stale_as_theory"}, "a server without sessions is measured all the same"
-    assert summary.analyses[0].text.endswith("To read a fresh value, read at the leader, or wait.")
+    assert summary.analyses[0].text.endswith("To read a fresh value, read at the leader.")
 
 
 def test_nothing_but_session_reads_is_summarized_too() -> None:
@@ -102,9 +102,10 @@ def test_a_write_that_no_follower_has_is_part_of_the_answer() -> None:
 
 
 def test_without_reads_at_the_acknowledgement_only_later_times_are_reported() -> None:
-    summary, plots = Staleness().report(SETTINGS, [read(due_ms=200.0, stale=True), read(quorum=3, due_ms=500.0)])
+    late = read(due_ms=200.0, begun_ms=240.0, ended_ms=260.0, stale=True)
+    summary, plots = Staleness().report(SETTINGS, [late, read(quorum=3, due_ms=500.0)])
     assert answers_of(summary) == [
-        "At 200 ms after the acknowledgement, the share of stale reads was 100 % at quorum 1"
+        "About 250 ms after the acknowledgement, the share of stale reads was 100 % at quorum 1"
     ]
     assert [plot.name for plot in plots] == ["staleness-over-time"]
 

@@ -32,7 +32,8 @@ async def probe_early_responses(subject: Subject, slowest_ms: float) -> None:
     """Write, and count the copies. `slowest_ms` is the longest that a single write took to reach all followers."""
     quorum, now_ms = subject.quorum, subject.target.now_ms
     if not quorum:
-        return subject.conclude(Verdict.SKIPPED, "needs --write-quorum", *DEFECTS)
+        why = "needs --write-quorum to find the defect, and the project's folder to rule it out"
+        return subject.conclude(Verdict.SKIPPED, why, *DEFECTS)
     subject.progress("counting the copies of acknowledged writes")
     delay_ms = slowest_ms if subject.max_delay_ms is None else min(slowest_ms, subject.max_delay_ms)
     ends_ms = now_ms() + max(LIMIT_MS, FEWEST_WRITES * delay_ms)

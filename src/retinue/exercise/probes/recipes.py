@@ -29,6 +29,7 @@ _SETTLE = 'sleep "$settle_s"'
 _READ_FOLLOWERS = 'for node in "${followers[@]}"; do read_follower "$node"; done'
 _READ_ALL = ("read_leader", _READ_FOLLOWERS)
 _BY_CHANCE = "Chance decides, so run it again if the defect does not show."
+_AFTER_LOST_SENDS = "Lost sends give the same output, so cure them first."
 
 WRITE_FAILS = Recipe([_WRITE], "the write fails")
 RACING_WRITES_FAIL = Recipe(
@@ -42,7 +43,7 @@ LOST_SENDS = Recipe([_WRITE, _SETTLE, *_READ_ALL], "a follower lacks the value t
 OLD_VALUE_WINS = Recipe(
     ['for n in 1 2 3 4; do write_key "value$n" & done', "wait", _SETTLE, *_READ_ALL],
     "a follower has another value than the leader",
-    _BY_CHANCE,
+    f"{_BY_CHANCE} {_AFTER_LOST_SENDS}",
 )
 DELETE_NOT_SENT = Recipe(
     [_WRITE, _SETTLE, "delete_key", _SETTLE, *_READ_ALL], "the followers have a value, and the leader has none"
@@ -50,7 +51,7 @@ DELETE_NOT_SENT = Recipe(
 DELETE_COMES_BACK = Recipe(
     [_WRITE, _SETTLE, "write_key second &", "sleep 0.05", "delete_key", "wait", _SETTLE, *_READ_ALL],
     "a follower has a value, and the leader has none",
-    _BY_CHANCE,
+    f"{_BY_CHANCE} {_AFTER_LOST_SENDS}",
 )
 FOLLOWER_TAKES_WRITES = Recipe(
     ['node="${followers[@]: -1}"', 'write_key first "$node"', _SETTLE, "read_leader", 'read_follower "$node"'],

@@ -44,6 +44,8 @@ def preparation(recipe: Recipe, access: Access, settings: str) -> str:
     sentences = [f"Start the project with {settings}."] if settings else []
     if not access.urls and _mentions(recipe.steps, "write_key"):
         sentences.append(_SET_THE_URLS)
+    if access.urls:
+        sentences.append("The server must be running, with the settings that it had during the check.")
     if access.has_token:
         sentences.append("It takes the token from RETINUE_TOKEN.")
     return " ".join([*sentences, recipe.note]).strip()

@@ -12,6 +12,7 @@ from retinue.lab.advice.probes import TIMEOUT_MS
 from retinue.lab.advice.quorums import Advice, QuorumAdvice, last_to_ack, table_of
 from retinue.lab.reports.figures import COLOURS, INK, PANEL_INCHES, QUIET, new_axes, new_figure, title
 from retinue.lab.reports.page import REPORT, write_page
+from retinue.lab.reports.phrases import rounded
 from retinue.lab.reports.text import safe
 from retinue.lab.results import Analysis, Plot, table
 
@@ -54,19 +55,22 @@ def answer_of(advice: Advice) -> str:
         return f"No setting is suggested: the configured quorum {advice.quorum} needs more than the {replicas} found."
     if row.p50_ms is None or row.p95_ms is None:
         return f"No setting is suggested: probes timed out at quorum {row.quorum}, so writes would stall too."
-    figures = f"it survives {_losses(row)}, and half of the probes took at most {_short(row.p50_ms)}"
+    figures = f"it survives {_losses(row)}, and half of the probes took at most {rounded(row.p50_ms)} ms"
     if not advice.is_chosen:
         return f"The quorum cannot be set, and is {row.quorum} with {counted(row.nodes, 'member')}: {figures}."
     if not advice.settings:
         return f"No setting is suggested for quorum {row.quorum}, for the reason above; {figures}."
     verb = "Keep" if advice.is_current(row) else "Use"
-    return f"{verb} quorum {row.quorum}, which is set with “{advice.settings[0].line}”: {figures}."
+    setting = advice.settings[0]
+    return f"{verb} quorum {row.quorum}: {figures} ({setting.purpose} “{setting.line}”)."
 
 
 def _explanation(advice: Advice) -> Iterator[str]:
     """Why this quorum, and how to read the plot."""
     row = advice.suggested
     if row and advice.settings and advice.is_chosen:
+        if len(advice.settings) > 1:
+            yield "The table below has all the lines to copy."
         yield advice.reason
         if row.goes_on_without:
             yield f"Writes go on if {counted(row.goes_on_without, 'replica fails', 'replicas fail')}."
@@ -148,9 +152,5 @@ def _latency_label(advice: Advice, row: QuorumAdvice) -> str:
     if row.p50_ms is None:
         return f"most time out after {timeout}"
     if row.p95_ms is None:
-        return f"half within {_short(row.p50_ms)}, but some not within {timeout}"
-    return f"half within {_short(row.p50_ms)}, 95 % within {_short(row.p95_ms)}"
-
-
-def _short(ms: float) -> str:
-    return f"{ms:.1f} ms" if ms < 10 else f"{ms:.0f} ms"
+        return f"half within {rounded(row.p50_ms)} ms, but some not within {timeout}"
+    return f"half within {rounded(row.p50_ms)} ms, 95 % within {rounded(row.p95_ms)} ms"

@@ -310,6 +310,7 @@ class _Trial(ABC):
             quorum=self._quorum,
             deeds=self.records,
             bins=bins(attempts, begun_ms, ended_ms),
+            length_ms=round(ended_ms - begun_ms, 3),
             longest_outage_ms=max((after - before for before, after in found), default=0.0),
             complaints=[FailureCount(times, outcome, detail) for (outcome, detail), times in failures.most_common()],
             committed=writes[OperationOutcome.OK],

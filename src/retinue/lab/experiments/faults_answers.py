@@ -7,7 +7,6 @@ from statistics import fmean
 from typing import TYPE_CHECKING
 
 from retinue.checking.diagnosis import counted
-from retinue.lab.reports.phrases import rounded
 from retinue.lab.results import YES, Verdict
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 
@@ -53,7 +52,7 @@ def explain_availability(results: Sequence[TrialResult], outage_ms: float) -> It
     if not shares:
         yield "The run ended before any write attempt did, so the availability is unknown."
         return
-    available = f"writes were {rounded(100 * fmean(shares))} % available"
+    available = f"writes were {100 * fmean(shares):.0f} % available"
     if len(results) > 1:
         available += f" on average over {counted(len(shares), 'schedule')}"
     if longest_ms := max(result.longest_outage_ms for result in results):
@@ -62,3 +61,5 @@ def explain_availability(results: Sequence[TrialResult], outage_ms: float) -> It
         yield f"There was no outage, and {available}."
     yield f"An outage is a time without a commit of at least {outage_ms:g} ms and twice the median latency."
     yield "Availability is the share of attempts that committed in a bar of the plot, averaged over the bars."
+    if any(result.attempts("waiting") for result in results):
+        yield "An unusually slow attempt counts against it in each bar through which it waits."

@@ -149,6 +149,14 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     operations: int = 0
     ending: FinalState | None = None
     """`None` if the schedule was aborted."""
+    length_ms: float | None = None
+    """When the last bin ends; `None` in the results of releases that kept only whole bins."""
+
+    @property
+    def bin_lengths_ms(self) -> list[float]:
+        """The length of each bin. Only the last can differ from `BIN_MS`."""
+        *others, last = self.bins
+        return [BIN_MS] * len(others) + [self.length_ms - last.at_ms if self.length_ms else BIN_MS]
 
     @property
     def available(self) -> float | None:
@@ -208,6 +216,7 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
             [_quorum_row(quorum, found) for quorum, found in grouped(results, "quorum").items()],
             "Acknowledged and lost count writes. A write that is retried counts once.",
             "Available: the share of write attempts that committed, per 200 ms, averaged over time and the schedules.",
+            "An unusually slow attempt counts against it in each 200 ms through which it waits.",
             printed=6,
         ),
         table(
@@ -218,7 +227,7 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
         table(
             "Write attempts by outcome",
             [_attempts_row(result) for result in results],
-            "These are the sums of the bars in a plot of outcomes. A write that is retried has several attempts.",
+            "These are the attempts that a plot of outcomes shows. A write that is retried has several attempts.",
             "The delete of a missing key counts as a committed attempt, but not as an acknowledged write.",
         ),
         table(
@@ -338,22 +347,24 @@ def _verdicts(results: Sequence[TrialResult], violated: bool) -> dict[str, Verdi
     silent = sum(not ending.compared for ending in endings)
     unread = f" The leader could not be read after {counted(silent, 'schedule')}." if silent else ""
     unstopped = " No node was stopped." if results[0].schedule == NO_FAULTS else ""
+    losses = f"{lost:,} lost" if any(result.lost is not None for result in results) else "none checked for loss"
+    equal = sum(result.answer(EQUAL) == YES for result in results)
+    equality = f"All nodes were equal after {equal} of {counted(len(results), 'schedule')}."
     order = all_of(result.answer(LINEARIZABLE) for result in results)
     orders = {
         YES: f"The history of {counted(operations, 'operation')} is linearizable.",
         NO: "The history is not linearizable.",
-        UNDECIDED: f"Linearizability is undecided for {counted(undecided, 'key')}.",
+        UNDECIDED: f"Linearizability is undecided for {counted(undecided, 'key') if undecided else 'this run'}.",
     }
     found = {
         KEPT: Verdict(
             all_of(result.answer(KEPT) for result in results),
-            f"{counted(committed, 'write')} acknowledged, {lost:,} lost.{unread}{unjudged}{unstopped}",
+            f"{counted(committed, 'write')} acknowledged, {losses}.{unread}{unjudged}{unstopped}",
         ),
         LINEARIZABLE: Verdict(order, orders[order]),
         EQUAL: Verdict(
             all_of(result.answer(EQUAL) for result in results),
-            f"All nodes were equal after {sum(result.answer(EQUAL) == YES for result in results)} of "
-            f"{counted(len(results), 'schedule')}.",
+            equality if endings else "The run ended before the nodes were compared.",
         ),
     }
     overall = NO if violated else all_of(verdict.answer for verdict in found.values())
@@ -391,7 +402,6 @@ def _outcomes_caption(results: Sequence[TrialResult]) -> Iterator[str]:
     worst = ranked[0]
     which = " of the schedule with the longest outage" if len(results) > 1 and worst.longest_outage_ms else ""
     yield f"The plot counts the write attempts{which} when they end; a write that is retried has several."
-    yield "The last bar can cover more or less time than the others."
     yield from (meaning for outcome, meaning in MEANINGS.items() if worst.attempts(outcome))
 
 
@@ -399,7 +409,7 @@ def _outcomes(result: TrialResult, caption: str) -> Plot:
     """Plot one schedule's write attempts by outcome, with the actions above them."""
     figure = new_figure(PANEL_INCHES, BARS_INCHES + LABEL_INCHES * len(result.deeds) + 1.7)
     axes = new_axes(figure, "time since the schedule began (s)", f"attempts per {BIN_MS:.0f} ms")
-    top, end_s = _stack(axes, result.bins), result.bins[-1].at_ms / 1000 + BIN_S
+    top, end_s = _stack(axes, result), sum(result.bin_lengths_ms) / 1000
     step = top * LABEL_INCHES / BARS_INCHES
     for number, record in enumerate(result.deeds):
         _draw_action(axes, record, top * 1.04 + step * (len(result.deeds) - number), end_s)
@@ -427,14 +437,15 @@ def _draw_action(axes: Axes, record: ActionRecord, height: float, end_s: float) 
     axes.annotate(label, (at_s, height), (offset, 0), textcoords="offset points", zorder=5, **style)
 
 
-def _stack(axes: Axes, found: Sequence[Bin]) -> float:
-    """Draw stacked bars of all outcomes and return the greatest height."""
-    starts_s, below = [each.at_ms / 1000 for each in found], [0.0] * len(found)
+def _stack(axes: Axes, result: TrialResult) -> float:
+    """Draw stacked bars of all outcomes, each a rate per `BIN_MS`, and return the greatest height."""
+    starts_s, below = [each.at_ms / 1000 for each in result.bins], [0.0] * len(result.bins)
+    widths_s = [length_ms / 1000 for length_ms in result.bin_lengths_ms]
     for outcome, label, colour, hatch in OUTCOMES:
-        heights = [float(getattr(each, outcome)) for each in found]
+        heights = [getattr(each, outcome) * BIN_S / width for each, width in zip(result.bins, widths_s, strict=True)]
         if any(heights):
             style = {"color": colour, "hatch": hatch, "edgecolor": "white", "linewidth": 0, "label": label}
-            axes.bar(starts_s, heights, BIN_S, bottom=below, align="edge", **style)  # type: ignore[arg-type]
+            axes.bar(starts_s, heights, widths_s, bottom=below, align="edge", **style)  # type: ignore[arg-type]
         below = [one + other for one, other in zip(below, heights, strict=True)]
     return max(below) or 1.0
 
@@ -458,7 +469,7 @@ def _overview(everything: Sequence[TrialResult]) -> Plot:
                 axes.barh(row, BIN_S, left=each.at_ms / 1000, height=0.82, color=AVAILABLE(each.available), linewidth=0)
         for record in result.deeds:
             _mark(axes, record, row)
-    axes.set_yticks(range(len(results)), [_name(result) for result in results], fontsize=9, color=INK)
+    axes.set_yticks(range(len(results)), [_name(result) for result in results], fontsize=10, color=INK)
     axes.set_ylim(len(results) - 0.4, -0.6)
     axes.set_xlim(0, max(result.bins[-1].at_ms for result in results) / 1000 + BIN_S)
     axes.grid(visible=False)

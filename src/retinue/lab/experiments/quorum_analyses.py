@@ -12,6 +12,7 @@ from retinue.checking.diagnosis import counted, slower_than_all
 from retinue.lab.experiments.quorum_answers import latency_answer, replicas_answer
 from retinue.lab.experiments.quorum_samples import BEHIND, DIVERGED, QuorumSettings
 from retinue.lab.options import Delivery
+from retinue.lab.reports.phrases import ends, listed
 from retinue.lab.results import Row, Verdict
 
 
@@ -31,7 +32,7 @@ def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Ve
     if known[0]["expected (ms)"] is not None:
         yield f"Theory predicts {_expected_at_ends(known)}."
     if own_work := own_work_of(rows):
-        yield f"{own_work}."
+        yield f"{own_work}, which is the largest median overhead of any quorum."
     if as_theory is not None:
         yield as_theory.why
     if failed := sum(row["failed"] for row in rows):
@@ -46,8 +47,7 @@ def own_work_of(rows: Sequence[Row]) -> str:
 
 
 def _expected_at_ends(rows: Sequence[Row]) -> str:
-    ends = [rows[0], *rows[1:][-1:]]
-    return " and ".join(f"{row['expected (ms)']:,.1f} ms at quorum {row['quorum']}" for row in ends)
+    return listed(f"{row['expected (ms)']:,.1f} ms at quorum {row['quorum']}" for row in ends(rows))
 
 
 def _effect_of_delays(settings: QuorumSettings, rows: Sequence[Row]) -> Iterator[str]:
@@ -106,6 +106,8 @@ def _why_behind(settings: QuorumSettings, rows: Sequence[Row], behind: Mapping[i
             "Replication is semi-synchronous: the leader responds once the quorum has confirmed a write, so the other "
             "followers may not have it yet."
         )
+        if settings.has_spread and all(row[DIVERGED] == 0 for row in rows):
+            yield "Only the keys of the last writes can be behind, and chance moves these counts by several cells."
     if behind.get(everyone) == 0:
         yield f"At quorum {everyone}, every follower must confirm, so none is left behind."
     elif everyone in behind and not rows[-1]["failed"]:
@@ -142,5 +144,4 @@ def _by_quorum(rows: Sequence[Row], column: str) -> dict[int, int]:
 
 
 def _listed(counts: Mapping[int, int]) -> str:
-    *others, last = (f"{count:,} (quorum {quorum})" for quorum, count in counts.items())
-    return f"{', '.join(others)} and {last}" if others else last
+    return listed(f"{count:,} (quorum {quorum})" for quorum, count in counts.items())

@@ -10,6 +10,7 @@ from itertools import combinations
 
 from retinue.lab.experiments.quorum_samples import BEHIND, DIVERGED
 from retinue.lab.inference import TOLERANCE_SHARE
+from retinue.lab.reports.phrases import but_failed
 from retinue.lab.results import Row
 
 MEAN = "mean (ms)"
@@ -23,7 +24,7 @@ def latency_answer(rows: Sequence[Row]) -> str:
     if not known:
         return "No write was acknowledged, so the latency is unknown."
     sent, failed = (sum(row[column] for row in rows) for column in ("writes", "failed"))
-    return _trend(known) + (f", but {failed:,} of {sent:,} writes failed." if failed else ".")
+    return f"{_trend(known)}{but_failed(failed, sent, 'writes')}."
 
 
 def _trend(rows: Sequence[Row]) -> str:

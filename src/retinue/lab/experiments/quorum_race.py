@@ -14,6 +14,7 @@ from retinue.checking.diagnosis import counted
 from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings, acknowledged
 from retinue.lab.options import Delivery
 from retinue.lab.reports.figures import Panel, Series, plot
+from retinue.lab.reports.phrases import listed
 from retinue.lab.results import Analysis, Plot, grouped
 
 PLOT_NAME = "race"
@@ -56,6 +57,8 @@ class Race(NamedTuple):
     cells: list[Cell]
     differing: int
     """How many cells of these quorums really differed from the leader's after settling."""
+    full_quorum: int
+    """The quorum at which a write waits for every follower."""
 
 
 def race_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Race:
@@ -69,7 +72,7 @@ def race_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Race:
         differing += sum(sample.differing for sample in settled)
         for of_key in grouped(writes, "key").values():
             cells += [Cell(quorum, _arrivals(of_key, follower)) for follower in range(settings.followers)]
-    return Race(cells, differing)
+    return Race(cells, differing, settings.followers)
 
 
 def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) -> bool:
@@ -117,17 +120,20 @@ def _explain(race: Race) -> Iterator[str]:
     )
     arrivals = [arrival for cell in race.cells for arrival in cell.arrivals]
     late = [arrival for arrival in arrivals if arrival.is_late]
+    if late:
+        yield (
+            f"Each copy of a write has its own delay, so the copies race: {len(late):,} of {len(arrivals):,} reached "
+            "their follower after a newer copy of the same key."
+        )
+    else:
+        yield f"None of the {len(arrivals):,} copies reached its follower after a newer copy of the same key."
     yield (
-        f"Each copy of a write has its own delay, so the copies race: {len(late):,} of {len(arrivals):,} reached their "
-        "follower after a newer copy of the same key. A follower that stores whatever arrives would let such a late "
-        "copy replace the newer value, and stay wrong if that copy is the last. Here the leader gives each write a "
-        "version, and a follower keeps the highest."
+        "A follower that stores whatever arrives would let such a late copy replace the newer value, and stay wrong if "
+        "that copy is the last. Here the leader gives each write a version, and a follower keeps the highest."
     )
-    if len(old) > 1:
-        yield f"These counts add up {len(old)} quorums."
-        highest = max(old)
-        if old[highest]:
-            yield f"A higher quorum is no cure: quorum {highest} alone would leave {counted(old[highest], 'old cell')}."
+    yield f"The counts cover {'quorum' if len(old) == 1 else 'the quorums'} {listed(map(str, old))}."
+    if at_full_quorum := old.get(race.full_quorum):
+        yield f"Waiting for all followers is no cure: it would still leave {counted(at_full_quorum, 'old cell')}."
     yield "The arrivals are computed, not observed: each is the start of its write plus the delay that the leader drew."
 
 

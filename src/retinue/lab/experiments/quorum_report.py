@@ -37,7 +37,14 @@ from retinue.lab.experiments.quorum_samples import (
     acknowledged,
     compared_cells,
 )
-from retinue.lab.inference import allowed_ms, fit_p_value, fit_verdict, latency_verdict, standard_error_in_order
+from retinue.lab.inference import (
+    STANDARD_ERRORS,
+    allowed_ms,
+    fit_p_value,
+    fit_verdict,
+    latency_verdict,
+    standard_error_in_order,
+)
 from retinue.lab.options import Delivery
 from retinue.lab.results import (
     UNDECIDED,
@@ -168,7 +175,8 @@ def _row(settings: QuorumSettings, quorum: int, samples: Sequence[QuorumSample],
 
 def _notes(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
     notes = [
-        "Expected: theory for the simulated delays alone. Allowed ±: tolerance for sampling error and overhead.",
+        "Expected: theory for the simulated delays alone.",
+        f"Allowed ±: {STANDARD_ERRORS:g} standard errors of the mean, plus a margin for the cluster's own work.",
         "p50: the median. Mean ±: half the width of the mean's 95 % confidence interval.",
         "Cells (key x follower) are behind after the last acknowledgement, and different for good after settling.",
     ]

@@ -398,17 +398,17 @@ def _explain_times(by_time: Sequence[Row], failed: int, verdicts: Mapping[str, V
         first_ms = min(row["time (ms)"] for row in by_time)
         earliest = ends([row for row in by_time if row["time (ms)"] == first_ms])
         seen = listed(f"{rounded(row['stale (%)'])} % at quorum {row['quorum']}" for row in earliest)
-        when = f"At {first_ms:,g} ms after" if first_ms else "Right after"
+        served_ms = fmean(row["served (ms)"] for row in earliest)
         failures = f", but {counted(failed, 'read')} got no response" if failed else ""
-        yield f"{when} the acknowledgement, the share of stale reads was {seen}{failures}."
+        yield f"About {rounded(served_ms)} ms after the acknowledgement, the share of stale reads was {seen}{failures}."
         yield "A stale read at a follower misses the write. The whiskers are 95 % confidence intervals."
     else:
         yield "This run cannot tell, because no read without a session token got a response."
     yield from (verdict.why for verdict in verdicts.values())
     if "session_reads_fresh" in verdicts:
-        yield "To read a fresh value, read at the leader, wait, or send the session token of the write."
+        yield "To read a fresh value, read at the leader, or send the session token of the write."
     else:
-        yield "To read a fresh value, read at the leader, or wait."
+        yield "To read a fresh value, read at the leader."
 
 
 def _readers_analysis(readers: Sequence[Row]) -> Iterator[Analysis]:

@@ -106,7 +106,7 @@ def compare(a: Compared, b: Compared) -> list[ResultTable]:
     if a.record.experiment != b.record.experiment or not _shared_keys(a, b):
         raise SettingsError(
             f"{a.folder} ({a.record.experiment}) and {b.folder} ({b.record.experiment}) have no row in common: compare "
-            "two runs of one experiment."
+            "two runs of one experiment that share a quorum or another case."
         )
     columns = list(dict.fromkeys([*a.main_columns, *_differing_columns(a, b)]))
     return [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import shlex
 import time
@@ -35,12 +36,13 @@ async def probe(url: SplitResult, probes: int) -> Probed:
             choices, nearest = await probe_each(replicas, probes, write)
         finally:
             await _delete(client, key)
-    line = literal(as_typed(f"retinue config --url {shlex.quote(address)}")) + " write_quorum={quorum}"
+    line = literal(_config_command(address)) + " write_quorum={quorum}"
+    with_token = ", with an admin token in RETINUE_TOKEN" if tokens.from_environment() else ""
     return Probed(
         cluster=f"the cluster at {address}",
         choices=choices,
         replicas=nearest,
-        settings=() if absent else (("Change the write quorum:", line),),
+        settings=() if absent else ((f"Change the write quorum{with_token}:", line),),
         withheld=f"The table leaves out {', '.join(absent)} (not live). Run this again when all followers are live."
         if absent
         else "",
@@ -48,6 +50,13 @@ async def probe(url: SplitResult, probes: int) -> Probed:
         write_quorum=write_quorum,
         note=LIGHT_LOAD,
     )
+
+
+def _config_command(address: str) -> str:
+    """The command that changes a setting of this cluster. It names the CA, which is no secret."""
+    command = as_typed(f"retinue config --url {shlex.quote(address)}")
+    ca = os.environ.get("RETINUE_CA")
+    return f"RETINUE_CA={shlex.quote(ca)} {command}" if ca else command
 
 
 async def _followers(client: AsyncClient, address: str) -> tuple[list[str], list[str], int]:
