@@ -49,8 +49,8 @@ _EXPLANATIONS = {
         "send deletes like writes until every follower acknowledges, with a version that outlives the key",
     ),
     EXTRA_KEYS: (
-        "they were written at the follower and not through the leader, or the follower missed their removal",
-        "let only the leader write to a follower, and replicate every change of the leader",
+        "the leader has lost them, they were written at a follower directly, or the follower missed their removal",
+        "keep the leader's data across restarts, let only the leader write to a follower, and replicate every change",
     ),
     LAST_ARRIVAL: (
         "each node keeps what arrives last, or versions can tie, and the delays change the order",

@@ -148,7 +148,7 @@ class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
     went_back: int = 0
     """Those of `outdated` for which the follower is known to have had a newer value."""
     undeleted: int = 0
-    """The follower has a key that the leader has deleted."""
+    """The follower has a key that the leader lacks, usually because it has deleted it."""
     came_back: int = 0
     """Those of `undeleted` that the follower is known to have deleted before."""
     missing_keys: str = ""

@@ -26,7 +26,9 @@ class Grading(NamedTuple):
         return defect not in self.ignore and (defect in self.fail or DEFECTS[defect].is_demanded)
 
     def label(self, finding: Finding) -> str:
-        """`Finding.label` under these choices, or `ignored`."""
+        """`Finding.label` under these choices, or `ignored`. An excused defect does not clear one that it hides."""
+        if finding.hidden_by and self.counts(finding.fault) and not self.counts(finding.hidden_by):
+            return Verdict.UNDECIDED.value
         if finding.fault in self.ignore and finding.verdict in (Verdict.FOUND, Verdict.UNDECIDED):
             return "ignored"
         return "FAIL" if finding.verdict is Verdict.FOUND and self.counts(finding.fault) else finding.label

@@ -187,7 +187,8 @@ def test_unsafe_requests(tmp_path, service, top, phrase):
 
 def test_build_fields_that_do_not_change_the_image_are_accepted_and_dropped(tmp_path):
     dropped = {"provenance": "false", "sbom": "generator=scanner", "cache_to": ["type=local,dest=/home/grader"]}
-    build = {"context": str(tmp_path), "network": "none", "x-note": "a", **dropped}
+    dropped["x-bake"] = {"output": "type=local,dest=/home/grader"}
+    build = {"context": str(tmp_path), "network": "none", **dropped}
     project = project_of(tmp_path, {"build": build})
     assert unsafe_requests(project, ["leader"]) == []
     services = with_replicas_expanded(project.config)

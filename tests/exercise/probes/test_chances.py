@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from retinue.core.events import Outcome
+from retinue.exercise.grading import grading_of
 from retinue.exercise.probes import defects
 from retinue.exercise.probes.delays import SingleWrites
 from retinue.exercise.probes.failures import FailureProbes
@@ -68,6 +69,22 @@ def test_a_defect_skips_the_probes_that_it_hides_unless_they_saw_a_sign():
     labels = [findings[name].label for name in ("quorum ignored", "lost sends", "sends queue in a pool")]
     assert labels == ["skipped", "undecided", "ok"]
     assert '"waits for all" would hide it' in findings["quorum ignored"].evidence
+
+
+@pytest.mark.parametrize(
+    ("fail", "ignore", "result"),
+    [
+        ([], ["waits for all"], "undecided"),
+        (["lost sends"], ["all"], "undecided"),
+        (["old value wins"], ["all"], "pass"),
+    ],
+)
+def test_an_ignored_defect_does_not_clear_one_that_it_hides(fail, ignore, result):
+    subject = Subject(print)
+    subject.conclude(Verdict.OK, "all equal", defects.LOST_SENDS, defects.OLD_VALUE_WINS)
+    subject._findings["waits for all"] = Finding("waits for all", Verdict.FOUND, "", Grid("", [], {}))
+    findings = final_findings(subject, Verdict.SKIPPED, "")
+    assert Checked(name="", findings=findings, grading=grading_of(fail, ignore, is_strict=False)).result == result
 
 
 def test_replicas_count_as_compared_if_any_of_their_probes_decided():

@@ -11,13 +11,14 @@ from dataclasses import replace
 
 import pytest
 
+from retinue.cluster.ports import free_ports
 from retinue.exercise.probes import recipes
 from retinue.exercise.probes.snippets import WIDTH, Access, preparation, snippet
 from retinue.exercise.probes.starting import discover_with_retries
 from retinue.exercise.probes.subject import Subject
 from retinue.lab.targets.dialects import DIALECTS, Dialect, Route, named_dialect
 from retinue.lab.targets.foreign.discovery import Api, DiscoveryOptions
-from retinue.lab.targets.foreign.schemas import ReadRoute, ValueSchema
+from retinue.lab.targets.foreign.schemas import DumpSchema, ReadRoute, ValueSchema
 from tests.exercise.processes import running
 from tests.exercise.variants import draw
 from tests.lab.serving import serving
@@ -96,6 +97,21 @@ def test_no_snippet_shows_a_defect_of_a_right_server(paste, read):
     assert len(re.findall(r"(?m)^(leader|follower).*first", outputs[0])) == len(urls)
 
 
+def test_a_read_by_dump_shows_the_value_the_status_and_an_error(paste):
+    data = {}
+    routes = {
+        "POST /set": lambda _, body: data.update({body["key"]: {"note": "." * 99, "is": body["value"]}}) or (200, {}),
+        "GET /all": lambda *_: (200, data),
+    }
+    reader = ReadRoute(DIALECTS["set"].dump, DumpSchema((), None, ValueSchema(("is",))))
+    api = Api(DIALECTS["set"], reader=reader, follower_reader=reader)
+    with serving(routes) as url:
+        lines = snippet(recipes.LOST_SENDS, Access([url, f"http://127.0.0.1:{free_ports(1)[0]}"]), api, 0)
+        output = paste(["sleep() { :; }", *lines])
+    assert re.search(r"leader: check\w+-first \(status 200", output)
+    assert re.search(r"follower http\S+: curl: \(7\)", output)
+
+
 def test_every_recipe_runs_with_the_urls_of_a_project_and_new_keys(paste):
     every = [each for each in vars(recipes).values() if isinstance(each, recipes.Recipe)]
     every.remove(recipes.SHARED_CONTAINER)
@@ -123,10 +139,13 @@ def test_routes_and_urls_stay_text_and_secrets_stay_out(paste, tmp_path):
     text = "$(touch${IFS}oops)'!!`touch${IFS}oops`[1-2]"
     route = Route("POST", f"/set?x={text}&password=hunter2&key={{key}}")
     api = Api(Dialect("", route, route))
-    with serving({"POST /a!b/set": lambda query, body: seen.append((query["x"], body)) or (200, {})}) as url:
+    with serving(
+        {"POST /a!b/set": lambda query, body: seen.append((query["x"], body["value"][-5:])) or (200, {})}
+    ) as url:
         access = Access([url.replace("//", "//ann:hunter2@") + "/a!b", url], has_token=True)
         lines = snippet(recipes.WRITE_FAILS, access, api, 0)
         paste(lines, RETINUE_TOKEN="t", http_proxy=url)
-    assert (seen, list(tmp_path.iterdir())) == ([(text, {"value": "first"})], [])
+    assert (seen, list(tmp_path.iterdir())) == ([(text, "first")], [])
     assert "hunter2" not in "".join(lines)
+    assert "in place of ***" in preparation(recipes.WRITE_FAILS, access, "", lines)
     assert "Bearer $RETINUE_TOKEN" in "".join(lines)

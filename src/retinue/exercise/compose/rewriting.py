@@ -10,7 +10,7 @@ from pathlib import Path
 
 from retinue.exercise.compose.layout import MAX_FOLLOWERS, Layout
 from retinue.exercise.compose.project import Config, Project, unescaped
-from retinue.exercise.compose.safety import DROPPED, DROPPED_IN_BUILD, is_inside
+from retinue.exercise.compose.safety import DROPPED, is_dropped_in_build, is_inside
 
 LABEL = "retinue.check"
 """The label of every container, network, volume and image of a copy. Its value is the copy's name."""
@@ -112,7 +112,7 @@ class ProjectCopy:
         return kept
 
     def _image_for(self, service: Config) -> str:
-        build = {field: value for field, value in service["build"].items() if field not in DROPPED_IN_BUILD}
+        build = {field: value for field, value in service["build"].items() if not is_dropped_in_build(field)}
         spec = {"build": build | {"labels": {LABEL: self.name}}} | {
             f: service[f] for f in ("platform",) if f in service
         }

@@ -37,8 +37,8 @@ _KEPT_IN_BUILD = frozenset(
         *("no_cache", "no_cache_filter", "shm_size", "extra_hosts", "ulimits"),
     }
 )
-DROPPED_IN_BUILD = frozenset({"tags", "cache_from", "cache_to", "provenance", "sbom", "isolation"})
-"""Fields of a build that do not change what the image runs. The copy drops them."""
+_DROPPED_IN_BUILD = frozenset({"tags", "cache_from", "cache_to", "provenance", "sbom", "isolation"})
+"""Fields of a build that do not change what the image runs."""
 
 _CAPABILITIES = {"NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE", "CHOWN", "SETUID", "SETGID", "DAC_OVERRIDE", "FOWNER"}
 
@@ -101,9 +101,14 @@ def _of_service(project: Project, service: Config) -> Iterator[str]:
             yield f"uses the network {name}, which is no bridge"
 
 
+def is_dropped_in_build(field: str) -> bool:
+    """Whether the copy leaves out this field of a build. An extension such as `x-bake` could name files of the host."""
+    return field in _DROPPED_IN_BUILD or field.startswith("x-")
+
+
 def _of_build(project: Project, build: Config) -> Iterator[str]:
     for field, value in build.items():
-        is_harmless = field in _KEPT_IN_BUILD or field in DROPPED_IN_BUILD or field.startswith("x-") or not value
+        is_harmless = field in _KEPT_IN_BUILD or is_dropped_in_build(field) or not value
         if not is_harmless and (field, value) not in (("network", "default"), ("network", "none")):
             yield f"builds with {field}"
     if build:

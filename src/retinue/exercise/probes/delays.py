@@ -271,6 +271,7 @@ class SingleWrites:
         if longest_ms < SHORTEST_RANGE_MS or len(overdue) < FEWEST_WRITES or len(before) < len(subject.followers):
             why = "the copies arrived in one order or together, but no later than one delay may explain"
             advice = f"let the leader delay its sends at random, by up to {SHORTEST_RANGE_MS:g} ms or more"
+            advice += "" if len(subject.followers) >= EXERCISE_FOLLOWERS else "; with --url, list all followers"
             advice += "" if longest_ms else "; with --url, give --max-delay-ms"
             return subject.conclude(Verdict.UNDECIDED, why, defects.ONE_BY_ONE, advice=advice)
         evidence = (

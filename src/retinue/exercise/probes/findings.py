@@ -65,6 +65,8 @@ class Finding(msgspec.Struct):
     """What to do about an undecided probe."""
     preparation: str = ""
     """What to know before running the lines of `reproduce`."""
+    hidden_by: str = ""
+    """The defect because of which this probe was skipped."""
 
     @property
     def label(self) -> str:

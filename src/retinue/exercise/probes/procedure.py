@@ -97,6 +97,7 @@ async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationP
         await probe_failed_writes(subject, _longest_ms(subject, writes), has_raced=False)
         return None
     await writes.run()
+    subject.assumed_delay_ms = _longest_ms(subject, writes)
     _describe(subject, writes)
     writes.judge_waiting()
     probe = await probe_replicas(subject, writes, _longest_ms(subject, writes))
@@ -161,7 +162,8 @@ async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect 
             if writes.has_delays:
                 writes.judge_randomness()
             else:
-                why, advice = "not every write had a delayed copy", "start the server with the delay of --max-delay-ms"
+                why = "not every write had a delayed copy"
+                advice = "start the server with delays of 0 to 1000 ms, and give --max-delay-ms 1000"
                 subject.conclude(Verdict.UNDECIDED, why, defects.DELAY_NOT_RANDOM, advice=advice)
             subject.progress("concurrent writes")
             await probe_random_burst(subject, writes, subject.max_delay_ms)

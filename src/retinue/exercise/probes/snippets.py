@@ -19,7 +19,7 @@ from retinue.exercise.probes.recipes import Recipe
 from retinue.lab.targets.dialects import Route
 from retinue.lab.targets.foreign.discovery import Api
 from retinue.lab.targets.foreign.schemas import DumpSchema, ReadRoute
-from retinue.redaction import redact
+from retinue.redaction import MASK, redact
 
 WIDTH = 84
 """Longer lines do not fit on a printed page."""
@@ -27,7 +27,8 @@ SETTLE_MARGIN_S = 2
 TIMEOUT_S = 35
 """Longer than a probe waits for the response of a leader without followers."""
 _KEY, _VALUE = "SNIPPETKEY", "SNIPPETVALUE"
-_VARIABLES = {_KEY: '"$key"', _VALUE: '"$1"'}
+_VARIABLES = {_KEY: '"$key"', _VALUE: '"$key-$1"'}
+"""A value begins with its key, so that it can be found in a dump of any schema."""
 _SET_THE_URLS = "Set LEADER to the leader's URL, and FOLLOWERS to the followers' URLs, with spaces between them."
 
 
@@ -39,8 +40,8 @@ class Access(NamedTuple):
     has_token: bool = False
 
 
-def preparation(recipe: Recipe, access: Access, settings: str) -> str:
-    """What a user must know before running the snippet, in sentences."""
+def preparation(recipe: Recipe, access: Access, settings: str, lines: Sequence[str] = ()) -> str:
+    """What a user must know before running the snippet with these lines, in sentences."""
     sentences = [f"Start the project with {settings}."] if settings else []
     if not access.urls and _mentions(recipe.steps, "write_key"):
         sentences.append(_SET_THE_URLS)
@@ -48,6 +49,8 @@ def preparation(recipe: Recipe, access: Access, settings: str) -> str:
         sentences.append("The server must be running, with the settings that it had during the check.")
     if access.has_token:
         sentences.append("It takes the token from RETINUE_TOKEN.")
+    if any(MASK in line for line in lines):
+        sentences.append(f"Type the secret of your route in place of {MASK}.")
     return " ".join([*sentences, recipe.note]).strip()
 
 
@@ -112,7 +115,8 @@ def _function(name: str, arguments: Sequence[str], label: str) -> list[str]:
 def _read_arguments(reader: ReadRoute, node: str) -> list[str]:
     if not isinstance(reader.schema, DumpSchema):
         return _arguments(reader.route, node)
-    return [*_arguments(reader.route, node, has_body=False), '| grep -o "$key.\\{0,40\\}"', "|| echo 'no such key'"]
+    value_and_status = '| grep -oE "$key-[a-z0-9]+|curl: .*|\\(status [0-9]{3}, .*"'
+    return [*_arguments(reader.route, node, has_body=False), value_and_status, "| tr '\\n' ' '"]
 
 
 def _arguments(route: Route, node: str, value: str | None = None, *, has_body: bool = True) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from retinue.client.exchange import parse_address
@@ -68,6 +68,8 @@ class Subject:
         self.quorum: int | None = None
         """The write quorum that the nodes were given, if known; likewise their largest delay."""
         self.max_delay_ms: float | None = None
+        self.assumed_delay_ms = UNKNOWN_DELAY_MS
+        """The longest that a send takes if `max_delay_ms` is not known."""
         self.settings_line = ""
         """Those settings, as the project spells them."""
         self.access = Access()
@@ -144,9 +146,9 @@ class Subject:
     ) -> None:
         """Record a defect, with the recipe that shows it. `settings`: those that it needs, if not the current ones."""
         if not self.has(defect):
-            longest_ms = UNKNOWN_DELAY_MS if self.max_delay_ms is None else self.max_delay_ms
+            longest_ms = self.assumed_delay_ms if self.max_delay_ms is None else self.max_delay_ms
             lines = snippet(recipe, self.access, self.api, longest_ms)
-            note = preparation(recipe, self.access, settings or self.settings_line)
+            note = preparation(recipe, self.access, settings or self.settings_line, lines)
             self._findings[defect.name] = Finding(
                 defect.name, Verdict.FOUND, evidence, picture, lines, preparation=note
             )
@@ -169,11 +171,12 @@ class Subject:
         if self.has(defect):
             self._findings[defect.name] = _finding(defect.name, verdict, why, advice)
 
-    def skip(self, why: str, *defects: Defect) -> None:
-        """Replace an `ok` or an undecided verdict of each of these probes, unless it has seen a sign of its defect."""
+    def hide(self, defects: Iterable[Defect], by: Defect) -> None:
+        """Skip each of these probes because of another defect, unless it has seen a sign of its own or has not run."""
+        why = f'the defect "{by.name}" would hide it: cure that, and check again'
         for defect in defects:
-            if self.verdict(defect) in (Verdict.OK, Verdict.UNDECIDED) and defect not in self._signs:
-                self._findings[defect.name] = Finding(defect.name, Verdict.SKIPPED, why)
+            if self.verdict(defect) not in (None, Verdict.FOUND) and defect not in self._signs:
+                self._findings[defect.name] = Finding(defect.name, Verdict.SKIPPED, why, hidden_by=by.name)
 
     def has(self, defect: Defect) -> bool:
         """Whether this defect has been found."""
