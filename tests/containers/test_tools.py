@@ -94,7 +94,7 @@ def test_the_report_has_the_race_and_commands_for_compose(running):
     for command in re.findall("<pre>(.*)</pre>", page):
         assert command.startswith(f"{RUN} retinue lab ")
         (terminal.directory / "pasted.sh").write_text(html.unescape(command))  # so that its ports stay as they are
-        assert "Report: results/" in terminal.run("sh pasted.sh")
+        assert "Report: results/" in terminal.run(". ./pasted.sh")
     terminal.run("rm -r results pasted.sh")
 
 
