@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from statistics import median
 
 from retinue.exercise.probes import defects, recipes
-from retinue.exercise.probes.findings import RUN_AGAIN, Verdict
+from retinue.exercise.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Verdict
 from retinue.exercise.probes.subject import Subject
 from retinue.exercise.probes.tracking import Copy, Tracked, Tracker, by_write, idle_noise_ms, tracking
 from retinue.lab.early_responses import EXERCISE_FOLLOWERS
@@ -273,6 +273,8 @@ class SingleWrites:
             advice = f"let the leader delay its sends at random, by up to {SHORTEST_RANGE_MS:g} ms or more"
             advice += "" if len(subject.followers) >= EXERCISE_FOLLOWERS else "; with --url, list all followers"
             advice += "" if longest_ms else "; with --url, give --max-delay-ms"
+            if subject.has(defects.LOST_SENDS):  # Copies that never arrive show no order.
+                advice = CURE_LOST_SENDS
             return subject.conclude(Verdict.UNDECIDED, why, defects.ONE_BY_ONE, advice=advice)
         evidence = (
             f"largest delay {longest_ms:g} ms: the copies of {len(self.writes)} writes always arrived in the same "

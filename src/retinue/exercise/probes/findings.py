@@ -24,6 +24,7 @@ class Verdict(enum.StrEnum):
 
 RUN_AGAIN = "run the check again when the machine is less busy"
 """The advice where only noise stood in the way."""
+CURE_LOST_SENDS = "cure the lost sends, and check again"
 
 Tone = Literal["good", "bad", "neutral"]
 

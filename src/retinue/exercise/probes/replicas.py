@@ -10,7 +10,7 @@ from typing import NamedTuple
 from retinue.checking.replicas import Difference, Settled
 from retinue.exercise.probes import defects, recipes
 from retinue.exercise.probes.delays import SingleWrites
-from retinue.exercise.probes.findings import RUN_AGAIN, Grid, Tone, Verdict
+from retinue.exercise.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Grid, Tone, Verdict
 from retinue.exercise.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.observed import Observed
 from retinue.lab.replication import CONCURRENCY, FEWEST_KEYS, KeyKind, ReplicationProbe, copies
@@ -113,7 +113,7 @@ def _doubt_of_order(
 
 def _advice_on_differences(subject: Subject) -> str:
     """The next step where replicas differ in a way that does not name the defect."""
-    return "cure the lost sends, and check again" if subject.has(defects.LOST_SENDS) else _TIMEOUTS
+    return CURE_LOST_SENDS if subject.has(defects.LOST_SENDS) else _TIMEOUTS
 
 
 def _is_confirmed(subject: Subject, defect: defects.Defect, differences: Differences, keys: int) -> bool:
