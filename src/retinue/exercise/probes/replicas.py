@@ -189,8 +189,7 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
         caption = "Each key got several writes at once. A letter stands for one value."
         subject.found(defect, evidence, _grid(settled, keys, caption), recipes.OLD_VALUE_WINS)
     elif differing and subject.has(defects.LOST_SENDS):
-        advice = _advice_on_differences(subject)
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=advice)
+        subject.conclude(Verdict.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=CURE_LOST_SENDS)
     elif any(differences.values()):
         subject.doubt(defect, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
     elif len(probe.acknowledged(KeyKind.RACED)) < FEWEST_KEYS:
