@@ -87,6 +87,24 @@ def test_an_ignored_defect_does_not_clear_one_that_it_hides(fail, ignore, result
     assert Checked(name="", findings=findings, grading=grading_of(fail, ignore, is_strict=False)).result == result
 
 
+@pytest.mark.parametrize(
+    ("excused", "hidden"),
+    [
+        (defects.ONE_BY_ONE, defects.REQUESTS_QUEUE),
+        (defects.REQUESTS_QUEUE, defects.POOL),
+        (defects.DELETE_NOT_SENT, defects.DELETE_COMES_BACK),
+    ],
+    ids=lambda defect: defect.name,
+)
+def test_a_probe_that_was_skipped_for_an_ignored_defect_is_undecided(excused, hidden):
+    subject = Subject(print)
+    subject.conclude(Verdict.SKIPPED, "it cannot show", hidden)
+    subject._findings[excused.name] = Finding(excused.name, Verdict.FOUND, "", Grid("", [], {}))
+    grading = grading_of([], [excused.name], is_strict=False)
+    checked = Checked(name="", findings=final_findings(subject, Verdict.SKIPPED, ""), grading=grading)
+    assert checked.names("undecided") == [hidden.name]
+
+
 def test_replicas_count_as_compared_if_any_of_their_probes_decided():
     skipped = Finding("lost sends", Verdict.SKIPPED, "")
     assert Checked(name="", findings=[skipped]).result == "undecided"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from retinue.exercise.probes import defects
 from retinue.exercise.probes.failures import WAITING_DEFECTS
+from retinue.exercise.probes.queues import QUEUE_DEFECTS
 from retinue.exercise.probes.subject import Subject
 
 _COUNTING = (defects.LEADER_COUNTED, defects.QUORUM_IGNORED)
@@ -27,6 +28,12 @@ HIDDEN_BY = {
     ),
     # A write without followers fails before anything is counted.
     defects.DEAD_FOLLOWER: (defects.SUCCESS_WITHOUT_QUORUM,),
+    # Sends that queue within one write queue in any burst too.
+    defects.ONE_BY_ONE: QUEUE_DEFECTS,
+    # Requests queue before their sends can.
+    defects.REQUESTS_QUEUE: (defects.POOL,),
+    # No follower deletes a key, so none can get it back.
+    defects.DELETE_NOT_SENT: (defects.DELETE_COMES_BACK,),
     # Followers that keep the last arrival take every overwrite.
     defects.OLD_VALUE_WINS: (defects.VERSIONS_RESTART,),
 }
