@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import difflib
 from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any, TypeVar
 
@@ -16,6 +17,18 @@ from retinue.settings import DEFINITIONS, unknown_variables
 Subparsers = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]
 T = TypeVar("T")
+
+_SYNONYMS = {
+    "set": "put",
+    "del": "delete",
+    "rm": "delete",
+    "keys": "scan",
+    "list": "scan",
+    "ls": "scan",
+    "dump": "export",
+    "import": "load",
+}
+"""What other programs call our subcommands."""
 
 
 class Parser(RedactingParser):
@@ -44,6 +57,15 @@ class Parser(RedactingParser):
         else:
             return parsed, extras
         return parsed, []
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        """For an unknown subcommand, suggest the one whose name or synonym is nearest, if any is near."""
+        if isinstance(action, Subparsers) and value not in action.choices:
+            meant = {word: name for word, name in _SYNONYMS.items() if name in action.choices}
+            meant |= {name: name for name in action.choices}
+            for near in difflib.get_close_matches(value.lower(), meant, 1):
+                self.error(f"there is no subcommand {value!r}: did you mean `{self.prog} {meant[near]}`?")
+        super()._check_value(action, value)
 
 
 def add_subcommand(
