@@ -11,9 +11,9 @@ from uvicorn.server import ServerState
 
 from retinue.client.exchange import Request, parse_address
 from retinue.client.wire import encode_head, host_header
-from retinue.http import HttpServer
 from retinue.http.connection import BODY_WAIT_S, HttpConnection
 from retinue.http.outbox import Outbox
+from retinue.http.server import HttpServer
 from retinue.node.node import Node
 from retinue.settings import Settings
 from retinue.simulator.virtual_time import run_virtually

@@ -74,6 +74,7 @@ def test_list_of_routes_above_the_read_role() -> None:
     assert "GET /tokens" in with_role(Role.ADMIN)
     assert with_role(Role.PEER) == {"POST /replicate"}
     of_keys = {f"{method} /kv/{{key}}" for method in ("PUT", "PATCH", "DELETE")}
+    of_keys.add("POST /records")
     assert with_role(Role.WRITE) == of_keys | {"POST /batch", "POST /set", "POST /write", "DELETE /delete/{key}"}
 
 

@@ -95,7 +95,7 @@ def use_keys(nodes, send):
     send("GET /read", query="?key=a")
     nodes.host.run(put_patch(nodes.node(0), "hash", HASH, {b"field": b"\xff"}))
     assert send("GET /kv/{key}", tail="hash").json()["type"] == "hash"
-    for path in "/kv", "/all", "/dump", "/data", "/previews", "/replicas", "/keyspace":
+    for path in "/kv", "/all", "/dump", "/data", "/previews", "/replicas", "/keyspace", "/records":
         send(f"GET {path}")
     for path in "/replicas", "/value":
         send(f"GET {path}", query="?key=hash")
@@ -103,6 +103,7 @@ def use_keys(nodes, send):
         send(write, value)
         assert [send(delete, tail="a").status for _ in range(2)] == [200, 404]
     send("POST /batch", {"writes": [value]})
+    send("POST /records", {"records": [value]})
     assert send("POST /set", value, node=1).status == 403
 
 

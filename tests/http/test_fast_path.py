@@ -15,11 +15,11 @@ import pytest
 from starlette.responses import Response
 
 from retinue.errors import CollectionTooLarge
-from retinue.http import HttpServer
 from retinue.http.collections import READ_LIMIT_ELEMENTS
 from retinue.http.fast_path import HEAD_BYTES, FastPathError, first_line_pattern, parse_cached, parse_headers
 from retinue.http.outbox import RESPONSE_BYTES
 from retinue.http.routes import ROUTES, HttpRoute
+from retinue.http.server import HttpServer
 from retinue.settings import KEY_LIMIT_BYTES, Settings
 from retinue.tokens import Role
 from tests.http.one_key import ONE_KEY_ROUTES, count_in_uvicorn, requests_of, tour

@@ -20,10 +20,10 @@ from retinue.errors import (
     RetinueError,
     Unauthorized,
 )
-from retinue.http import HttpServer
 from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import ROUTES, HttpRoute
+from retinue.http.server import HttpServer
 from retinue.settings import Settings
 from retinue.tokens import Role
 from tests.serving import Client, Host, Served

@@ -30,6 +30,7 @@ from retinue.cli import (
     move,
     output,
     proxy,
+    records,
     recover,
     salvage,
     tls,
@@ -49,7 +50,7 @@ _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, *([errno
 
 HEADINGS = {
     "Try it on this machine": ("start", "stop", "restart", "nodes", "logs", "proxy-url", "up", "dashboard"),
-    "Read and write keys": ("put", "get", "delete", "scan", "watch"),
+    "Read and write keys": ("put", "get", "delete", "scan", "watch", "export", "load"),
     "Run it on several machines": (
         *("init", "join", "invite", "leave", "serve", "member"),
         *("token", "secrets", "rotate", "ca"),
@@ -85,7 +86,7 @@ def build_parser(laboratory: Collection[str] = ()) -> argparse.ArgumentParser:
         group.register(subcommands)
     for subparser in subcommands.choices.values():
         subparser.set_defaults(needs_posix=True)
-    for group in (home, leaving, move, recover, keys, members, access, backup, salvage, doctor, tls, info):
+    for group in (home, leaving, move, recover, keys, records, members, access, backup, salvage, doctor, tls, info):
         group.register(subcommands)
     for subcommand, (module_name, help_text) in LABORATORY.items():
         subparser = subcommands.add_parser(subcommand, help=help_text, description=help_text)

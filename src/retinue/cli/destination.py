@@ -16,6 +16,7 @@ from retinue.client.blocking import Client, call
 from retinue.client.cluster_url import is_cluster_url, parse_cluster_url
 from retinue.client.dialing import CONNECT_TO
 from retinue.client.exchange import parse_address
+from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.trust import PROCESS_DIRECTORIES
 from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.lookup import (
@@ -40,7 +41,7 @@ _MEASURING = ("lab", "bench", "check")
 """Subcommands whose `--url` is the address of the leader."""
 _IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
 """Subcommands that do not read `RETINUE_URL`."""
-_FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "verify")
+_FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "export", "load", "verify")
 """Subcommands for which another member may stand in for the node at the default address."""
 _READING_VARIABLES = (*_IGNORING_ENVIRONMENT, "verify")
 """Subcommands whose code, outside this package, takes its token and CA from the environment."""
@@ -57,9 +58,11 @@ class ChosenCluster:
     home: Home | None = None
     """The home that gave the CA."""
 
-    def client(self, urls: Sequence[str] = (), *, retry: bool = True, db: int = 0) -> Client:
+    def client(
+        self, urls: Sequence[str] = (), *, retry: bool = True, db: int = 0, timeout_s: float = DEFAULT_TIMEOUT_S
+    ) -> Client:
         """A client of these nodes of the cluster (default: all)."""
-        return Client(urls or self.urls, token=self.token, ca=self.ca, retry=retry, db=db)
+        return Client(urls or self.urls, token=self.token, ca=self.ca, retry=retry, db=db, timeout_s=timeout_s)
 
 
 def resolve(parsed: argparse.Namespace) -> ChosenCluster:

@@ -18,6 +18,7 @@ from retinue.cli.options import Subparsers, add_subcommand, add_url_option, give
 from retinue.cli.status import member_labels, show_status
 from retinue.client.blocking import Client, call
 from retinue.client.results import KeyValue, WriteReceipt
+from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.watching import KeyChange
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
 from retinue.files import read_at_most
@@ -66,7 +67,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     promote = add_subcommand(subcommands, "promote", _promote, "make a node the leader")
     promote.add_argument("--accept-loss", action="store_true", help=ACCEPT_LOSS)
     for parser in (get, scan, watch):
-        _add_db_option(parser)
+        add_db_option(parser)
     for parser in (get, scan, watch, status, config, promote):
         add_url_option(parser)
 
@@ -86,11 +87,12 @@ def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
         parser.add_argument("--id", metavar="ID", default="", help="idempotency key: a retry with it is applied once")
         parser.add_argument("--w", metavar="N", help="followers that must acknowledge: a number, majority or all")
         parser.add_argument("--timeout-ms", metavar="MS", type=float, help="deadline of the write")
-        _add_db_option(parser)
+        add_db_option(parser)
         add_url_option(parser)
 
 
-def _add_db_option(parser: argparse.ArgumentParser) -> None:
+def add_db_option(parser: argparse.ArgumentParser) -> None:
+    """Add `--db`."""
     parser.add_argument("--db", metavar="N", type=int, default=0, help="the database, from 0 to 15 (default: 0)")
 
 
@@ -160,15 +162,16 @@ def _delete(parsed: argparse.Namespace) -> int:
     return _show_receipt(parsed, receipt)
 
 
-def _reader(parsed: argparse.Namespace) -> Client:
+def retrying_client(parsed: argparse.Namespace, timeout_s: float = DEFAULT_TIMEOUT_S) -> Client:
     """Create a client that waits for the end of a failover, unless no node responds at all."""
     to = destination.resolve(parsed)
     first = next((url for url in to.urls if _responds(url, to.ca)), None)
-    return to.client(sorted(to.urls, key=lambda url: url != first), retry=first is not None, db=parsed.db)
+    urls = sorted(to.urls, key=lambda url: url != first)
+    return to.client(urls, retry=first is not None, db=parsed.db, timeout_s=timeout_s)
 
 
 def _get(parsed: argparse.Namespace) -> int:
-    with _reader(parsed) as client:
+    with retrying_client(parsed) as client:
         found = client.get(parsed.key, read=parsed.read, min_version=parsed.min_version)
     if found is None:
         raise KeyNotFound(f"Key {parsed.key!r} has no value.", key=parsed.key)
@@ -184,7 +187,7 @@ def _get(parsed: argparse.Namespace) -> int:
 
 
 def _scan(parsed: argparse.Namespace) -> int:
-    with _reader(parsed) as client:
+    with retrying_client(parsed) as client:
         found = client.scan(parsed.prefix, after=parsed.after, limit=parsed.limit, read=parsed.read)
 
     def show() -> None:

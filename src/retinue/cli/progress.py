@@ -22,9 +22,9 @@ def spinner(label: str) -> Iterator[None]:
 
 
 @contextmanager
-def key_progress() -> Iterator[Callable[[str], OnProgress | None]]:
+def key_progress(*, is_shown: bool = True) -> Iterator[Callable[[str], OnProgress | None]]:
     """Show a bar that counts keys. The value makes the callback of each stage from its label."""
-    if not sys.stderr.isatty():
+    if not (is_shown and sys.stderr.isatty()):
         yield lambda _label: None
         return
     from rich.console import Console

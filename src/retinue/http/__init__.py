@@ -4,8 +4,6 @@
 request and response schemas, and `examples.py` their examples. `openapi.py` generates the OpenAPI document, and
 `docs.py` serves the page that shows it. `app.py` routes a request after the checks of `access.py`. `connection.py` is
 uvicorn's protocol with limits; `fast_path.py` bypasses uvicorn, and `outbox.py` sends its responses.
+
+`retinue load` imports `record_format.py`, also on Windows, so this module does not import the server.
 """
-
-from retinue.http.server import HttpServer
-
-__all__ = ["HttpServer"]

@@ -63,6 +63,12 @@ def json_from_collection(key: str, row: CollectionRow) -> object:
         raise _too_large(key, row)
     if type_ == STREAM:
         return _stream(key, row)
+    return elements_of(row)
+
+
+def elements_of(row: CollectionRow) -> object:
+    """The elements of any collection but a stream as a JSON value, however many they are."""
+    collection, type_ = row.collection, row.encoding
     if type_ == LIST:
         return [_string(element) for _, element in collection.elements()]
     if type_ == ZSET:

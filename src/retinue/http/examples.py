@@ -52,6 +52,11 @@ GROUPS = (
                 body={"writes": [{"key": "example/a", "value": 1}, {"key": "example/b", "value": {"sizes": [2, 3]}}]}
             ),
             "GET /kv": Example({"prefix": "example/", "limit": 10}),
+            "GET /records": Example({"prefix": "example/"}, note="`retinue export` prints these records."),
+            "POST /records": Example(
+                body={"records": [{"key": "example/d", "type": "set", "value": ["a", "b"]}]},
+                note="`retinue load` sends a file in such requests.",
+            ),
             "GET /watch": Example({"prefix": "color"}, note="To see a change, write the key while the watch runs."),
             "GET /writes/{version}": Example({"version": 1}, note="Take the version from the response to a write."),
         },

@@ -21,9 +21,10 @@ from retinue.client.exchange import NotSent, ResponseLost, parse_address
 from retinue.client.pool import CONNECT_TIMEOUT_S, Pool
 from retinue.client.trust import Trust
 from retinue.errors import NoLeader, NotServing, Overloaded, QuorumTimeout, Unreachable
-from retinue.http.requests import ENVELOPE_BYTES, ESCAPE_FACTOR
+from retinue.http.records import RecordsBody, RecordsQuery, body_limit_bytes
 from retinue.http.responses import LINES
 from retinue.http.schemas import BatchBody, ListQuery, ReadQuery
+from retinue.http.values import ENVELOPE_BYTES, ESCAPE_FACTOR
 from retinue.node.forwarding import Upstream, upstream
 from retinue.tokens import Role
 
@@ -88,8 +89,8 @@ class Forwarder:
         """Whether to forward this request. If not, its handler serves or refuses it."""
         if route.role is Role.WRITE:
             return request.may_be_forwarded and upstream(self._node) is not None
-        shows_keys = route.one_key or (route.query is ListQuery and not request.prefers(LINES))
-        return route.role is Role.READ and shows_keys and self.takes_read(request)
+        is_page = route.query is RecordsQuery or (route.query is ListQuery and not request.prefers(LINES))
+        return route.role is Role.READ and (route.one_key or is_page) and self.takes_read(request)
 
     def takes_read(self, request: NodeRequest) -> bool:
         """Whether a read of keys is for the leader, and this node is not the leader."""
@@ -108,7 +109,8 @@ class Forwarder:
             settings, query = request.settings, request.scope["query_string"].decode("latin-1")
             timeout_ms = request.query(route.query).get("timeout_ms")
             value_bytes = settings.value_limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES
-            body = await request.read_body(settings.batch_limit_bytes if route.body is BatchBody else value_bytes)
+            limits = {BatchBody: settings.batch_limit_bytes, RecordsBody: body_limit_bytes(settings.value_limit_bytes)}
+            body = await request.read_body(limits.get(route.body, value_bytes))
             leader, parameters = self._admit_write(), f"?{query}" if query else ""
             send = self._exchange(leader, request, request.method, parameters, body, timeout_ms)
             received = await _start(send, self._writes)

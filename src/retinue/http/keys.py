@@ -21,7 +21,7 @@ from retinue.errors import BadRequest, CollectionTooLarge, ConditionFailed, Inva
 from retinue.http import expiry
 from retinue.http.collections import TYPE_HEADER, count_of, json_from_collection, no_bytes, type_of
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
-from retinue.http.requests import LARGE_BODY_BYTES, checked_key
+from retinue.http.requests import LARGE_BODY_BYTES
 from retinue.http.responses import BYTES, JsonResponse
 from retinue.http.schemas import (
     AckedBy,
@@ -37,7 +37,7 @@ from retinue.http.schemas import (
     WriteQuery,
     validate,
 )
-from retinue.http.values import json_from_stored
+from retinue.http.values import checked_key, json_from_stored
 from retinue.parsing import acknowledgements
 
 if TYPE_CHECKING:

@@ -21,6 +21,7 @@ from retinue.http import (
     lists,
     live,
     members,
+    records,
     schemas,
     tickets,
     tls,
@@ -92,7 +93,7 @@ class HttpRoute:
 
 
 _COMPATIBILITY = " (compatibility route)"
-_LISTINGS = ("/kv", "/all", "/dump", "/data")
+_LISTINGS = ("/kv", "/all", "/dump", "/data", "/records")
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
 _READ_ERRORS = (404, 409, 422)
@@ -149,6 +150,17 @@ ROUTES: tuple[HttpRoute, ...] = (
     ),
     _read("/kv", lists.list_keys, schemas.PageAnswer, query=schemas.ListQuery),
     _write("POST", "/batch", keys.batch, schemas.BatchBody),
+    _read("/records", records.list_records, records.RecordPage, query=records.RecordsQuery),
+    HttpRoute(
+        "POST",
+        "/records",
+        Role.WRITE,
+        records.load_records,
+        records.LoadedRecords,
+        schemas.DatabaseQuery,
+        records.RecordsBody,
+        errors=(*_BODY_ERRORS, 504, 507),
+    ),
     _read("/watch", watch.watch, schemas.ChangeAnswer, query=schemas.WatchQuery, errors=(409, 410)),
     _read("/backup", backup.backup, bytes, query=schemas.BackupQuery),
     _read("/events", live.events, LiveEvent),

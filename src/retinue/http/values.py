@@ -1,4 +1,4 @@
-"""Strict JSON parsing, and conversion between JSON values and stored bytes.
+"""Strict JSON parsing, the check of a key, and conversion between JSON values and stored bytes.
 
 Rejected: text that is not UTF-8, JSON that two parsers may read differently (duplicate keys, NaN, numbers beyond a
 double, lone surrogates, a byte order mark), and nesting deeper than `DEPTH_LIMIT`.
@@ -13,7 +13,13 @@ from typing import Any, Literal, NoReturn
 import msgspec
 
 from retinue.core.entries import Encoding
-from retinue.errors import BadRequest, InvalidValue
+from retinue.core.names import is_internal
+from retinue.errors import BadRequest, InvalidValue, TooLarge
+from retinue.settings import KEY_LIMIT_BYTES
+
+# JSON may escape one byte of a value as six characters (\u0041), and a body also has a key and field names.
+ESCAPE_FACTOR = 6
+ENVELOPE_BYTES = 8192
 
 DEPTH_LIMIT = 32
 _CONTAINERS = (dict, list)
@@ -23,14 +29,17 @@ _SPACES = " \t\n\r"
 _BYTES, _RAW, _JSON = Encoding.BYTES, Encoding.RAW, Encoding.JSON
 
 
-def parse_json(body: bytes) -> object:
-    """Parse JSON strictly. Raises `BadRequest` for invalid JSON, `InvalidValue` for ambiguous JSON."""
+def parse_json(body: bytes, noun: str = "body") -> object:
+    """Parse JSON strictly. Raises `BadRequest` for invalid JSON, `InvalidValue` for ambiguous JSON.
+
+    Their messages call the text `noun`.
+    """
     try:
         text = body.decode()
     except UnicodeDecodeError:
-        raise BadRequest("The body is not valid UTF-8: send JSON in UTF-8.") from None
+        raise BadRequest(f"The {noun} is not valid UTF-8: send JSON in UTF-8.") from None
     if text.startswith("\ufeff"):
-        raise BadRequest("The body starts with a byte order mark: send JSON without one.")
+        raise BadRequest(f"The {noun} starts with a byte order mark: send JSON without one.")
     try:
         # Equivalent to `decode`, without its regular expressions for whitespace.
         text = text.rstrip(_SPACES)
@@ -39,21 +48,21 @@ def parse_json(body: bytes) -> object:
             raise json.JSONDecodeError("Extra data", text, end)
         return document
     except json.JSONDecodeError as error:
-        raise BadRequest(f"The body is not valid JSON ({error.msg} at character {error.pos}): correct it.") from None
+        raise BadRequest(f"The {noun} is not valid JSON ({error.msg} at character {error.pos}): correct it.") from None
     except RecursionError:
         raise _too_deep() from None
     except ValueError:
-        raise InvalidValue("The body has a number with too many digits: use fewer, or send it as a string.") from None
+        raise InvalidValue("A number has too many digits: use fewer, or send it as a string.") from None
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise BadRequest(f"The body is not valid JSON: {name} is not a JSON number; use a finite number, a string or null.")
+    raise BadRequest(f"{name} is not valid JSON: use a finite number, a string or null.")
 
 
 def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise InvalidValue("A JSON object in the body has a duplicate key: use each key once.")
+        raise InvalidValue("A JSON object has a duplicate key: use each key once.")
     return fields
 
 
@@ -82,6 +91,26 @@ def _check_depth(value: object) -> None:
         ]
     if level:
         raise _too_deep()
+
+
+def checked_key(key: object) -> str:
+    """Return `key` if it is valid: a string of 1 to `KEY_LIMIT_BYTES` bytes of UTF-8."""
+    if not isinstance(key, str):
+        raise BadRequest("The key must be a string.")
+    try:
+        size_bytes = len(key.encode())
+    except UnicodeEncodeError:
+        raise InvalidValue("The key contains a lone surrogate: send valid Unicode.") from None
+    if not 1 <= size_bytes <= KEY_LIMIT_BYTES:
+        raise BadRequest(f"The key has {size_bytes} bytes: use one of 1 to {KEY_LIMIT_BYTES} bytes.")
+    if is_internal(key):
+        raise InvalidValue(f"Key {key!r} is reserved: use another one.")
+    return key
+
+
+def value_too_large(limit_bytes: int) -> TooLarge:
+    """The error for a value above `value_limit_bytes`."""
+    return TooLarge(f"The value is larger than {limit_bytes} bytes (value_limit_bytes): store less in one key.")
 
 
 def stored_from_json(value: object, encoding_name: object = None) -> tuple[bytes, Encoding]:

@@ -10,15 +10,15 @@ Only the executor asks, so replication, take-over and a start are never refused.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
-from retinue.core.collection import HASH
+from retinue.core.collection import HASH, Collection
 from retinue.core.entries import Change, Content, Kind, RichValue, Row
 from retinue.core.names import POP_RECEIPTS_NAME, TAKEN_JOBS_NAME
 from retinue.core.replica import Replica
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.writes.batch import Batch, PatchContent, content_bytes
-from retinue.node.writes.commands import SoloWrite, Writes
+from retinue.node.writes.commands import Load, SoloWrite, Writes
 
 NEAR_FRACTION, NEAR_BYTES = 1 / 32, 8 << 20
 """Writes are charged exactly when the room left is below `NEAR_FRACTION` of the limit, or below `NEAR_BYTES`."""
@@ -110,18 +110,20 @@ class DataLimit:
         """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""
         if write.request_id in self._request_ids:
             return True
+        loaded = write.collections if isinstance(write, Load) else {}
         as_new_bytes = write.size_bytes + len(write.keys[0]) + _NEW_KEY_BYTES * len(write.changes)
+        as_new_bytes += sum(collection.size_bytes for collection in loaded.values())
         if as_new_bytes <= self.spare_bytes:
             self.spare_bytes -= as_new_bytes
-        elif not self._admit_exactly({change.key: self._size_of_change(change) for change in write.changes}):
+        elif not self._admit_exactly({each.key: self._size_of_change(each, loaded) for each in write.changes}):
             return False
         if write.request_id:
             self._request_ids.add(write.request_id)
         return True
 
-    def _size_of_change(self, change: Change) -> _Size:
-        """The size of a key after a solo write. Only a renewal has a patch here, and it keeps all elements."""
-        kept = self._replica.read_committed(change.key) if change.encoding >= HASH else None
+    def _size_of_change(self, change: Change, loaded: Mapping[str, Collection]) -> _Size:
+        """The size of a key after a solo write. A patch that is not `loaded` is a renewal, and keeps all elements."""
+        kept = (loaded.get(change.key) or self._replica.read_committed(change.key)) if change.encoding >= HASH else None
         value_bytes = len(change.value) if kept is None else kept.size_bytes
         return _size(change.key, value_bytes, change.expires_ms) if change.kind == Kind.PUT else _ABSENT
 

@@ -1,0 +1,104 @@
+"""The input of `retinue load`: JSON Lines in a file or a pipe, which are read twice, to check them and to send them."""
+
+from __future__ import annotations
+
+import io
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import IO, NamedTuple
+
+from retinue.errors import BadRequest, RetinueError, TooLarge
+from retinue.http.record_format import checked_record, record_limit_bytes, stored_value
+from retinue.http.values import parse_json
+
+FAILED_EXPORT = b'{"error":"This export has failed, and lacks keys."}'
+"""The last line of an export that has failed. It keeps a load from taking the lines before it for all the keys."""
+
+
+class Line(NamedTuple):
+    """A line with a valid record."""
+
+    number: int
+    key: str
+    text: bytes
+
+
+class RecordFile:
+    """A file of records that can be read repeatedly."""
+
+    def __init__(self, name: str, raw: IO[bytes]) -> None:
+        self._name, self._raw, self._start = name, raw, raw.tell()
+        self._size_bytes = os.fstat(raw.fileno()).st_size
+        # With these errors, the check of a line finds invalid bytes, and can report its number.
+        self._text = io.TextIOWrapper(raw, encoding="utf-8-sig", errors="surrogateescape")
+
+    @property
+    def fraction(self) -> float:
+        """How much of the file has been read."""
+        return self._raw.tell() / max(self._size_bytes, 1)
+
+    def lines(self, value_limit_bytes: int) -> Iterator[Line]:
+        """The lines from the start, without blank ones. Raises `BadRequest` for one that a node would refuse."""
+        self._text.seek(self._start)
+        limit_bytes, number = record_limit_bytes(value_limit_bytes), 0
+        while read := self._text.readline(limit_bytes + 1):
+            number += 1
+            line = read.encode("utf-8", "surrogateescape")
+            try:
+                if text := line.strip():
+                    _check_form(text, is_too_long=len(line) > limit_bytes)
+                    yield Line(number, _checked_key_of(text, value_limit_bytes), text)
+            except RetinueError as error:
+                raise BadRequest(f"Line {number} of {self._name}: {error.detail}", line=number) from None
+
+
+def _check_form(text: bytes, *, is_too_long: bool) -> None:
+    """Refuse a line for which the JSON parser would give a misleading reason."""
+    if b"\0" in text:
+        raise BadRequest("This is not UTF-8, but perhaps UTF-16 or compressed: save the file as plain UTF-8.")
+    if text.startswith(b"["):
+        raise BadRequest("This is a JSON array: put each record on a line of its own, as `jq -c '.[]'` does.")
+    if text == b"{":
+        raise BadRequest("This JSON spans several lines: put each record on one line, as `jq -c .` does.")
+    if text == FAILED_EXPORT:
+        raise BadRequest("The export of these records has failed here: export them again.")
+    if is_too_long:
+        raise TooLarge("It is longer than any record: store less in one key.")
+
+
+def _checked_key_of(text: bytes, value_limit_bytes: int) -> str:
+    """Check a record as a node does, and return its key."""
+    record = checked_record(parse_json(text, "line"))
+    stored_value(record, value_limit_bytes)
+    return record.key
+
+
+@contextmanager
+def open_records(file: str) -> Iterator[RecordFile]:
+    """Open a file, or standard input for `-`. A pipe is copied to a private temporary file. Raises `BadRequest`."""
+    name = "standard input" if file == "-" else file
+    if file == "-" and sys.stdin.isatty():
+        raise BadRequest("Standard input is a terminal: pipe records into this command, or give a file.")
+    with ExitStack() as stack:
+        try:
+            raw = stack.enter_context(open(sys.stdin.fileno() if file == "-" else file, "rb", closefd=file != "-"))
+        except OSError as error:
+            raise BadRequest(f"The file {file} cannot be read: {error.strerror}.") from None
+        yield RecordFile(name, raw if raw.seekable() else _spooled(raw, stack))
+
+
+def _spooled(pipe: IO[bytes], stack: ExitStack) -> IO[bytes]:
+    """All that a pipe brings, in a file that has no name and ends with `stack`."""
+    try:
+        with tempfile.TemporaryFile() as spool:
+            shutil.copyfileobj(pipe, spool)
+            spool.seek(0)
+            return stack.enter_context(os.fdopen(os.dup(spool.fileno()), "rb"))
+    except OSError as error:
+        raise RetinueError(
+            f"The input cannot be copied to a temporary file ({error.strerror}): give a file, or set TMPDIR."
+        ) from None

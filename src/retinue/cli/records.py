@@ -1,0 +1,118 @@
+"""`retinue export` and `retinue load`: keys as JSON Lines, out of and into a running cluster."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import IO
+
+from retinue.backup.reading import OnProgress
+from retinue.cli import output
+from retinue.cli.keys import add_db_option, retrying_client
+from retinue.cli.loading import Loader
+from retinue.cli.options import Subparsers, add_subcommand, add_url_option
+from retinue.cli.progress import key_progress
+from retinue.cli.record_files import FAILED_EXPORT, open_records
+from retinue.client.records import TIMEOUT_S, Page, RecordsClient
+from retinue.cluster.processes import interruptible
+from retinue.errors import EXIT_DONE, RetinueError
+
+
+def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
+    """Add these subcommands."""
+    export = add_subcommand(
+        subcommands, "export", _export, "print keys with their values and TTLs as JSON Lines", with_json=False
+    )
+    export.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys with this prefix")
+    load = add_subcommand(subcommands, "load", _load, "write the keys of a file in JSON Lines, as export prints them")
+    load.add_argument(
+        "file",
+        metavar="FILE",
+        help='lines such as {"key": "color", "value": "blue", "ttl": 60}; - is standard input',
+    )
+    for parser in (export, load):
+        add_db_option(parser)
+        add_url_option(parser)
+
+
+@contextmanager
+def _records_client(parsed: argparse.Namespace) -> Iterator[RecordsClient]:
+    with retrying_client(parsed, TIMEOUT_S) as client:
+        yield RecordsClient(client)
+
+
+def _export(parsed: argparse.Namespace) -> int:
+    sink = sys.stdout.buffer  # The progress bar replaces sys.stdout.
+    try:
+        # On a terminal the records themselves show the progress.
+        with interruptible(), _records_client(parsed) as client, key_progress(is_shown=not sink.isatty()) as stage:
+            is_whole = _print_pages(client, parsed.prefix, sink, stage("exporting"))
+    except BaseException:
+        if not sink.isatty():
+            with suppress(OSError):
+                sink.write(FAILED_EXPORT + b"\n")
+        raise
+    if not is_whole:
+        raise RetinueError("The export lacks the keys above, and has all others. `retinue backup` saves every key.")
+    return EXIT_DONE
+
+
+def _print_pages(client: RecordsClient, prefix: str, sink: IO[bytes], progress: OnProgress | None) -> bool:
+    """Print all records with a prefix, and warn of the keys that are left out. Returns whether there are none."""
+    page, count, is_whole = Page([], [], ""), 0, True
+    while page.next is not None:
+        page = client.page(prefix, page.next)
+        if sink.isatty():
+            for record in page.records:
+                print(output.safe_json(json.loads(bytes(record)), indent=None))
+        elif page.records:
+            sink.write(b"\n".join(page.records) + b"\n")
+        for sentence in page.left_out:
+            output.warn(sentence)
+            is_whole = False
+        count += len(page.records)
+        if progress is not None:
+            progress(count, None)
+    return is_whole
+
+
+def _load(parsed: argparse.Namespace) -> int:
+    # The bar begins after a pipe has ended, because an export before it shows one too.
+    with interruptible(), open_records(parsed.file) as file, _records_client(parsed) as client:
+        loader = Loader(client)
+        try:
+            with key_progress() as stage:
+                limits = client.load([])
+                total = loader.check(file, limits, stage("checking"))
+                loader.send(file, limits, total, stage("loading"))
+        except KeyboardInterrupt:
+            output.warn(_extent(loader))
+            raise
+        except RetinueError as error:
+            raise _stopped(error, loader) from None
+    message = f"Loaded {loader.records:,} record{'' if loader.records == 1 else 's'}."
+    if loader.expired:
+        message += f" {loader.expired:,} of them had expired, and left no key."
+    document = {"records": loader.records, "expired": loader.expired}
+    return output.result(parsed, document, lambda: output.print_line(message))
+
+
+def _stopped(error: RetinueError, loader: Loader) -> RetinueError:
+    """The error of a load. That of one batch may claim that nothing was written, so it passes only before the first."""
+    if not loader.sent_line:
+        return type(error)(f"{error.detail} {_extent(loader)}", **error.fields)
+    return RetinueError(f"A batch has failed. {error.detail} {_extent(loader)}", loaded_line=loader.loaded_line)
+
+
+def _extent(loader: Loader) -> str:
+    """Sentences on how far a load got."""
+    if not loader.sent_line:
+        return "Nothing was loaded."
+    if loader.loaded_line:
+        extent = f"Lines 1 to {loader.loaded_line:,} are loaded, and later ones up to {loader.sent_line:,} may be."
+    else:
+        extent = f"Some of lines 1 to {loader.sent_line:,} may be loaded."
+    return f"{extent} It is safe to repeat the whole load."

@@ -1,0 +1,75 @@
+"""The requests of `retinue export` and `retinue load`. Records stay encoded, so that numbers keep their digits."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from retinue.client.blocking import Client
+from retinue.client.exchange import JSON
+from retinue.client.retries import DEFAULT_TIMEOUT_S
+from retinue.client.router import query_of
+from retinue.client.session import cluster_header
+from retinue.errors import NotFound, RetinueError
+
+T = TypeVar("T")
+
+TIMEOUT_S = 30.0
+"""How long a request is retried. A failure costs all the work so far, so this is longer than usual."""
+
+SLOWEST_BYTES_PER_S = 64 << 10
+"""A body adds the time that it takes at this rate to the timeout of an attempt."""
+
+ENVELOPE_BYTES = len(b'{"records":[]}')
+"""What a body has beside its records and their commas."""
+
+
+class Page(msgspec.Struct):
+    """The response of `GET /records`."""
+
+    records: list[msgspec.Raw]
+    left_out: list[str]
+    next: str | None
+
+
+class Loaded(msgspec.Struct):
+    """The response of `POST /records`."""
+
+    expired: int
+    value_limit_bytes: int
+    batch_limit: int
+    batch_limit_bytes: int
+
+
+class RecordsClient:
+    """Reads and writes records at the leader, through failovers. It stays with the cluster of its first response."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._cluster = ""
+
+    def page(self, prefix: str, after: str) -> Page:
+        """The next records with a prefix."""
+        return self._send("GET", "/records" + query_of({"prefix": prefix, "after": after}), None, {}, Page)
+
+    def load(self, records: Sequence[bytes]) -> Loaded:
+        """Write records atomically and once. Without any, this only returns the limits."""
+        headers = {"Content-Type": JSON, "Idempotency-Key": os.urandom(12).hex()}
+        return self._send("POST", "/records", b'{"records":[%b]}' % b",".join(records), headers, Loaded)
+
+    def _send(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], schema: type[T]) -> T:
+        router, headers = self._client._router, {**headers, **cluster_header(self._cluster)}
+        if len(router.named) > 1:  # A single address may be a load balancer, so it may forward.
+            headers["Retinue-Forward"] = "no"
+        # On a slow link, an early second attempt would only compete with the first.
+        wait_s = DEFAULT_TIMEOUT_S + len(body or b"") / SLOWEST_BYTES_PER_S
+        steps = router.send_with_retries(method, path, body, headers, at_leader=True, wait_s=wait_s, is_slow=True)
+        try:
+            response = self._client._run(steps)
+            self._cluster = response.cluster
+            return msgspec.json.decode(response.body, type=schema)
+        except (NotFound, msgspec.DecodeError):
+            raise RetinueError("This server lacks the route /records: upgrade the nodes of the cluster.") from None

@@ -1,0 +1,159 @@
+"""Records: a key with its value, type and expiry as one JSON object, which is a line of `retinue export`.
+
+`retinue load` checks a file with this module before it sends anything, so the module must not import the server. Class
+names and docstrings are published in `/openapi.json`.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import UNSET, Meta, Struct
+
+from retinue.backup import streams
+from retinue.backup.chunks import decode_chunk
+from retinue.core.collection import COLLECTION_NAMES, HASH, STREAM, ZSET, Changes, collection_of, encode_patch
+from retinue.core.entries import CollectionRow, Row, Timestamp
+from retinue.core.stream_copy import StreamCopy
+from retinue.core.streams import decode_words, is_group_field
+from retinue.errors import InvalidValue, TooLarge
+from retinue.http.collections import elements_of, type_of
+from retinue.http.schemas import Count, Key, Maybe, Ttl, Type
+from retinue.http.values import (
+    ENVELOPE_BYTES,
+    ESCAPE_FACTOR,
+    checked_key,
+    json_from_stored,
+    stored_from_json,
+    value_too_large,
+)
+from retinue.settings import MIB
+
+COLLECTION_BYTES = 4 * MIB
+"""The memory that the collection of a record may take. A node converts it in one step, while other requests wait."""
+
+TOO_LARGE = f"takes more than {COLLECTION_BYTES // MIB} MiB of memory"
+
+_EARLIEST_MS = 10**11
+"""An expiry before this day in 1973 is meant as a duration, or is in seconds."""
+
+_TYPES = {name: type_ for type_, name in COLLECTION_NAMES.items()}
+
+_OfStream = Annotated[str, Meta(description="Only for a stream, as in a backup.")]
+_Ignored = Annotated[Count, Meta(description="A load ignores it, so that it takes the items of `GET /kv`.")]
+
+
+class Record(Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
+    """A key with its value. A load takes either `expires_ms` or `ttl`."""
+
+    key: Key
+    value: Any
+    encoding: Literal["base64"] | None = None
+    type: Type | None = None
+    expires_ms: Annotated[Timestamp, Meta(description="When it expires, in milliseconds since 1970.")] | None = None
+    ttl: Ttl | None = None
+    last_id: _OfStream = ""
+    max_deleted_id: _OfStream = ""
+    entries_added: _OfStream = ""
+    version: Maybe[_Ignored] = UNSET
+
+
+def record_limit_bytes(value_limit_bytes: int) -> int:
+    """The length of the longest record as JSON."""
+    return ESCAPE_FACTOR * max(value_limit_bytes, COLLECTION_BYTES) + ENVELOPE_BYTES
+
+
+def record_of(key: str, row: Row) -> Record:
+    """The record of a row."""
+    expires_ms = row.expires_ms or None
+    if not isinstance(row, CollectionRow):
+        value, encoding = json_from_stored(row.value, row.encoding)
+        return Record(key, value, encoding or None, expires_ms=expires_ms)
+    if row.encoding != STREAM:
+        return Record(key, elements_of(row), type=type_of(row), expires_ms=expires_ms)
+    stream = StreamCopy(row.collection)
+    elements = [streams.encode_element(*each) for each in stream.at(range(stream.entries.start, stream.parts.stop))]
+    return Record(key, elements, type="stream", expires_ms=expires_ms, **streams.encode_head(stream.head))
+
+
+def checked_record(document: object) -> Record:
+    """Validate the fields of a parsed record. Raises `BadRequest`."""
+    if not isinstance(document, dict):
+        raise InvalidValue('A record must be a JSON object, such as {"key": "color", "value": "blue"}.')
+    if document.get("value_omitted"):
+        raise InvalidValue("This item of a listing lacks the elements of its collection: use `retinue export`.")
+    checked_key(document.get("key", "key"))
+    try:
+        record = msgspec.convert(document, Record)
+    except (msgspec.ValidationError, UnicodeEncodeError) as error:
+        raise InvalidValue(
+            f"Invalid record ({_reason(error)}): give key and value, and if needed encoding, type, and either ttl in "
+            "seconds or expires_ms."
+        ) from None
+    if record.expires_ms is not None and record.ttl is not None:
+        raise InvalidValue("A record cannot have both ttl and expires_ms: omit one of them.")
+    if record.expires_ms is not None and record.expires_ms < _EARLIEST_MS:
+        raise InvalidValue(
+            f"expires_ms is {record.expires_ms}, which is decades ago: give milliseconds since 1970, or a duration in "
+            "seconds as ttl."
+        )
+    if record.type != "stream" and (record.last_id or record.max_deleted_id or record.entries_added):
+        raise InvalidValue("Only a stream has last_id, max_deleted_id and entries_added: omit them.")
+    return record
+
+
+def stored_value(record: Record, value_limit_bytes: int) -> tuple[bytes, int]:
+    """The stored form of a record's value, and its encoding; of a collection, a fresh patch and its type.
+
+    Raises `InvalidValue` and `TooLarge`.
+    """
+    if record.type is None:
+        value, encoding = stored_from_json(record.value, record.encoding)
+        if len(value) > value_limit_bytes:
+            raise value_too_large(value_limit_bytes)
+        return value, encoding
+    type_ = _TYPES[record.type]
+    try:
+        changes = _changes(type_, record)
+    except (ValueError, msgspec.ValidationError) as error:
+        raise InvalidValue(
+            f"Invalid {record.type} ({_reason(error)}): give its elements as `retinue export` prints them."
+        ) from None
+    if _longest_word_bytes(type_, changes) > value_limit_bytes:
+        raise value_too_large(value_limit_bytes)
+    if collection_of(type_, changes).size_bytes > COLLECTION_BYTES:
+        raise TooLarge(f"This {record.type} {TOO_LARGE}: write it in parts with Redis commands.")
+    return encode_patch((True, changes)), type_
+
+
+def _changes(type_: int, record: Record) -> Changes:
+    """The fields and values of a collection. Raises `ValueError` and `msgspec.ValidationError`."""
+    elements = record.value
+    if record.encoding is not None:
+        raise ValueError("it cannot have an encoding")
+    if type_ == STREAM:
+        head = streams.decode_head(record.last_id, record.max_deleted_id, record.entries_added)
+        return streams.decode_elements(head, elements, set())
+    if type_ == HASH and isinstance(elements, dict):
+        elements = list(elements.items())
+    if type_ == ZSET:
+        elements = [(member, str(score)) for member, score in msgspec.convert(elements, list[tuple[Any, float | str]])]
+    if not (changes := decode_chunk(type_, elements, 0)):
+        raise ValueError("it has no elements")
+    return changes
+
+
+def _longest_word_bytes(type_: int, changes: Changes) -> int:
+    """The length of the longest string among the elements, which `value_limit_bytes` bounds."""
+    if type_ == STREAM:
+        entries = [value for field, value in changes.items() if field and not is_group_field(field)]
+        words = [word for entry in entries for word in decode_words(entry)]
+    else:
+        words = [word for element in changes.items() for word in element if isinstance(word, bytes)]
+    return max(map(len, words), default=0)
+
+
+def _reason(error: Exception) -> str:
+    """The message of an error. It quotes the input, which may be long and need not be valid UTF-8."""
+    return str(error).encode("utf-8", "replace").decode()[:200]
