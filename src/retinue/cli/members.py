@@ -11,8 +11,7 @@ from retinue.cli import destination, output
 from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader, await_change, waiting_for
 from retinue.cli.destination import ChosenCluster
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
-from retinue.client.exchange import quoted
-from retinue.client.router import query_of
+from retinue.client.exchange import query_of, quoted
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import running_cluster
 from retinue.errors import Conflict, NotFound, SettingsError

@@ -11,14 +11,18 @@ import uuid
 from collections.abc import Iterable, Mapping
 from datetime import date, timedelta
 from pathlib import PurePath
-from typing import Any
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, get_args
 
 from retinue.client.exchange import Address, is_visible, parse_address
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.errors import BadRequest, SettingsError
 from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
 
-READ_LEVELS = ("strong", "committed", "session", "local")
+if TYPE_CHECKING:
+    from retinue.client.trust import Ca
+
+ReadLevel = Literal["strong", "committed", "session", "local"]
+READ_LEVELS = get_args(ReadLevel)
 
 BYTES_TYPES = (bytes, bytearray, memoryview)
 MAX_TIMEOUT_S = 1e7
@@ -29,6 +33,23 @@ Duration = float | timedelta
 
 _SESSION_TOKEN = re.compile(r"([0-9]+\.)?[0-9]+")
 _ENTITY_TAG = re.compile(r'(?:W/)?("?)([0-9]+(?:-[0-9]+)?)\1')
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keywords of `Client` that a `LocalCluster` passes on."""
+
+    token: str
+    ca: Ca
+    timeout_s: float
+    retry: bool
+    read: ReadLevel
+    db: int
+
+
+class AsyncClientOptions(ClientOptions, total=False):
+    """The same for `AsyncClient`."""
+
+    max_in_flight: int
 
 
 def addresses(nodes: object) -> tuple[Address, ...]:
@@ -137,12 +158,19 @@ def prefix_text(argument: object, name: str = "prefix") -> str:
     return "" if argument is None else key_text(argument, name)
 
 
-def key_list(argument: object) -> list[str]:
-    """Validate `deletes`. A single string is one key, not a list of characters."""
+def start_key(argument: object) -> str:
+    """Validate `after`. `None` is refused: a loop may mean the beginning by it, or have taken it from the last page."""
+    if argument is None:
+        raise BadRequest('after must not be None: pass after="" for the first page, and stop when `next` is None.')
+    return prefix_text(argument, "after")
+
+
+def key_list(argument: object, name: str) -> list[str]:
+    """Validate a list of keys. A single string is one key, not a list of characters."""
     if isinstance(argument, (str, *BYTES_TYPES)):
         return [key_text(argument)] if argument else []
     if argument is not None and not isinstance(argument, Iterable):
-        raise BadRequest(f"deletes must be a list of keys, not {type(argument).__name__}.")
+        raise BadRequest(f"{name} must be a list of keys, not {type(argument).__name__}.")
     return [] if argument is None else [key_text(key) for key in argument]
 
 
@@ -155,6 +183,15 @@ def key_value_pairs(argument: Any) -> list[tuple[str, object]]:
     if not all(isinstance(pair, tuple | list) and len(pair) == 2 for pair in parsed):
         raise BadRequest('puts must map keys to values, such as {"color": "blue"}.')
     return [(key_text(key), value) for key, value in parsed]
+
+
+def key_versions(argument: object) -> dict[str, object]:
+    """Validate the keys of `if_versions`, and that each has a version."""
+    if argument is None:
+        return {}
+    if not isinstance(argument, Mapping) or None in argument.values():
+        raise BadRequest('if_versions must map keys to versions, such as {"color": 42}. For an absent key, give 0.')
+    return {key_text(key): version for key, version in argument.items()}
 
 
 def read_level(level: str) -> str:

@@ -28,11 +28,11 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from retinue.client.deadlines import DeadlinePassed, until
-from retinue.client.exchange import EVENTS, Request
+from retinue.client.exchange import EVENTS, Request, query_of
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.results import WriteReceipt
 from retinue.client.retries import MAX_BACKOFF_S, MIN_BACKOFF_S, Steps
-from retinue.client.router import Router, query_of
+from retinue.client.router import Router
 from retinue.client.sse import EventParser
 from retinue.clock import now_s
 from retinue.errors import UNKNOWN, CollectionTooLarge, ConditionFailed, LockError, QuorumTimeout, RetinueError
@@ -307,7 +307,7 @@ def _request_id() -> str:
     return secrets.token_urlsafe(16)
 
 
-def _conditional(write: Steps[WriteReceipt]) -> Steps[WriteReceipt]:
+def _conditional(write: Steps[T]) -> Steps[T]:
     """Raise `ConditionFailed` after an unknown outcome even if it is not final, as on a leader of release 0.26.
 
     Had that attempt been applied, the retry would have got its receipt. If a put is applied later, the next one gets

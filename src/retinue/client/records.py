@@ -9,9 +9,8 @@ from typing import TypeVar
 import msgspec
 
 from retinue.client.blocking import Client
-from retinue.client.exchange import JSON
+from retinue.client.exchange import JSON, query_of
 from retinue.client.retries import DEFAULT_TIMEOUT_S
-from retinue.client.router import query_of
 from retinue.client.session import cluster_header
 from retinue.errors import NotFound, RetinueError
 

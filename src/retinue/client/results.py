@@ -1,4 +1,4 @@
-"""Result types of the clients."""
+"""Result types of the clients, and how they are taken from a response."""
 
 from __future__ import annotations
 
@@ -6,18 +6,28 @@ import base64
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from retinue.client.exchange import Response
+from retinue.errors import RetinueError, Unreachable
+
+if TYPE_CHECKING:  # Python 3.11 lacks defaults of type variables. Type checkers know this module without installing it.
+    import typing_extensions
+
+    V = typing_extensions.TypeVar("V", default=Any)
+else:
+    V = TypeVar("V")
 
 MAX_PROVISIONAL_TAGS = 10_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class KeyValue:
-    """A key with its value and version."""
+class KeyValue(Generic[V]):
+    """A key with its value and version. After a read with `type=Session`, it is a `KeyValue[Session]`."""
 
     key: str
     """The key, as text."""
-    value: Any
+    value: V
     """The decoded JSON value, or bytes. For a collection, `get` gives its elements, and `scan` and `watch` give `None`.
 
     A string in a collection is a `str` if it is valid UTF-8, and `bytes` otherwise.
@@ -156,3 +166,23 @@ def write_receipt(fields: Mapping[str, Any], etag: str) -> WriteReceipt:
         etag=etag,
         expires_ms=fields.get("expires_ms"),
     )
+
+
+def checked_fields(
+    response: Response, key: str | None = None, incomplete: type[RetinueError] = Unreachable
+) -> dict[str, Any]:
+    """The fields of a successful read or write of `key`. Raises `incomplete` if the result is missing."""
+    fields = response.json_object
+    if "version" not in fields and (key is None or "value" not in fields):
+        raise incomplete("The response has no result: it was truncated, or the server is not a retinue node.")
+    check_key(fields, key)
+    return fields
+
+
+def check_key(fields: Mapping[str, object], key: str | None) -> None:
+    """Raise if a response is about another key than `key`."""
+    if key is not None and fields.get("key", key) != key:
+        raise RetinueError(
+            f"The request for key {key!r} reached the node as one for {fields['key']!r}: make the proxy pass paths "
+            "unchanged (nginx: proxy_pass without a path)."
+        )

@@ -23,6 +23,7 @@ failed condition, which the leader makes final (`node/writes/failures.py`).
 
 from __future__ import annotations
 
+import logging
 import math
 import random
 from collections.abc import Generator, Iterable, Mapping
@@ -64,6 +65,8 @@ from retinue.errors import (
     Unreachable,
 )
 
+log = logging.getLogger("retinue.client")
+
 MIN_BACKOFF_S = 0.05
 MAX_BACKOFF_S = 1.0
 
@@ -83,6 +86,9 @@ MAX_DEADLINE_MS = 3_600_000.0
 
 RETRY_HEADER = "Retinue-Retry"
 """The header that marks a write whose earlier attempt has an unknown outcome."""
+
+READ_MANY_PATH = "/mget"
+"""The path of the one read that is a POST, because its keys do not fit into a URL."""
 
 _LEADER_ERRORS = (NoQuorum, QuorumTimeout, Overloaded, DiskLowError)
 """Errors that only a current or recent leader returns."""
@@ -253,7 +259,16 @@ class Retries(NodeChoice):
                     raise _final(this_round.best_error(error), in_doubt)
                 if following is None:
                     this_round = _Round(set())
-                address = following or self._first(at_leader=at_leader)
+                failed, address = address, following or self._first(at_leader=at_leader)
+                # The path is left out, because a key may be a secret such as a session id.
+                log.debug(
+                    "A %s to %s failed: %s Retrying at %s in %.2f s.",
+                    method,
+                    failed.url,
+                    error.detail,
+                    address.url,
+                    pause_s,
+                )
                 waits.prepare(address, end.at_s - now_s() - pause_s)
         finally:  # The errors refer to this frame. The cycle would keep the body and the failed connections.
             error = this_round = end = None  # type: ignore[assignment]
@@ -325,10 +340,10 @@ class Retries(NodeChoice):
         except (NotSent, ResponseLost) as failure:
             if isinstance(failure, ResponseLost):
                 self._avoid(address)
-            raise explained(failure, address.url, method) from None
+            raise explained(failure, address.url, _effect(method, path)) from None
         if self._avoided_until_s:
             self._avoided_until_s.pop(address, None)
-        self._refuse_predecessor(address, method, response)
+        self._refuse_predecessor(address, method, path, response)
         try:
             return response.checked()
         except (KeyNotFound, ConditionFailed) as error:
@@ -339,7 +354,7 @@ class Retries(NodeChoice):
                 raise QuorumTimeout(error.detail, **error.fields) from None
             raise
 
-    def _refuse_predecessor(self, address: Address, method: str, response: Response) -> None:
+    def _refuse_predecessor(self, address: Address, method: str, path: str, response: Response) -> None:
         """Raise if the response is from a cluster that the session's cluster has replaced."""
         cluster = response.json_object.get("cluster") if response.status == 409 else response.cluster
         own = self.seen.state.cluster
@@ -348,7 +363,7 @@ class Retries(NodeChoice):
                 f"{address.url} still belongs to the cluster from before `retinue recover`: run `retinue leave "
                 "--force` on that machine, and give this client the address of a present member."
             )
-            if method == "GET" or response.status == 409:
+            if _effect(method, path) == "GET" or response.status == 409:
                 raise NotServing(detail, outcome=NOT_WRITTEN)
             raise QuorumTimeout(detail)
 
@@ -376,6 +391,11 @@ class Retries(NodeChoice):
         untried = [node for node in self.named if node not in tried]
         last_resort = untried[0] if untried and self._retry and not this_round.has_response else None
         return next((node for node in untried if not self._is_avoided(node)), last_resort)
+
+
+def _effect(method: str, path: str) -> str:
+    """The method that says whether a request reads or writes."""
+    return "GET" if path.startswith(READ_MANY_PATH) else method
 
 
 def _is_foreign(error: RetinueError, cluster: str) -> bool:

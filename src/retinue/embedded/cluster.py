@@ -7,7 +7,7 @@ import os
 import threading
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.embedded.exiting import AfterExitHandlers
@@ -17,6 +17,7 @@ from retinue.errors import ClusterError
 from retinue.platforms import require_posix
 
 if TYPE_CHECKING:
+    from retinue.client.arguments import AsyncClientOptions, ClientOptions
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
     from retinue.client.exchange import Address
@@ -228,18 +229,19 @@ class LocalCluster:
         """The certificate that verifies the nodes; `None` without `tls`."""
         return self._running().nodes.ca_file
 
-    def client(self, **options: Any) -> Client:
+    def client(self, **options: Unpack[ClientOptions]) -> Client:
         """A new client of all nodes. It takes the options of `Client`, and is closed with the cluster."""
         cluster = self._running()
         return cluster.client(cluster.nodes.names, options)
 
-    def async_client(self, **options: Any) -> AsyncClient:
+    def async_client(self, **options: Unpack[AsyncClientOptions]) -> AsyncClient:
         """A new `AsyncClient` of all nodes. Close it on its event loop, as `async with` does."""
         from retinue.client.asynchronous import AsyncClient
 
         health = self._running().nodes.health
         self._directories |= health.directories
-        return AsyncClient(self.urls, **health.credentials | {"_directories": self._directories} | options)
+        arguments: dict[str, Any] = {**health.credentials, "_directories": self._directories, **options}
+        return AsyncClient(self.urls, **arguments)
 
     # --- faults and waits ---
 

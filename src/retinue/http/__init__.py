@@ -1,9 +1,10 @@
 """HTTP server: REST routes, compatibility routes, connection limits.
 
-`routes.py` is the route table. `keys.py`, `watch.py`, `admin.py` and `compat.py` have the handlers, `schemas.py` their
-request and response schemas, and `examples.py` their examples. `openapi.py` generates the OpenAPI document, and
-`docs.py` serves the page that shows it. `app.py` routes a request after the checks of `access.py`. `connection.py` is
-uvicorn's protocol with limits; `fast_path.py` bypasses uvicorn, and `outbox.py` sends its responses.
+`routes.py` is the route table. It names the modules of the handlers, of which `keys.py` is the first to read.
+`schemas.py` has their request and response schemas, and `examples.py` their examples. `openapi.py` generates the
+OpenAPI document, and `docs.py` serves the page that shows it. `app.py` routes a request after the checks of
+`access.py`. `connection.py` is uvicorn's protocol with limits; `fast_path.py` bypasses uvicorn, and `outbox.py` sends
+its responses.
 
 `retinue load` imports `record_format.py`, also on Windows, so this module does not import the server.
 """

@@ -27,10 +27,11 @@ def provisional_tag(version: int, epoch: int) -> str:
 def parse_tags(header: bytes) -> list[tuple[int, int | None]]:
     """Version and epoch of each tag; the epoch is `None` for a committed version. Foreign tags are left out.
 
-    A weak tag (`W/"42"`) counts too, because proxies that compress a response make its tag weak.
+    A weak tag (`W/"42"`) counts too, because proxies that compress a response make its tag weak. `"0"` stands for
+    an absent key.
     """
     found = (_OWN.fullmatch(quoted or bare) for quoted, bare in _TAG.findall(header))
-    return [(int(tag[1]), int(tag[2]) if tag[2] else None) for tag in found if tag and int(tag[1]) > 0]
+    return [(int(tag[1]), int(tag[2]) if tag[2] else None) for tag in found if tag and (int(tag[1]) or not tag[2])]
 
 
 def matches(header: bytes, version: int, epoch: int, *, committed: bool) -> bool:

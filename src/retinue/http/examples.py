@@ -52,6 +52,11 @@ GROUPS = (
                 body={"writes": [{"key": "example/a", "value": 1}, {"key": "example/b", "value": {"sizes": [2, 3]}}]}
             ),
             "GET /kv": Example({"prefix": "example/", "limit": 10}),
+            "POST /mget": Example(body={"keys": ["example/a", "example/b"]}),
+            "POST /incr/{key}": Example({"key": "example/a", "by": 5}),
+            "POST /update/{key}": Example({"key": "example/a"}, {"value": 7}, "Add the header `If-Match`."),
+            "GET /count": Example({"prefix": "example/"}),
+            "DELETE /kv": Example({"prefix": "example/a"}),
             "GET /records": Example({"prefix": "example/"}, note="`retinue export` prints these records."),
             "POST /records": Example(
                 body={"records": [{"key": "example/d", "type": "set", "value": ["a", "b"]}]},

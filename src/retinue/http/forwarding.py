@@ -23,7 +23,7 @@ from retinue.client.trust import Trust
 from retinue.errors import NoLeader, NotServing, Overloaded, QuorumTimeout, Unreachable
 from retinue.http.records import RecordsBody, RecordsQuery, body_limit_bytes
 from retinue.http.responses import LINES
-from retinue.http.schemas import BatchBody, ListQuery, ReadQuery
+from retinue.http.schemas import BatchBody, CountQuery, ListQuery, ReadQuery, StateQuery
 from retinue.http.values import ENVELOPE_BYTES, ESCAPE_FACTOR
 from retinue.node.forwarding import Upstream, upstream
 from retinue.tokens import Role
@@ -89,8 +89,9 @@ class Forwarder:
         """Whether to forward this request. If not, its handler serves or refuses it."""
         if route.role is Role.WRITE:
             return request.may_be_forwarded and upstream(self._node) is not None
-        is_page = route.query is RecordsQuery or (route.query is ListQuery and not request.prefers(LINES))
-        return route.role is Role.READ and (route.one_key or is_page) and self.takes_read(request)
+        is_page = route.query is ListQuery and not request.prefers(LINES)
+        shows_keys = route.one_key or is_page or route.query in (CountQuery, RecordsQuery, StateQuery)
+        return route.role is Role.READ and shows_keys and self.takes_read(request)
 
     def takes_read(self, request: NodeRequest) -> bool:
         """Whether a read of keys is for the leader, and this node is not the leader."""
@@ -115,22 +116,27 @@ class Forwarder:
             send = self._exchange(leader, request, request.method, parameters, body, timeout_ms)
             received = await _start(send, self._writes)
         else:
-            received = await self.read(request, request.method, request.query(route.query))
+            body = b"" if route.body is None else await request.read_body(request.settings.batch_limit_bytes)
+            received = await self.read(request, request.method, request.query(route.query), body)
         headers = {name: text for name, text in received.headers.items() if name not in _NOT_IN_RESPONSE}
         if request.method == "HEAD" and "content-length" in received.headers:
             headers["content-length"] = received.headers["content-length"]
         return Response(received.body, received.status, headers)
 
-    async def read(self, request: NodeRequest, method: str, query: dict[str, Any]) -> exchange.Response:
+    async def read(
+        self, request: NodeRequest, method: str, query: dict[str, Any], body: bytes = b""
+    ) -> exchange.Response:
         """Send a read with these parameters to the leader. Raises `NotServing`."""
-        return await _start(self._read_in_turn(request, method, query), self._reads)
+        return await _start(self._read_in_turn(request, method, query, body), self._reads)
 
-    async def _read_in_turn(self, request: NodeRequest, method: str, query: dict[str, Any]) -> exchange.Response:
+    async def _read_in_turn(
+        self, request: NodeRequest, method: str, query: dict[str, Any], body: bytes
+    ) -> exchange.Response:
         # With a level, a node that no longer leads refuses the read, and does not serve its own copy.
         parameters = "?" + urlencode({"read": "committed"} | query, quote_via=quote)
         try:
             async with self._read_slots:
-                return await self._exchange(self._leader(), request, method, parameters, b"", query.get("timeout_ms"))
+                return await self._exchange(self._leader(), request, method, parameters, body, query.get("timeout_ms"))
         except (NoLeader, Unreachable, QuorumTimeout) as error:
             raise NotServing(
                 "This node forwards reads, and no leader responds: retry shortly, use another node, or ask for this "

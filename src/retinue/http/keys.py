@@ -1,4 +1,4 @@
-"""Key routes: put, get, delete, renew, batch, and the state of a version.
+"""Key routes: put, get, delete, renew, and the state of a version.
 
 The compatibility routes use `write_one`, `delete_one` and `read_one` too. The handlers of one key run without a task:
 see the rules in `fast_path.py`.
@@ -6,8 +6,8 @@ see the rules in `fast_path.py`.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
@@ -16,40 +16,36 @@ from starlette.responses import Response
 
 from retinue.core.collection import HASH
 from retinue.core.entries import Change, CollectionRow, Encoding, Kind
-from retinue.core.events import Outcome
+from retinue.core.events import Condition
 from retinue.errors import BadRequest, CollectionTooLarge, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.http import expiry
 from retinue.http.collections import TYPE_HEADER, count_of, json_from_collection, no_bytes, type_of
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
-from retinue.http.requests import LARGE_BODY_BYTES
+from retinue.http.receipts import receipt_body, receipt_response, submit, write_changes
 from retinue.http.responses import BYTES, JsonResponse
 from retinue.http.schemas import (
-    AckedBy,
-    BatchBody,
-    BatchItem,
     FoundAnswer,
     PutQuery,
     ReadQuery,
-    ReceiptAnswer,
     RenewQuery,
     ValueBody,
     Version,
     WriteQuery,
     validate,
 )
-from retinue.http.values import checked_key, json_from_stored
-from retinue.parsing import acknowledgements
+from retinue.http.values import json_from_stored, sparing_collections
+from retinue.node.writes.commands import Renewal
 
 if TYPE_CHECKING:
-    from retinue.core.events import Condition
     from retinue.http.requests import NodeRequest
-    from retinue.node.node import ReadResponse, Receipt
+    from retinue.node.node import ReadResponse
 
-# Looking up an enum member on every request is slow.
-_PUT, _JSON, _COMMITTED = Kind.PUT, Encoding.JSON, Outcome.COMMITTED
+_PUT = Kind.PUT  # Looking up an enum member on every request is slow.
 
 # A receipt echoes the value up to this size.
 ECHO_LIMIT_BYTES = 4096
+
+_VALUE_FIELDS = frozenset(ValueBody.__struct_fields__)
 
 VARY = (b"vary", b"accept")
 
@@ -59,7 +55,7 @@ async def put_key(request: NodeRequest) -> Response:
     key = request.key_in_path()
     if b"content-range" in request.headers:
         raise BadRequest("A PUT replaces the whole value: send all of it, without Content-Range.")
-    return await write_one(request, Change(_PUT, key, *await _value_of_put(request)))
+    return await write_one(request, Change(_PUT, key, *await value_of_put(request)))
 
 
 async def delete_key(request: NodeRequest) -> Response:
@@ -75,21 +71,18 @@ async def renew_key(request: NodeRequest) -> Response:
     # This change is never stored. Its kind keeps its fingerprint apart from that of a put.
     renewal = (Change(Kind.NOOP, key, expires_ms=0 if query["ttl"] == "none" else expiry.ttl_ms(query["ttl"])),)
     (stamped,) = expiry.stamped(renewal)
-    receipt = await request.node.renew(
-        key,
-        stamped.expires_ms,
-        condition=_condition_on_existing(request, "renewal"),
-        db=query.get("db", 0),
-        request_id=request.request_id(),
+    receipt = await submit(
+        request,
+        query,
+        (Change(_PUT, key, expires_ms=stamped.expires_ms),),
+        conditions={key: _condition_on_existing(request, "renewal")},
         fingerprint=expiry.fingerprint(renewal, query.get("db", 0)),
-        acks=_acks(request, query),
-        timeout_ms=query.get("timeout_ms"),
-        traced=query.get("trace") == 1,
         attempt=request.attempt(),
+        solo_class=Renewal,
     )
-    body = _receipt_body(receipt, "Renewal")
+    body = receipt_body(receipt, "Renewal")
     body.key, body.expires_ms = key, expiry.first_expiry(request, receipt, (stamped,))
-    return _receipt_response(body)
+    return receipt_response(body)
 
 
 async def get_key(request: NodeRequest) -> Response:
@@ -133,118 +126,40 @@ def _condition_failed(found: ReadResponse) -> ConditionFailed:
 async def write_one(request: NodeRequest, change: Change) -> Response:
     """Store one value and return its receipt. `change.expires_ms` is the TTL that the body gave, if any."""
     condition, query = request.condition(), request.query(PutQuery)
-    if condition is not None and condition.versions and change.encoding == _JSON and change.value[:1] in (b"{", b"["):
-        # A read-modify-write that ignores `type` would replace a collection by its JSON.
-        condition = msgspec.structs.replace(condition, no_collection=True)
     if "ttl" in query and not change.expires_ms:
         change = msgspec.structs.replace(change, expires_ms=expiry.ttl_ms(query["ttl"]))
-    options = {} if condition is None else {"condition": condition, "attempt": request.attempt()}
+    options: dict[str, Any] = {}
+    if condition is not None:
+        options = {"conditions": {change.key: sparing_collections(condition, change)}, "attempt": request.attempt()}
     try:
-        if change.expires_ms:
-            body = await _write_with_ttl(request, query, (change,), "Write", **options)
-        else:
-            body = _receipt_body(await _write(request, query, (change,), **options), "Write")
+        body = await write_changes(request, query, (change,), "Write", **options)
     except KeyNotFound as error:
         # For a PUT with `If-Match: *` an absent key is a failed condition (412), not a missing resource (404).
         raise ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields) from None
     body.key = change.key
     if len(change.value) <= ECHO_LIMIT_BYTES:
         body.value, body.encoding = json_from_stored(change.value, change.encoding)
-    return _receipt_response(body)
+    return receipt_response(body)
 
 
 async def delete_one(request: NodeRequest, key: str, status: Literal["success", "deleted"]) -> Response:
     """Delete one key and return its receipt, with this `status` field."""
     if request.is_json():
         await request.read_object_with_value(may_be_empty=True)  # It may name a quorum.
-    condition, changes = _condition_on_existing(request, "delete"), (Change(Kind.DELETE, key),)
-    receipt = await _write(request, request.query(WriteQuery), changes, condition=condition, attempt=request.attempt())
-    body = _receipt_body(receipt, "Delete")
+    conditions, changes = {key: _condition_on_existing(request, "delete")}, (Change(Kind.DELETE, key),)
+    query = request.query(WriteQuery)
+    body = await write_changes(request, query, changes, "Delete", conditions=conditions, attempt=request.attempt())
     body.key, body.status = key, status
-    return _receipt_response(body)
+    return receipt_response(body)
 
 
-def _condition_on_existing(request: NodeRequest, operation: str) -> Condition | None:
-    condition = request.condition()
-    if condition is not None and condition.absent:
+def _condition_on_existing(request: NodeRequest, operation: str) -> Condition:
+    """The request's condition, completed so that it never holds for an absent key."""
+    condition = request.condition() or Condition()
+    if condition.absent:
         raise BadRequest(f"A {operation} cannot require that the key is absent: omit If-None-Match.")
-    return condition
-
-
-def _write(
-    request: NodeRequest, query: dict[str, Any], changes: tuple[Change, ...], **options: Any
-) -> Awaitable[Receipt]:
-    """Submit a write with the options from the query and the headers."""
-    return request.node.write(
-        changes,
-        db=query.get("db", 0),
-        request_id=request.request_id(),
-        acks=_acks(request, query) if query else None,
-        timeout_ms=query.get("timeout_ms"),
-        traced=query.get("trace") == 1,
-        **options,
-    )
-
-
-async def _write_with_ttl(
-    request: NodeRequest, query: dict[str, Any], changes: tuple[Change, ...], operation: str, **options: Any
-) -> ReceiptAnswer:
-    """Write changes whose `expires_ms` is still a TTL."""
-    stamped = expiry.stamped(changes)
-    fingerprint = expiry.fingerprint(changes, query.get("db", 0)) if b"idempotency-key" in request.headers else None
-    receipt = await _write(request, query, stamped, fingerprint=fingerprint, **options)
-    body = _receipt_body(receipt, operation)
-    body.expires_ms = expiry.first_expiry(request, receipt, stamped)
-    return body
-
-
-def _acks(request: NodeRequest, query: dict[str, Any]) -> int | None:
-    """The acknowledgements that the parameter `w` requests."""
-    if "w" not in query:
-        return None
-    followers = len(request.node.members) - 1
-    acks = acknowledgements(query["w"], followers)
-    if acks > followers and request.node.cluster.role == "leader":
-        raise BadRequest(f"w must be a number from 0 to {followers} (the followers), majority or all.")
-    return acks
-
-
-def _receipt_body(receipt: Receipt, operation: str) -> ReceiptAnswer:
-    result = receipt.result
-    committed = result.outcome is _COMMITTED
-    needed = result.acked_by[: result.required]
-    # Positional, because keyword arguments would take twice as long.
-    body = ReceiptAnswer(
-        "success",
-        f"{operation} successful" if committed else f"{operation} accepted, not committed yet",
-        "committed" if committed else "accepted",
-        committed,
-        result.version,
-        result.epoch,
-        f"{result.epoch}.{result.version}",
-        result.acks,
-        result.acks,
-        result.required,
-        [AckedBy(node, _to_microsecond(ms)) for node, ms in result.acked_by],
-        _to_microsecond(max([ms for _, ms in needed])) if needed else 0.0,
-        _to_microsecond(receipt.total_time_ms),
-    )
-    if receipt.delays_ms is not None:
-        body.delays_ms = receipt.delays_ms
-    if result.replayed:
-        body.replayed = True
-    return body
-
-
-def _to_microsecond(ms: float) -> float:
-    """Round a duration to microseconds. `round` takes four times as long."""
-    return int(ms * 1000 + 0.5) / 1000
-
-
-def _receipt_response(receipt: ReceiptAnswer) -> Response:
-    timing = f"replication;dur={receipt.replication_time_ms:.3f}, total;dur={receipt.total_time_ms:.3f}"
-    tag = entity_tag(receipt.version) if receipt.committed else provisional_tag(receipt.version, receipt.epoch)
-    return JsonResponse(receipt, headers={"etag": tag, "server-timing": timing})
+    admits_absent = condition.versions is None or 0 in condition.versions
+    return msgspec.structs.replace(condition, present=True) if admits_absent else condition
 
 
 def default_level(request: NodeRequest) -> str | None:
@@ -302,43 +217,6 @@ def _read_headers(found: ReadResponse) -> dict[str, str]:
     return headers
 
 
-async def batch(request: NodeRequest) -> Response:
-    """Write several keys atomically."""
-    if request.condition() is not None:
-        raise BadRequest(
-            "A batch cannot be conditional: omit If-Match and If-None-Match, or write the keys one by one."
-        )
-    settings = request.settings
-    document = await request.read_object(settings.batch_limit_bytes)
-    request.take_quorum(document)
-    query, writes = request.query(PutQuery), validate(document, BatchBody).writes
-    if not 1 <= len(writes) <= settings.batch_limit:
-        raise InvalidValue(f"A batch must have 1 to {settings.batch_limit} writes: split it.")
-    # Only the last write of each key is applied.
-    changes: dict[str, Change] = {}
-    for item in writes:
-        change = changes[item.key] = _change(request, item, query.get("ttl"))
-        if change.encoding == _JSON and len(change.value) > LARGE_BODY_BYTES:
-            await asyncio.sleep(0)  # Encoding it took a while.
-    if any(change.expires_ms for change in changes.values()):
-        body = await _write_with_ttl(request, query, tuple(changes.values()), "Batch", batch=True)
-    else:
-        body = _receipt_body(await _write(request, query, tuple(changes.values()), batch=True), "Batch")
-    body.first_version, body.writes = body.version, len(changes)
-    return _receipt_response(body)
-
-
-def _change(request: NodeRequest, item: BatchItem, default_ttl_s: float | None) -> Change:
-    key = checked_key(item.key)
-    if item.delete == (item.value is not UNSET):
-        raise InvalidValue('Each write of a batch must have either a value or "delete": true.')
-    if item.delete:
-        if item.ttl is not None:
-            raise InvalidValue(f"The delete of key {key!r} cannot have a ttl: omit it.")
-        return Change(Kind.DELETE, key)
-    return Change(Kind.PUT, key, *request.stored(item), expiry.ttl_ms(item.ttl or default_ttl_s))
-
-
 async def write_state(request: NodeRequest) -> Response:
     """Get the state of a version, to resolve a write whose outcome was unknown."""
     try:
@@ -348,13 +226,24 @@ async def write_state(request: NodeRequest) -> Response:
     return JsonResponse(request.node.write_state(version, request.db))
 
 
-async def _value_of_put(request: NodeRequest) -> tuple[bytes, Encoding, int]:
+async def value_of_put(request: NodeRequest) -> tuple[bytes, Encoding, int]:
     """Value, encoding and TTL of a `PUT`: the fields of a JSON body, or the raw bytes of a body of any other type."""
     if request.is_json():
-        body = validate(await request.read_object_with_value(), ValueBody)
+        document = await request.read_object_with_value()
+        if "value" not in document or not document.keys() <= _VALUE_FIELDS:
+            raise InvalidValue(
+                'A JSON body must wrap the value, as in {"value": {"theme": "dark"}}, and may have only "ttl" and '
+                f'"encoding" beside it. This one has {_some_fields(document)}.'
+            )
+        body = validate(document, ValueBody)
         value, encoding = request.stored(body)
         return value, encoding, 0 if body.ttl is None else expiry.ttl_ms(body.ttl)
     raw = await request.read_body(request.node.limits.value_bytes)
     if not raw and b"content-type" not in request.headers:
         raise BadRequest("The request has no body: send the value. An empty value needs a Content-Type.")
     return raw, request.node.encoding_of_bytes(raw) if request.is_bytes() else Encoding.RAW, 0
+
+
+def _some_fields(document: dict[str, object]) -> str:
+    """The first few fields of a JSON object, for an error message."""
+    return ", ".join(ascii(name[:40]) for name in islice(document, 5)) or "no field"

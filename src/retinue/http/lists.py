@@ -43,17 +43,24 @@ async def list_keys(request: NodeRequest) -> Response:
     return response
 
 
-async def _page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer:
+async def join_session(request: NodeRequest, query: dict[str, Any]) -> str | None:
+    """Wait until the trusted state has the session of a read of several keys, and return the read's level."""
     node, level = request.node, query.get("read") or default_level(request)
     if "min_version" in query:
         if level in ("committed", "strong"):
             node.check_committed_list()
         await node.wait_until_trusted(session_of(query["min_version"])[1])
-    page = await node.scan(query.get("prefix", ""), query.get("after"), query["limit"], level, query.get("db", 0))
-    return PageAnswer([_item(key, row) for key, row in page.items], page.next, page.version)
+    return level
 
 
-def _item(key: str, row: Row) -> ItemAnswer:
+async def _page(request: NodeRequest, query: dict[str, Any]) -> PageAnswer:
+    level = await join_session(request, query)
+    page = await request.node.scan(query.get("prefix", ""), query.get("after"), query["limit"], level, request.db)
+    return PageAnswer([item_of(key, row) for key, row in page.items], page.next, page.version)
+
+
+def item_of(key: str, row: Row) -> ItemAnswer:
+    """A key as a list shows it: without the elements of a collection."""
     if isinstance(row, CollectionRow):
         return ItemAnswer(key, None, row.version, UNSET, row.expires_ms or UNSET, type_of(row), count_of(row), True)
     value, encoding = json_from_stored(row.value, row.encoding)

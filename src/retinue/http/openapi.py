@@ -40,8 +40,9 @@ unless the request has the header `Retinue-Forward: no`.
 
 This document has the cluster members and limits of the node that serves it, as far as the caller may read them.
 
-Every write accepts `If-Match: "<version>"`, `If-None-Match: *` (412 with the current version if the condition fails)
-and `Idempotency-Key` (a retry returns the first result; a different request with the same key is 422).
+A write of one value accepts `If-Match: "<version>"` and `If-None-Match: *` (412 with the current version if the
+condition fails). Every write accepts `Idempotency-Key` (a retry returns the first result; a different request with the
+same key is 422).
 The `ETag` of a value that is not known to be committed is `"<version>-<epoch>"`: use that tag, not the version alone.
 
 A write with `ttl` stores a value that expires. Responses give the time as `expires_ms`, and reads also in the header
@@ -132,6 +133,8 @@ def describe(routes: tuple[HttpRoute, ...], peers: tuple[str, ...] | None = None
 def _add_limits(components: Document, peers: tuple[str, ...] | None, batch_limit: int) -> None:
     """Put the limits and members of one node into the schemas."""
     components["BatchBody"]["properties"]["writes"]["maxItems"] = batch_limit
+    components["BatchBody"]["properties"]["if_versions"]["maxProperties"] = batch_limit
+    components["KeysBody"]["properties"]["keys"]["maxItems"] = batch_limit
     if peers is None:
         return
     patch = components["ConfigPatch"]["properties"]
@@ -229,7 +232,7 @@ def _responses(route: HttpRoute, schemas: dict[object, Document]) -> Document:
         content[LINES] = {"schema": {"type": "string"}}
     if route.response is ReceiptAnswer:
         # A batch has several keys, which its receipt does not echo.
-        success["links"] = {name: link for name, link in _LINKS.items() if name == "outcome" or route.path != "/batch"}
+        success["links"] = {name: link for name, link in _LINKS.items() if name == "outcome" or route.one_key}
     if route.role is not Role.PUBLIC:
         statuses.update(_ERRORS_UNLESS_PUBLIC)
     problem = {"application/problem+json": {"schema": schemas[ProblemBody]}}

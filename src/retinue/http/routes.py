@@ -13,6 +13,7 @@ from retinue.http import (
     addresses,
     admin,
     backup,
+    batches,
     browsing,
     compat,
     credentials,
@@ -20,11 +21,13 @@ from retinue.http import (
     keys,
     lists,
     live,
+    many,
     members,
     records,
     schemas,
     tickets,
     tls,
+    updates,
     watch,
 )
 from retinue.live.assets import PAGE
@@ -93,7 +96,7 @@ class HttpRoute:
 
 
 _COMPATIBILITY = " (compatibility route)"
-_LISTINGS = ("/kv", "/all", "/dump", "/data", "/records")
+_LISTINGS = ("/kv", "/count", "/mget", "/records", "/all", "/dump", "/data")
 _BODY_ERRORS = (408, 413, 415, 422)
 _WRITE_ERRORS = (*_BODY_ERRORS, 412, 504)
 _READ_ERRORS = (404, 409, 422)
@@ -148,8 +151,33 @@ ROUTES: tuple[HttpRoute, ...] = (
         errors=(404, *_WRITE_ERRORS, 507),
         one_key=True,
     ),
+    HttpRoute(
+        "POST",
+        "/incr/{key}",
+        Role.WRITE,
+        updates.increment,
+        schemas.ReceiptAnswer,
+        schemas.IncrementQuery,
+        errors=(*_BODY_ERRORS, 504, 507),
+        one_key=True,
+    ),
+    _write("POST", "/update/{key}", updates.update, Annotated[schemas.ValueBody, schemas.IS_VALUE], one_key=True),
     _read("/kv", lists.list_keys, schemas.PageAnswer, query=schemas.ListQuery),
-    _write("POST", "/batch", keys.batch, schemas.BatchBody),
+    _read("/count", many.count, schemas.CountAnswer, query=schemas.CountQuery),
+    HttpRoute(
+        "POST",
+        "/mget",
+        Role.READ,
+        many.get_many,
+        schemas.ItemsAnswer,
+        schemas.StateQuery,
+        schemas.KeysBody,
+        _BODY_ERRORS,
+    ),
+    _write("POST", "/batch", batches.batch, schemas.BatchBody),
+    HttpRoute(
+        "DELETE", "/kv", Role.WRITE, many.delete_prefix, schemas.ReceiptAnswer, schemas.PrefixQuery, errors=(422, 504)
+    ),
     _read("/records", records.list_records, records.RecordPage, query=records.RecordsQuery),
     HttpRoute(
         "POST",

@@ -12,7 +12,8 @@ from typing import Any, Literal, NoReturn
 
 import msgspec
 
-from retinue.core.entries import Encoding
+from retinue.core.entries import Change, Encoding
+from retinue.core.events import Condition
 from retinue.core.names import is_internal
 from retinue.errors import BadRequest, InvalidValue, TooLarge
 from retinue.settings import KEY_LIMIT_BYTES
@@ -154,6 +155,13 @@ def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"
         except UnicodeDecodeError:
             pass
     return base64.b64encode(value).decode(), "base64"
+
+
+def sparing_collections(condition: Condition, change: Change) -> Condition:
+    """The condition of a change. A read-modify-write that ignores `type` must not replace a collection by its JSON."""
+    if condition.versions and change.encoding == _JSON and change.value[:1] in (b"{", b"["):
+        return msgspec.structs.replace(condition, no_collection=True)
+    return condition
 
 
 def without_fraction(document: dict[str, object], *names: str) -> None:

@@ -12,6 +12,7 @@ from retinue.core.entries import (
     Change,
     CollectionRow,
     Content,
+    Kind,
     RichValue,
     Row,
     encode_batch,
@@ -139,6 +140,8 @@ class Batch:
             return encode_parts([*filter(None, self._parts), self._part], self.contents)
         if len(self.contents) > 1:
             return encode_batch(self.contents)
+        if not self.contents:  # The entry only records request ids.
+            return Change(Kind.NOOP, "")
         ((key, content),) = self.contents.items()
         return encode_single(key, content)
 
@@ -167,6 +170,8 @@ class State(msgspec.Struct):
     internal_writes: Sequence[tuple[str, Content]] = ()
     messages: Sequence[tuple[bytes, bytes]] = ()
     """A command sets these to have them logged with its writes, unless it is refused. No limit on data counts them."""
+    fingerprints: dict[str, int] | None = None
+    """Likewise the request ids of the running command; see `Write.fingerprints`."""
 
     def get(self, key: str) -> Row | None:
         """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""

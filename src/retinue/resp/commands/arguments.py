@@ -6,17 +6,15 @@ import re
 from collections.abc import Iterator
 
 from retinue.core.names import DATABASES
+from retinue.node.integers import parse_integer
 from retinue.resp.client_state import ClientState
 from retinue.resp.protocol.replies import CommandError
 
 ECHOED_NAME_BYTES = 128
 
-INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 NO_INTEGER = "ERR value is not an integer or out of range"
 SYNTAX_ERROR = "ERR syntax error"
 TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
-
-INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
 _OPTION = re.compile(r"[A-Z][A-Z -]{1,30}")
 """The form of an option. An error repeats no other word."""
@@ -31,7 +29,7 @@ def integer_of(raw: bytes, message: str = NO_INTEGER) -> int:
     """Parse a 64-bit integer in Redis's format. Raises `CommandError`."""
     if raw.isdigit() and len(raw) < 19 and raw >= b"1":  # The usual case: small, positive, and without a leading zero.
         return int(raw)
-    if INTEGER.fullmatch(raw) and INTEGER_MIN <= (number := int(raw)) <= INTEGER_MAX:
+    if (number := parse_integer(raw)) is not None:
         return number
     raise CommandError(message)
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited
+from retinue.resp.commands.arguments import integer_of, limited
 from retinue.resp.commands.table import ONE_KEY, WRITE, command
 from retinue.resp.execution.writes import KeySteps, StoredValue
 from retinue.resp.protocol.floats import add_floats, parse_float

@@ -8,10 +8,11 @@ from functools import partial
 import msgspec
 
 from retinue.core.collection import LIST, STREAM, ZSET
+from retinue.node.integers import INTEGER_MAX
 from retinue.node.writes.pop_receipts import Popped
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands import lists, sorted_sets
-from retinue.resp.commands.arguments import INTEGER_MAX, word_of
+from retinue.resp.commands.arguments import word_of
 from retinue.resp.commands.elements import MultiPop, answer, is_first_of, multi_pop_of, read_later
 from retinue.resp.commands.stream_groups import read_groups
 from retinue.resp.commands.streams import read_options_of, read_streams, stream_keys, stream_read_of

@@ -9,18 +9,12 @@ from typing import Any, NamedTuple, TypeVar
 
 from retinue import clock
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
+from retinue.node.integers import INTEGER_MAX
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import (
-    INTEGER_MAX,
-    SYNTAX_ERROR,
-    each_option,
-    integer_between,
-    integer_of,
-    word_of,
-)
+from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_between, integer_of, word_of
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command, subcommand_of
 from retinue.resp.execution.draft import Atomic, Draft, finish

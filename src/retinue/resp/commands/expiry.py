@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.node.ttl import now_ms
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, printable, word_of
+from retinue.resp.commands.arguments import integer_of, printable, word_of
 from retinue.resp.commands.table import ONE_KEY, READ, WRITE, command
 from retinue.resp.execution.writes import KeySteps, StoredValue
 from retinue.resp.protocol.replies import ONE, ZERO, CommandError, integer

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from retinue.core.datatypes import Hash
+from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.node.writes.jobs.workers import jobs_in_fields
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, INTEGER_MIN, integer_of, limited, word_of
+from retinue.resp.commands.arguments import integer_of, limited, word_of
 from retinue.resp.commands.elements import (
     all_of,
     array_head,

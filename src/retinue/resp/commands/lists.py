@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from retinue.core.datatypes import List, NoRoom
+from retinue.node.integers import INTEGER_MAX
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, each_option, integer_of
+from retinue.resp.commands.arguments import each_option, integer_of
 from retinue.resp.commands.elements import (
     NOT_POSITIVE,
     MultiPop,

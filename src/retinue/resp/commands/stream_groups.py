@@ -19,7 +19,8 @@ from retinue.core.streams import (
     id_text,
     idle_ms,
 )
-from retinue.resp.commands.arguments import INTEGER_MAX, each_option, integer_of, printable, word_of
+from retinue.node.integers import INTEGER_MAX
+from retinue.resp.commands.arguments import each_option, integer_of, printable, word_of
 from retinue.resp.commands.elements import array_head, editing, listing
 from retinue.resp.commands.streams import ReadOptions, bound_of, entry_parts, id_of, key_in_read_reply, read_reply_start
 from retinue.resp.commands.table import WRITE, container

@@ -8,9 +8,10 @@ from itertools import chain
 from retinue.core.datatypes import Group, Stream
 from retinue.core.datatypes.groups import count_groups, groups_of
 from retinue.core.streams import UNKNOWN, Consumer, Pending, id_text, idle_ms
+from retinue.node.integers import INTEGER_MAX
 from retinue.node.work import COPIES_PER_ITEM
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, integer_of, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, word_of
 from retinue.resp.commands.elements import array_head, listing, reading, slice_of
 from retinue.resp.commands.stream_groups import SECOND_KEY, existing_group, named_group, subcommand_error
 from retinue.resp.commands.streams import bound_of, entry_parts

@@ -12,9 +12,10 @@ from retinue.core.collection import CONTAINER_BYTES
 from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow
 from retinue.core.streams import ID_BYTES, MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
+from retinue.node.integers import INTEGER_MAX
 from retinue.node.limits import StepLimits
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import INTEGER_MAX, SYNTAX_ERROR, each_option, integer_of, unknown_option, word_of
+from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, unknown_option, word_of
 from retinue.resp.commands.elements import (
     EMPTY,
     ENCODING_BYTES,

@@ -7,8 +7,9 @@ from typing import Any
 
 import msgspec
 
+from retinue.node.integers import INTEGER
 from retinue.resp.client_state import ClientState
-from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, INTEGER, printable, word_of
+from retinue.resp.commands.arguments import ECHOED_NAME_BYTES, printable, word_of
 from retinue.resp.execution.draft import Atomic
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.execution.writes import Changes, FlushAll, KeySteps

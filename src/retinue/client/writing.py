@@ -1,0 +1,296 @@
+"""The writes of `Client` and `AsyncClient`, without I/O. They are generators, like all operations in `router.py`."""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import os
+from collections.abc import Iterable, Mapping
+from typing import Any, TypedDict, Unpack
+
+import msgspec
+
+from retinue.client import arguments
+from retinue.client.arguments import Duration
+from retinue.client.exchange import JSON, query_of, quoted
+from retinue.client.interruptions import reraise_interruption
+from retinue.client.results import ProvisionalTags, WriteReceipt, checked_fields, write_receipt
+from retinue.client.retries import RETRY_HEADER, Retries, Steps
+from retinue.client.session import SessionState, cluster_header, version_of
+from retinue.client.values import json_body, value_fields
+from retinue.core.origin import base_version
+from retinue.errors import UNKNOWN, BadRequest, ConditionFailed, Conflict, KeyNotFound, QuorumTimeout, RetinueError
+
+CALLS_IN_DOUBT = 1000
+"""A client remembers so many conditional writes with an unknown outcome."""
+
+NO_TAG = '"0-0"'
+"""An entity tag that no key has, whether or not it exists."""
+
+_ABSENT_TAG = '"0"'
+
+
+class WriteOptions(TypedDict, total=False):
+    """Options of a write. See `Client.put`."""
+
+    w: int | str | None
+    timeout_ms: float | None
+    request_id: str
+
+
+class _Write(msgspec.Struct):
+    """The request of one write. Its path is `route`, followed by `key` if it has one."""
+
+    method: str
+    route: str
+    key: str | None
+    body: bytes | None
+    headers: dict[str, str]
+    query: Mapping[str, object] | None = None
+    is_conditional: bool = False
+    failing: _Write | None = None
+    """If a condition names a version: the same write with conditions that fail, for a cluster that was recreated."""
+
+
+class Writing(Retries):
+    """The writes of one client, with its provisional versions and its calls in doubt."""
+
+    def __init__(self, nodes: str | Iterable[str], **options: Any) -> None:
+        super().__init__(nodes, **options)
+        self.tags = ProvisionalTags()
+        self._calls_in_doubt: dict[str, str] = {}
+        """The ids of the conditional calls whose outcome is unknown, by the caller's request id."""
+
+    # --- operations ---
+
+    def put(
+        self,
+        key: str,
+        value: object,
+        *,
+        if_version: int | str | None = None,
+        if_absent: bool = False,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> Steps[WriteReceipt]:
+        """Store a value."""
+        if if_absent and arguments.flag(if_absent, "if_absent") and if_version is not None:
+            raise BadRequest("A write takes one condition: a version, or that the key is absent.")
+        if ttl is not None:
+            body, headers = json_body(value_fields(value) | _ttl_field(ttl)), {"Content-Type": JSON}
+        elif isinstance(value, arguments.BYTES_TYPES):
+            body, headers = bytes(value), {"Content-Type": "application/octet-stream"}
+        else:
+            body, headers = json_body({"value": value}, is_text=type(value) is str), {"Content-Type": JSON}
+        if if_absent:
+            headers["If-None-Match"] = "*"
+        write = _Write("PUT", "/kv/", arguments.key_text(key), body, headers, is_conditional=bool(if_absent))
+        return self._write(write, **options) if if_version is None else self._write_if(write, if_version, **options)
+
+    def delete(
+        self,
+        key: str,
+        *,
+        if_version: int | str | None = None,
+        missing_ok: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> Steps[WriteReceipt | None]:
+        """Delete a key. If it does not exist, return `None` with `missing_ok`, and else raise `KeyNotFound`."""
+        write = _Write("DELETE", "/kv/", arguments.key_text(key), None, {}, is_conditional=True)
+        steps = self._write_if(write, if_version, **options)
+        return _unless_missing(steps) if arguments.flag(missing_ok, "missing_ok") else steps
+
+    def renew(
+        self, key: str, ttl: Duration | None, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
+    ) -> Steps[WriteReceipt]:
+        """Restart or remove the TTL of a key. Raises `KeyNotFound` if it does not exist."""
+        query = {"ttl": "none" if ttl is None else arguments.ttl_seconds(ttl)}
+        write = _Write("PATCH", "/kv/", arguments.key_text(key), None, {}, query, is_conditional=True)
+        return self._write_if(write, if_version, **options)
+
+    def replace(
+        self, key: str, value: object, version: int | str, ttl_s: float | None, request_id: str
+    ) -> Steps[WriteReceipt]:
+        """The write of an update: replace the value that has `version`, and keep its TTL."""
+        write = _Write("POST", "/update/", key, json_body(value_fields(value)), {"Content-Type": JSON}, {"ttl": ttl_s})
+        return self._write_if(write, version, request_id=request_id)
+
+    def incr(self, key: str, by: int, ttl: Duration | None, request_id: str) -> Steps[int]:
+        """Add to a counter, and return the sum."""
+        query = {} if ttl is None else _ttl_field(ttl)
+        if type(by) is not int or by != 1:
+            query["by"] = arguments.whole_number(by, "by")
+        write = _Write("POST", "/incr/", arguments.key_text(key), None, {}, query)
+        number: int = (yield from self._write(write, request_id=request_id)).answer["value"]
+        return number
+
+    def batch(
+        self,
+        puts: Mapping[str, object],
+        deletes: Iterable[str] = (),
+        *,
+        if_versions: Mapping[str, int | str] | None = None,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> Steps[WriteReceipt]:
+        """Write several keys atomically, if the keys of `if_versions` have these versions."""
+        pairs, ttl_field = arguments.key_value_pairs(puts), _ttl_field(ttl)
+        writes = [{"key": key, **value_fields(value), **ttl_field} for key, value in pairs]
+        writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes, "deletes")]
+        versions = arguments.key_versions(if_versions)
+        sent = {key: self.tags.resolve(key, version) for key, version in versions.items()}
+        tags = {key: arguments.entity_tag(version) for key, version in sent.items()}
+        write = _batch_write(encoded := json_body(writes), tags)
+        if failing := {key: NO_TAG for key, tag in tags.items() if tag != _ABSENT_TAG}:
+            write.failing = _batch_write(encoded, failing)
+        steps = self._rejecting_tags(self._write(write, **options), versions, sent)
+        return self._recording_tags(steps, [key for key, _ in pairs])
+
+    def delete_prefix(self, prefix: str, request_id: str) -> Steps[int]:
+        """Delete the keys with a prefix, page by page, and return their number."""
+        prefix, request_id = arguments.prefix_text(prefix), arguments.idempotency_key(request_id)
+        if not prefix:
+            raise BadRequest("The prefix is empty, which would delete all keys: give a prefix such as 'session/'.")
+        deleted, pages, has_more = 0, itertools.count(), True
+        while has_more:
+            write = _Write("DELETE", "/kv", None, None, {}, {"prefix": prefix})
+            try:
+                receipt = yield from self._write(write, request_id=_page_id(request_id, next(pages)))
+            except RetinueError as error:
+                reraise_interruption(error)
+                if not deleted:
+                    raise
+                raise QuorumTimeout(
+                    f"Only a part of the keys that begin with {prefix!r} is deleted, at least {deleted}: repeat the "
+                    f"call. {error.detail}"
+                ) from error
+            deleted, has_more = deleted + receipt.answer["writes"], receipt.answer["more"]
+        return deleted
+
+    # --- sending ---
+
+    def _write_if(self, write: _Write, version: object, **options: Unpack[WriteOptions]) -> Steps[WriteReceipt]:
+        """Send a write of one key, on the condition that the key has `version`, unless that is `None`."""
+        key = write.key or ""
+        sent = self.tags.resolve(key, version)
+        if sent is not None:
+            write.is_conditional = True
+            if (tag := arguments.entity_tag(sent)) != _ABSENT_TAG:
+                write.failing = msgspec.structs.replace(write, headers={"If-Match": NO_TAG})
+            write.headers["If-Match"] = tag
+        return self._rejecting_tags(self._write(write, **options), {key: version}, {key: sent})
+
+    def _rejecting_tags(
+        self, steps: Steps[WriteReceipt], versions: Mapping[str, object], sent: Mapping[str, object]
+    ) -> Steps[WriteReceipt]:
+        try:
+            return (yield from steps)
+        except ConditionFailed as error:
+            if (key := str(error.fields.get("key"))) in sent:
+                self.tags.reject(key, versions[key], sent[key])
+            raise
+
+    def _recording_tags(self, steps: Steps[WriteReceipt], keys: list[str]) -> Steps[WriteReceipt]:
+        receipt = yield from steps
+        for key in keys:
+            self.tags.record(key, receipt.answer, receipt.etag)
+        return receipt
+
+    def _write(
+        self, write: _Write, *, w: int | str | None = None, timeout_ms: float | None = None, request_id: str = ""
+    ) -> Steps[WriteReceipt]:
+        given_id = arguments.idempotency_key(request_id)
+        write.headers["Idempotency-Key"] = given_id or os.urandom(12).hex()
+        if given_id and write.is_conditional:
+            return self._call(given_id, write.headers, self._send_write(write, w, timeout_ms))
+        return self._send_write(write, w, timeout_ms)
+
+    def _call(self, request_id: str, headers: dict[str, str], steps: Steps[WriteReceipt]) -> Steps[WriteReceipt]:
+        """Send a conditional write whose request id the caller may use again.
+
+        A final failure ends only this call. If its outcome stays unknown, the next write with that id continues it.
+        """
+        calls = self._calls_in_doubt
+        if request_id in calls:
+            headers[RETRY_HEADER] = "true"
+        headers["Retinue-Call"] = calls.setdefault(request_id, os.urandom(4).hex())
+        for oldest in list(calls)[:-CALLS_IN_DOUBT]:
+            calls.pop(oldest, None)
+        try:
+            receipt = yield from steps
+        except RetinueError as error:
+            if error.outcome != UNKNOWN and (error.fields.get("final") or RETRY_HEADER not in headers):
+                calls.pop(request_id, None)
+            raise
+        calls.pop(request_id, None)
+        return receipt
+
+    def _send_write(self, write: _Write, w: int | str | None, timeout_ms: float | None) -> Steps[WriteReceipt]:
+        key, headers = write.key, write.headers
+        headers["Retinue-Forward"] = "no"  # A refusal names the leader, which saves all later writes a hop.
+        path = write.route if key is None else write.route + quoted(key)
+        if write.query or w is not None or timeout_ms is not None:
+            timeout_ms = arguments.milliseconds(timeout_ms)
+            path += query_of({"w": w, "timeout_ms": timeout_ms, **(write.query or {})})
+        sent, wait_s = self.seen.state, self._attempt_timeout_s(timeout_ms)
+        cluster = _recovered_header(sent.cluster) if write.failing is None else cluster_header(sent.cluster)
+        try:
+            response = yield from self.send_with_retries(
+                write.method, path, write.body, headers | cluster, at_leader=True, wait_s=wait_s
+            )
+        except Conflict as error:
+            reraise_interruption(error)
+            if not self.try_restart_session(sent, error):
+                raise
+            write = write.failing or write  # A version of the old cluster means nothing here.
+            headers = headers | write.headers | _recovered_header(self.seen.state.cluster)
+            response = yield from self.send_with_retries(
+                write.method, path, write.body, headers, at_leader=True, wait_s=wait_s
+            )
+        fields, etag = checked_fields(response, key, QuorumTimeout), response.headers.get("etag", "")
+        if key is not None:
+            self.tags.record(key, fields, etag)
+        receipt = write_receipt(fields, etag)
+        # An uncommitted version may be lost, and then no node could ever serve this session.
+        self.seen.learn(sent, response.cluster, receipt.session if receipt.committed else "")
+        return receipt
+
+    def try_restart_session(self, sent: SessionState, error: Conflict) -> bool:
+        """Restart the session if `error` shows that the cluster is another one, or lacks the session's version."""
+        cluster, last = error.fields.get("cluster"), error.fields.get("last_version")
+        if not isinstance(cluster, str) or (isinstance(last, int) and version_of(sent.token) <= last):
+            return False
+        self.seen.restart(sent, cluster, error.fields.get("session"))
+        return True
+
+
+def _unless_missing(steps: Steps[WriteReceipt]) -> Steps[WriteReceipt | None]:
+    try:
+        return (yield from steps)
+    except KeyNotFound as error:
+        reraise_interruption(error)
+        return None
+
+
+def _batch_write(writes: bytes, tags: Mapping[str, str]) -> _Write:
+    """The request of a batch, from its writes as JSON and the entity tags of its conditions."""
+    conditions = b',"if_versions":%b' % json_body(tags) if tags else b""
+    body = b'{"writes":%b%b}' % (writes, conditions)
+    return _Write("POST", "/batch", None, body, {"Content-Type": JSON}, is_conditional=bool(tags))
+
+
+def _page_id(request_id: str, page: int) -> str:
+    """The request id of one page of a delete. The first page has that of the call."""
+    if not request_id or page == 0:
+        return request_id
+    return hashlib.sha256(f"{request_id} {page}".encode()).hexdigest()
+
+
+def _recovered_header(cluster: str) -> dict[str, str]:
+    """The header that keeps a write from the predecessor of a recovered cluster, which has a base version."""
+    return cluster_header(cluster) if base_version(cluster) else {}
+
+
+def _ttl_field(ttl: Duration | None) -> dict[str, object]:
+    """The field of a body for a TTL."""
+    return {} if ttl is None else {"ttl": arguments.ttl_seconds(ttl)}

@@ -1,0 +1,122 @@
+"""Commands of HTTP requests whose result is a number: an increment, and a page of a delete by prefix.
+
+They share an entry with other writes, as Redis commands do. A retry must get the same number, also from another leader
+that knows the entry only from a snapshot. So the number is stored among the entry's request ids, and is kept as long.
+A fingerprint has 32 bits, so each half of the number is the fingerprint of a further id, unless it is 0. No client can
+send these ids, because they are not ASCII.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from zlib import crc32
+
+from retinue.core.entries import Change, CollectionRow, Encoding, Kind, content_of
+from retinue.core.events import Result
+from retinue.core.log import Log
+from retinue.errors import InvalidValue, RetinueError, WrongType
+from retinue.node.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
+from retinue.node.writes.batch import Finish, State
+from retinue.node.writes.commands import SoloWrite, Writes
+
+_NUMBER, _HALVES = struct.Struct("<q"), struct.Struct("<II")
+
+
+class NumericCommand:
+    """A command with a request id, which may be empty. `request` describes it, and is the same in each attempt."""
+
+    reads = True
+    on_result: Finish
+    """The node sets it before it submits the command."""
+
+    def __init__(self, keys: Sequence[str], request_id: str, request: str) -> None:
+        self.keys = keys
+        self.request_id = request_id
+        self.number = 0
+        self.error: RetinueError | None = None
+        """After `run`: why the command has written nothing."""
+        self._fingerprint = crc32(request.encode())
+        self._half_ids = f"{request_id}\N{PLUS-MINUS SIGN}0", f"{request_id}\N{PLUS-MINUS SIGN}1"
+
+    @property
+    def needs_confirmation(self) -> bool:
+        """Always: an error or a count of 0 is true only if this node still leads."""
+        return True
+
+    def compute(self, state: State) -> tuple[int, Writes]:
+        """Return the number and the writes. Raises the error for the client."""
+        raise NotImplementedError
+
+    def run(self, state: State) -> Writes:
+        """Return the writes, and have the number logged with them."""
+        try:
+            self.number, writes = self.compute(state)
+        except RetinueError as error:
+            self.error = error.with_traceback(None)
+            return ()
+        self.error = None
+        if self.request_id:
+            halves = zip(self._half_ids, _HALVES.unpack(_NUMBER.pack(self.number)), strict=True)
+            state.fingerprints = {self.request_id: self._fingerprint} | {each: half for each, half in halves if half}
+        return writes
+
+    def finish(self, result: Result) -> None:
+        """Pass the result on."""
+        self.on_result(result)
+
+    def retry(self, log: Log, since_ms: float, deadline: float) -> SoloWrite | None:
+        """Take the number of an earlier attempt, and return a write to which the core gives that attempt's result.
+
+        Returns `None` if the log lacks the request id. If another request has used the id, the core refuses the write.
+        """
+        if (known := log.request(self.request_id)) is None:
+            return None
+        version, _ = known
+        records = [log.request(each) or (version, 0) for each in self._half_ids]
+        halves = [half if its_version == version else 0 for its_version, half in records]
+        (self.number,) = _NUMBER.unpack(_HALVES.pack(*halves))
+        self.error = None
+        return SoloWrite(
+            [Change(Kind.NOOP, "")],
+            self.on_result,
+            since_ms,
+            deadline,
+            request_id=self.request_id,
+            fingerprint=self._fingerprint,
+        )
+
+
+class Increment(NumericCommand):
+    """Adds to the counter `key`, whose name is `name`. Only a new counter gets the TTL, which is 0 for none."""
+
+    def __init__(self, key: str, name: str, amount: int, ttl_ms: int, request_id: str, db: int) -> None:
+        super().__init__([name], request_id, f"incr {db} {amount} {ttl_ms} {key}")
+        self._key, self._amount, self._ttl_ms = key, amount, ttl_ms
+
+    def compute(self, state: State) -> tuple[int, Writes]:
+        """Store the sum as a JSON number, which Redis clients read as its digits."""
+        (name,) = self.keys
+        if (row := state.get(name)) is None:
+            number, expires_ms = self._amount, state.now_ms + self._ttl_ms if self._ttl_ms else 0
+        elif isinstance(row, CollectionRow) or (before := parse_integer(row.value)) is None:
+            raise WrongType(
+                f"Key {self._key!r} is no counter, because its value is not a whole number of 64 bits: use another "
+                "key, or delete this one."
+            )
+        else:
+            number, expires_ms = before + self._amount, row.expires_ms
+        if not INTEGER_MIN <= number <= INTEGER_MAX:
+            raise InvalidValue(f"The counter {self._key!r} would no longer fit into 64 bits: reset it with a put.")
+        return number, [(name, content_of(b"%d" % number, Encoding.JSON, expires_ms))]
+
+
+class PageDelete(NumericCommand):
+    """Deletes the names that a listing of `prefix` has found. Its number is their count."""
+
+    def __init__(self, prefix: str, names: Sequence[str], request_id: str, db: int) -> None:
+        super().__init__(names, request_id, f"delete {db} {prefix}")
+
+    def compute(self, state: State) -> tuple[int, Writes]:
+        """Skip a key that has gone since the listing, so that watches see only one delete of it."""
+        return len(self.keys), [(name, None) for name in self.keys if state.stored(name) is not None]
