@@ -172,7 +172,7 @@ def test_a_load_refuses_a_failed_export(start_leader, run, load):
         ('{"key":"a","value":"!","encoding":"base64"}', "not valid base64"),
         ('{"key":"' + "é" * 513 + '","value":1}', "1026 bytes"),
         ('{"key":"\\uffffpop receipts","value":1}', "reserved"),
-        ('{"key":7,"value":1}', "must be a string"),
+        ('{"key":7,"value":1}', "$.key"),
         ('{"key":"a"}', "missing required field `value`"),
         ('{"key":"a","value":1,"TTL":5}', "unknown field `TTL`"),
         ('{"key":"a","value":1,"ttl":0}', "$.ttl"),
@@ -217,7 +217,7 @@ def test_another_form_of_file_is_named(alone, load, content, reason):
 
 def test_a_file_may_be_saved_by_an_editor_or_be_a_listing(start_leader, run, load):
     served = start_leader()
-    load(served, '\ufeff{"key":"a","value":1,"version":7}\r\n\r\n  {"key": "b", "value": 2, "ttl": null}')
+    load(served, '\ufeff{"key":"a","value":1,"version":7.0}\r\n\r\n  {"key": "b", "value": 2, "ttl": null}')
     assert run(served, "export")[0] == '{"key":"a","value":1}\n{"key":"b","value":2}\n'
     assert load(served, "") == "Loaded 0 records.\n"
 

@@ -141,6 +141,12 @@ def test_both_clients(windows: System) -> None:
     assert windows.python("-c", CLIENTS).stderr == ""
 
 
+def test_records_are_loaded_and_exported(windows: System, tmp_path: Path) -> None:
+    (tmp_path / "shop.jsonl").write_bytes(b'{"key":"color","value":"blue"}\r\n')
+    windows.python("-m", "retinue", "load", "shop.jsonl")
+    assert windows.python("-m", "retinue", "export").stdout == '{"key":"color","value":"blue"}\n'
+
+
 def test_a_backup_replaces_its_file(windows: System, tmp_path: Path) -> None:
     (tmp_path / ".retinue-backup.killed.partial").touch()
     (tmp_path / "shop.jsonl").touch()

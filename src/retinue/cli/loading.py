@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from dataclasses import dataclass, field
+from threading import Thread
 
 from retinue.backup.reading import OnProgress
 from retinue.cli.record_files import Line, RecordFile
@@ -29,6 +30,16 @@ class _Batch:
     last_line: int = 0
 
 
+def count_checked(file: RecordFile, limits: Loaded, progress: OnProgress | None) -> int:
+    """Check the whole file, and return the number of its records. Raises `BadRequest`."""
+    total = 0
+    for batch in _batches(file.lines(limits.value_limit_bytes), limits):
+        total += len(batch.records)
+        if progress is not None:
+            progress(total, file.fraction)
+    return total
+
+
 class Loader:
     """One load. After a failure, its attributes show how far it got."""
 
@@ -41,25 +52,23 @@ class Loader:
         self._client = client
         self._in_flight: deque[tuple[_Batch, Future[Loaded]]] = deque()
 
-    def check(self, file: RecordFile, limits: Loaded, progress: OnProgress | None) -> int:
-        """Check the whole file, and return the number of its records. Raises `BadRequest`."""
-        total = 0
-        for batch in _batches(file.lines(limits.value_limit_bytes), limits):
-            total += len(batch.records)
-            if progress is not None:
-                progress(total, file.fraction)
-        return total
-
     def send(self, file: RecordFile, limits: Loaded, total: int, progress: OnProgress | None) -> None:
-        """Write the `total` records of a file. Raises the errors of a write, once no batch is in flight."""
-        with ThreadPoolExecutor(BATCHES_IN_FLIGHT) as pool:
-            for batch in _batches(file.lines(limits.value_limit_bytes), limits):
-                while self._must_wait(batch):
-                    self._finish_oldest(total, progress)
-                self.sent_line = batch.last_line
-                self._in_flight.append((batch, pool.submit(self._client.load, batch.records)))
-            while self._in_flight:
+        """Write the `total` records of a file. Raises the errors of a write."""
+        for batch in _batches(file.lines(limits.value_limit_bytes), limits):
+            while self._must_wait(batch):
                 self._finish_oldest(total, progress)
+            self.sent_line, future = batch.last_line, Future[Loaded]()
+            self._in_flight.append((batch, future))
+            # After Ctrl-C, the threads of a pool would keep the process alive until their retries end.
+            Thread(target=self._send_batch, args=(batch, future), daemon=True).start()
+        while self._in_flight:
+            self._finish_oldest(total, progress)
+
+    def _send_batch(self, batch: _Batch, future: Future[Loaded]) -> None:
+        try:
+            future.set_result(self._client.load(batch.records))
+        except Exception as error:
+            future.set_exception(error)
 
     def _must_wait(self, batch: _Batch) -> bool:
         """Whether a batch cannot be sent yet. Batches in flight commit in any order, so they must share no key."""

@@ -12,7 +12,7 @@ from typing import IO
 from retinue.backup.reading import OnProgress
 from retinue.cli import output
 from retinue.cli.keys import add_db_option, retrying_client
-from retinue.cli.loading import Loader
+from retinue.cli.loading import Loader, count_checked
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.cli.progress import key_progress
 from retinue.cli.record_files import FAILED_EXPORT, open_records
@@ -86,7 +86,7 @@ def _load(parsed: argparse.Namespace) -> int:
         try:
             with key_progress() as stage:
                 limits = client.load([])
-                total = loader.check(file, limits, stage("checking"))
+                total = count_checked(file, limits, stage("checking"))
                 loader.send(file, limits, total, stage("loading"))
         except KeyboardInterrupt:
             output.warn(_extent(loader))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec import UNSET, Meta, Struct
+from msgspec import Meta, Struct
 
 from retinue.backup import streams
 from retinue.backup.chunks import decode_chunk
@@ -19,7 +19,7 @@ from retinue.core.stream_copy import StreamCopy
 from retinue.core.streams import decode_words, is_group_field
 from retinue.errors import InvalidValue, TooLarge
 from retinue.http.collections import elements_of, type_of
-from retinue.http.schemas import Count, Key, Maybe, Ttl, Type
+from retinue.http.schemas import Count, Key, Ttl, Type
 from retinue.http.values import (
     ENVELOPE_BYTES,
     ESCAPE_FACTOR,
@@ -27,6 +27,7 @@ from retinue.http.values import (
     json_from_stored,
     stored_from_json,
     value_too_large,
+    without_fraction,
 )
 from retinue.settings import MIB
 
@@ -56,7 +57,7 @@ class Record(Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
     last_id: _OfStream = ""
     max_deleted_id: _OfStream = ""
     entries_added: _OfStream = ""
-    version: Maybe[_Ignored] = UNSET
+    version: _Ignored | None = None
 
 
 def record_limit_bytes(value_limit_bytes: int) -> int:
@@ -83,7 +84,7 @@ def checked_record(document: object) -> Record:
         raise InvalidValue('A record must be a JSON object, such as {"key": "color", "value": "blue"}.')
     if document.get("value_omitted"):
         raise InvalidValue("This item of a listing lacks the elements of its collection: use `retinue export`.")
-    checked_key(document.get("key", "key"))
+    without_fraction(document, "expires_ms", "version")
     try:
         record = msgspec.convert(document, Record)
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
@@ -91,6 +92,7 @@ def checked_record(document: object) -> Record:
             f"Invalid record ({_reason(error)}): give key and value, and if needed encoding, type, and either ttl in "
             "seconds or expires_ms."
         ) from None
+    checked_key(record.key)
     if record.expires_ms is not None and record.ttl is not None:
         raise InvalidValue("A record cannot have both ttl and expires_ms: omit one of them.")
     if record.expires_ms is not None and record.expires_ms < _EARLIEST_MS:
