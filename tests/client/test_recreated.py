@@ -56,6 +56,21 @@ def test_a_version_of_the_old_cluster_fails_as_a_condition(node: Recreatable) ->
         assert client.put("k", "newer", if_version=client.get("k").version).committed
 
 
+def test_only_absence_carries_over_as_a_condition(node: Recreatable) -> None:
+    with Client(node.url) as client:
+        version = client.put("k", "old").version
+        node.recreate(("k", "new"))
+        with pytest.raises(ConditionFailed, match="'k'"):
+            client.batch({"other": 1}, if_versions={"other": 0, "k": version})
+        version = client.get("k").version
+        node.recreate()
+        with pytest.raises(ConditionFailed):
+            client.put("k", "revived", if_version=version)
+        for claim in lambda: client.put("k", 1, if_version=0), lambda: client.batch({"k": 1}, if_versions={"k": 0}):
+            node.recreate()
+            assert claim().committed
+
+
 @pytest.mark.parametrize("further_writes", [0, 10], ids=["behind the watch", "ahead of the watch"])
 def test_a_watch_lists_the_new_cluster(node: Recreatable, further_writes: int) -> None:
     with Client(node.url) as client, closing(client.watch("a/")) as changes:

@@ -21,7 +21,7 @@ def tour(key, value="blue"):
     """The requests of all these routes, each with its status on a leader. A put before each lets the key exist."""
     for route in ONE_KEY_ROUTES:
         for request in requests_of(route, key, value):
-            yield "PUT", f"/kv/{key}", {"value": value}, 200
+            yield "PUT", f"/kv/{key}", {"value": 1 if route.path == "/incr/{key}" else value}, 200
             yield *request, 403 if route.path == "/replicate" else 200
 
 

@@ -34,7 +34,8 @@ def test_every_route_with_every_kind_of_token(secured: Secured, route: HttpRoute
     # The body fails validation, so nothing changes even for an authorized caller. A GET of a stream never ends, hence
     # HEAD.
     method = "HEAD" if route.path in ("/watch", "/events") else route.method
-    response = secured(caller, method, path, None if route.body is None else {"no such member": 1})
+    has_body = route.body is not None or route.method == "POST"
+    response = secured(caller, method, path, {"no such member": 1} if has_body else None)
     if caller in ALLOWED[route.role]:
         assert response.status not in (401, 403) or (route.path, response.status) == ("/replicate", 403)
     elif caller in (None, "wrong", "peer") or route.role is Role.PEER:
@@ -70,11 +71,11 @@ def test_list_of_routes_above_the_read_role() -> None:
     def with_role(role: Role) -> set[str]:
         return {f"{route.method} {route.path}" for route in ROUTES if route.role is role}
 
-    assert {route.split()[0] for route in with_role(Role.READ)} == {"GET"}
+    assert {route for route in with_role(Role.READ) if not route.startswith("GET ")} == {"POST /mget"}
     assert "GET /tokens" in with_role(Role.ADMIN)
     assert with_role(Role.PEER) == {"POST /replicate"}
     of_keys = {f"{method} /kv/{{key}}" for method in ("PUT", "PATCH", "DELETE")}
-    of_keys.add("POST /records")
+    of_keys |= {"POST /records", "POST /incr/{key}", "POST /update/{key}", "DELETE /kv"}
     assert with_role(Role.WRITE) == of_keys | {"POST /batch", "POST /set", "POST /write", "DELETE /delete/{key}"}
 
 

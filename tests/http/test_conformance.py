@@ -103,6 +103,11 @@ def use_keys(nodes, send):
         send(write, value)
         assert [send(delete, tail="a").status for _ in range(2)] == [200, 404]
     send("POST /batch", {"writes": [value]})
+    send("POST /incr/{key}", tail="a")
+    send("POST /update/{key}", {"value": 3}, tail="a")
+    send("POST /mget", {"keys": ["a", "hash", "absent"]})
+    send("GET /count")
+    send("DELETE /kv", query="?prefix=a")
     send("POST /records", {"records": [value]})
     assert send("POST /set", value, node=1).status == 403
 

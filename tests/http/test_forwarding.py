@@ -70,6 +70,18 @@ def test_every_write_route_is_forwarded(nodes):
         assert follower("GET", f"/kv/{key}?min_version={response.json()['session']}").json().get("value") == value
 
 
+def test_counters_and_the_routes_for_many_keys_are_forwarded(nodes):
+    follower = nodes.followers[0]
+    assert [follower("POST", "/incr/many/n?by=2&db=3").json()["value"] for _ in range(2)] == [2, 4]
+    assert follower("POST", "/update/many/u?db=3", {"value": [1]}).status == 200
+    read = follower("POST", "/mget?db=3", {"keys": ["many/u", "many/n"]})
+    assert [item["value"] for item in read.json()["items"]] == [[1], 4]
+    counted = follower("GET", "/count?prefix=many/&db=3")
+    assert counted.json() == {"count": 2}
+    assert read.headers["retinue-leader"] == counted.headers["retinue-leader"] == nodes.leader.http.url
+    assert follower("DELETE", "/kv?prefix=many/&db=3").json()["writes"] == 2
+
+
 def test_the_response_has_the_headers_of_a_direct_one_once(nodes):
     def names(node):
         head = b"PUT /kv/h HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 1\r\n\r\nx"

@@ -39,9 +39,8 @@ def test_every_route_is_described_and_nothing_else() -> None:
         operation = OPERATIONS[f"{route.method} {route.path}"]
         assert operation["summary"]
         assert ("security" in operation) == (route.role is not Role.PUBLIC)
-        assert ("requestBody" in operation) == (
-            route.method in ("PUT", "POST") or (route.method, route.path) == ("PATCH", "/config")
-        )
+        has_body = route.method in ("PUT", "POST") or route.name == "PATCH /config"
+        assert ("requestBody" in operation) == (has_body and route.name != "POST /incr/{key}")
 
 
 def test_the_routes_of_the_exercise_come_first() -> None:
@@ -58,7 +57,7 @@ def test_the_version_in_a_path_is_described_with_its_limits() -> None:
 def test_links_lead_to_operations_and_their_parameters() -> None:
     parameters = {o["operationId"]: {p["name"] for p in o.get("parameters", ())} for o in OPERATIONS.values()}
     links = [link for o in OPERATIONS.values() for link in o["responses"]["200"].get("links", {}).values()]
-    assert len(links) == 13
+    assert len(links) == 18
     for link in links:
         assert link["parameters"].keys() <= parameters[link["operationId"]]
 

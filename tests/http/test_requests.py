@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from retinue.core.events import Condition
 from retinue.errors import BadRequest
 from retinue.http.etags import matches
-from retinue.http.keys import acknowledgements
 from retinue.http.schemas import ListQuery, ReadQuery, ReplicaQuery, WriteQuery
+from retinue.parsing import acknowledgements
 from tests.serving import Served, make_request
 
 

@@ -15,8 +15,11 @@ from typing import Any
 from retinue.cli import destination, output
 from retinue.cli.changes import waiting_for
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
+from retinue.cli.progress import spinner
 from retinue.cli.status import member_labels, show_status
+from retinue.client import arguments
 from retinue.client.blocking import Client, call
+from retinue.client.exchange import query_of
 from retinue.client.results import KeyValue, WriteReceipt
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.watching import KeyChange
@@ -25,7 +28,7 @@ from retinue.files import read_at_most
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import VALUE_BYTES_MAX, named
 
-PROMOTE_TIMEOUT_S = 30.0
+PROMOTE_TIMEOUT_S = COUNT_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5
 
 ACCEPT_LOSS = (
@@ -80,8 +83,11 @@ def _register_writes(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
     put.add_argument("--json-value", action="store_true", help="the value is JSON, such as 42 or [1, 2]")
     put.add_argument("--if-absent", action="store_true", help="only if the key does not exist")
     put.add_argument("--ttl", metavar="SECONDS", help="the value expires after this time, such as 60, 0.5 or 1h30m")
-    delete = add_subcommand(subcommands, "delete", _delete, "remove a key")
-    delete.add_argument("key", metavar="KEY")
+    delete = add_subcommand(subcommands, "delete", _delete, "remove a key, or all keys with a prefix")
+    delete.add_argument("key", metavar="KEY", nargs="?", help="leave it out with --prefix")
+    delete.add_argument("--missing-ok", action="store_true", help="succeed also if the key does not exist")
+    delete.add_argument("--prefix", metavar="PREFIX", help="count the keys with this prefix, ask, and remove them")
+    delete.add_argument("--yes", action="store_true", help="with --prefix: do not ask")
     for parser in (put, delete):
         parser.add_argument("--if-version", metavar="N", type=int, help="only if the key has this version")
         parser.add_argument("--id", metavar="ID", default="", help="idempotency key: a retry with it is applied once")
@@ -151,15 +157,44 @@ def _ttl_seconds(text: str) -> float:
 
 
 def _delete(parsed: argparse.Namespace) -> int:
+    if (parsed.key is None) == (parsed.prefix is None):
+        raise BadRequest("Give either a key or --prefix.")
+    if parsed.prefix is not None:
+        return _delete_prefix(parsed)
     with _client(parsed) as client:
         receipt = client.delete(
             parsed.key,
             if_version=parsed.if_version,
+            missing_ok=bool(parsed.missing_ok),
             w=given_quorum(parsed.w, "--w"),
             timeout_ms=parsed.timeout_ms,
             request_id=parsed.id,
         )
-    return _show_receipt(parsed, receipt)
+    return _show_deleted(parsed, 0) if receipt is None else _show_receipt(parsed, receipt)
+
+
+def _delete_prefix(parsed: argparse.Namespace) -> int:
+    if (parsed.if_version, parsed.w, parsed.timeout_ms) != (None, None, None):
+        raise BadRequest("--if-version, --w and --timeout-ms are for one key: leave them out with --prefix.")
+    prefix = arguments.deleted_prefix(parsed.prefix)
+    with retrying_client(parsed) as client:
+        path = "/count" + query_of({"prefix": prefix, "read": "committed"})
+        count = client.request("GET", path, timeout_s=COUNT_TIMEOUT_S, at_leader=True)["count"]
+        if count == 0:
+            return _show_deleted(parsed, 0)
+        output.note(f"The prefix {prefix!r} has {_keys(count)} in database {parsed.db}.")
+        output.confirm(f"Delete {_keys(count)}?", yes=parsed.yes)
+        with spinner("deleting"):
+            deleted = client.delete_prefix(prefix, request_id=parsed.id)
+    return _show_deleted(parsed, deleted)
+
+
+def _keys(count: int) -> str:
+    return "1 key" if count == 1 else f"{count:,} keys"
+
+
+def _show_deleted(parsed: argparse.Namespace, count: int) -> int:
+    return output.result(parsed, {"deleted": count}, lambda: output.print_line(f"deleted {_keys(count)}"))
 
 
 def retrying_client(parsed: argparse.Namespace, timeout_s: float = DEFAULT_TIMEOUT_S) -> Client:

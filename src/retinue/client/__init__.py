@@ -1,9 +1,9 @@
 """HTTP client, used by applications, the command line, the laboratory and the tests.
 
 `blocking.py` has `Client` and `asynchronous.py` has `AsyncClient`; `retinue` exports both. Read `router.py` first: it
-has their reads, `writing.py` their writes, and `updating.py` the loop of `update`. `retries.py` has leader discovery
-and failover, and `session.py` the session token. `arguments.py` validates arguments, `values.py` converts typed values,
-and `results.py` has the result types.
+has their reads, `writing.py` their writes, and `updating.py` and `turns.py` the loop of `update`.
+`retries.py` has leader discovery and failover, and `session.py` the session token.
+`arguments.py` validates arguments, `values.py` converts typed values, and `results.py` has the result types.
 `locks.py` has `Lock` and `AsyncLock`, and `lease.py` their protocol.
 `blocking_pool.py` and `pool.py` are the two transports, which share the HTTP code in `wire.py`.
 An exception of the application may strike at any line: read `interruptions.py` before you write an `except` clause.

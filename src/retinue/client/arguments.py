@@ -158,6 +158,13 @@ def prefix_text(argument: object, name: str = "prefix") -> str:
     return "" if argument is None else key_text(argument, name)
 
 
+def deleted_prefix(argument: object) -> str:
+    """Validate the prefix of a delete. An empty one is more often an unset variable than a wish to delete all keys."""
+    if not (prefix := prefix_text(argument)):
+        raise BadRequest("The prefix is empty, which would delete all keys: give a prefix such as session/.")
+    return prefix
+
+
 def start_key(argument: object) -> str:
     """Validate `after`. `None` is refused: a loop may mean the beginning by it, or have taken it from the last page."""
     if argument is None:

@@ -259,19 +259,18 @@ class Retries(NodeChoice):
                     raise _final(this_round.best_error(error), in_doubt)
                 if following is None:
                     this_round = _Round(set())
-                failed, address = address, following or self._first(at_leader=at_leader)
-                # The path is left out, because a key may be a secret such as a session id.
-                log.debug(
-                    "A %s to %s failed: %s Retrying at %s in %.2f s.",
-                    method,
-                    failed.url,
-                    error.detail,
-                    address.url,
-                    pause_s,
-                )
+                address = self._choose_retry(address, error, following, at_leader=at_leader)
                 waits.prepare(address, end.at_s - now_s() - pause_s)
         finally:  # The errors refer to this frame. The cycle would keep the body and the failed connections.
             error = this_round = end = None  # type: ignore[assignment]
+
+    def _choose_retry(
+        self, failed: Address, error: RetinueError, following: Address | None, *, at_leader: bool
+    ) -> Address:
+        """Return the node of the next attempt, and log it. The log has no path, because a key may be a secret."""
+        address = following or self._first(at_leader=at_leader)
+        log.debug("A request to %s has failed: %s Retrying at %s.", failed.url, error.detail, address.url)
+        return address
 
     def _send_once(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], wait_s: float

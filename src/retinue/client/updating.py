@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import random
+from contextlib import AbstractContextManager
 from typing import Any
 
 from retinue.client import arguments
 from retinue.client.arguments import Duration
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.results import WriteReceipt, key_value
-from retinue.client.retries import MAX_BACKOFF_S, Steps
+from retinue.client.retries import Steps
 from retinue.client.router import Router
+from retinue.client.turns import Turn
 from retinue.client.values import typed
 from retinue.client.writing import NO_TAG
 from retinue.clock import now_s
@@ -30,11 +31,13 @@ class Update:
         self._request_id = arguments.idempotency_key(request_id)
         self._version = self._conflicts = 0
         self._end_s: float | None = None
-        self._read_s = self._shortest_attempt_s = MAX_BACKOFF_S
+
+    def take_turn(self) -> AbstractContextManager[Turn]:
+        """Queue up behind this client's other updates of the key. The time in the queue does not count."""
+        return self._router.turns.take(self._key, self._router.timeout_s)
 
     def advance(self) -> Steps[bool]:
         """Write the function's result, if there is one. Return true if `value` needs the function, else it is final."""
-        pause_s = 0.0
         if self._end_s is None:
             self._end_s = now_s() + self._router.timeout_s
             if self._request_id and (yield from self._recall()):
@@ -45,11 +48,11 @@ class Update:
                 return False
             except ConditionFailed as conflict:
                 reraise_interruption(conflict)
-                pause_s = self._back_off()
-                if now_s() + pause_s >= self._end_s:
+                # A conflict is reported when the rival's write commits. After a pause, that rival would win again.
+                self._conflicts += 1
+                if now_s() >= self._end_s:
                     raise self._time_is_up(conflict) from None
-        self._read_s = now_s() + pause_s
-        yield from self._read(pause_s)
+        yield from self._read()
         return True
 
     def _recall(self) -> Steps[bool]:
@@ -60,11 +63,11 @@ class Update:
             reraise_interruption(error)
             return False
         if not self._take_first_result(receipt):
-            yield from self._read(0.0)
+            yield from self._read()
         return True
 
-    def _read(self, pause_s: float) -> Steps[None]:
-        item = yield from self._router.get(self._key, read="committed", pause_s=pause_s)
+    def _read(self) -> Steps[None]:
+        item = yield from self._router.get(self._key, read="committed")
         if item is None:
             self.value, self._version = None, 0
         elif item.type != "string":
@@ -86,19 +89,6 @@ class Update:
         item = key_value(receipt.answer)
         self.value = (item if self._type is None else typed(item, self._type)).value
         return True
-
-    def _back_off(self) -> float:
-        """The pause before the next attempt. It grows with the conflicts, in units of the time that an attempt takes.
-
-        Every second attempt follows at once. A conflict is reported when the rival's write commits, so only such an
-        attempt begins together with that of a rival who never pauses.
-        """
-        self._conflicts += 1
-        self._shortest_attempt_s = min(self._shortest_attempt_s, now_s() - self._read_s)
-        if self._conflicts % 2:
-            return 0.0
-        longest_s = min(self._shortest_attempt_s * self._conflicts**2, MAX_BACKOFF_S)
-        return random.uniform(0, longest_s)  # noqa: S311 - jitter, no secret
 
     def _time_is_up(self, conflict: ConditionFailed) -> ConditionFailed:
         return ConditionFailed(

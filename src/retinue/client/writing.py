@@ -148,9 +148,7 @@ class Writing(Retries):
 
     def delete_prefix(self, prefix: str, request_id: str) -> Steps[int]:
         """Delete the keys with a prefix, page by page, and return their number."""
-        prefix, request_id = arguments.prefix_text(prefix), arguments.idempotency_key(request_id)
-        if not prefix:
-            raise BadRequest("The prefix is empty, which would delete all keys: give a prefix such as 'session/'.")
+        prefix, request_id = arguments.deleted_prefix(prefix), arguments.idempotency_key(request_id)
         deleted, pages, has_more = 0, itertools.count(), True
         while has_more:
             write = _Write("DELETE", "/kv", None, None, {}, {"prefix": prefix})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET
 from starlette.responses import Response
@@ -12,10 +12,10 @@ from retinue.core.entries import Change, Encoding, Kind
 from retinue.core.events import Condition
 from retinue.errors import BadRequest, InvalidValue
 from retinue.http import expiry
-from retinue.http.receipts import receipt_response, write_changes
+from retinue.http.receipts import receipt_body, receipt_response, submit, write_with_ttl
 from retinue.http.requests import LARGE_BODY_BYTES
 from retinue.http.schemas import BatchBody, BatchItem, PutQuery, validate
-from retinue.http.values import checked_key, sparing_collections
+from retinue.http.values import checked_key, sparing_collections, without_fraction
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
@@ -30,6 +30,8 @@ async def batch(request: NodeRequest) -> Response:
     settings = request.settings
     document = await request.read_object(settings.batch_limit_bytes)
     request.take_quorum(document)
+    if isinstance(versions := document.get("if_versions"), dict):
+        without_fraction(versions, *versions)
     query, body = request.query(PutQuery), validate(document, BatchBody)
     if not 1 <= len(body.writes) <= settings.batch_limit:
         raise InvalidValue(f"A batch must have 1 to {settings.batch_limit} writes: split it.")
@@ -42,9 +44,11 @@ async def batch(request: NodeRequest) -> Response:
         if change.encoding == Encoding.JSON and len(change.value) > LARGE_BODY_BYTES:
             await asyncio.sleep(0)  # Encoding it took a while.
     conditions = {key: _condition(request, key, version, changes) for key, version in body.if_versions.items()}
-    receipt = await write_changes(
-        request, query, tuple(changes.values()), "Batch", batch=True, conditions=conditions, attempt=request.attempt()
-    )
+    options: dict[str, Any] = {"batch": True, "conditions": conditions, "attempt": request.attempt()}
+    if any(change.expires_ms for change in changes.values()):
+        receipt = await write_with_ttl(request, query, tuple(changes.values()), "Batch", **options)
+    else:
+        receipt = receipt_body(await submit(request, query, tuple(changes.values()), **options), "Batch")
     receipt.first_version, receipt.writes = receipt.version, len(changes)
     return receipt_response(receipt)
 

@@ -21,7 +21,7 @@ from retinue.errors import BadRequest, CollectionTooLarge, ConditionFailed, Inva
 from retinue.http import expiry
 from retinue.http.collections import TYPE_HEADER, count_of, json_from_collection, no_bytes, type_of
 from retinue.http.etags import entity_tag, matches, parse_tags, provisional_tag
-from retinue.http.receipts import receipt_body, receipt_response, submit, write_changes
+from retinue.http.receipts import receipt_body, receipt_response, submit, write_with_ttl
 from retinue.http.responses import BYTES, JsonResponse
 from retinue.http.schemas import (
     FoundAnswer,
@@ -132,7 +132,10 @@ async def write_one(request: NodeRequest, change: Change) -> Response:
     if condition is not None:
         options = {"conditions": {change.key: sparing_collections(condition, change)}, "attempt": request.attempt()}
     try:
-        body = await write_changes(request, query, (change,), "Write", **options)
+        if change.expires_ms:
+            body = await write_with_ttl(request, query, (change,), "Write", **options)
+        else:
+            body = receipt_body(await submit(request, query, (change,), **options), "Write")
     except KeyNotFound as error:
         # For a PUT with `If-Match: *` an absent key is a failed condition (412), not a missing resource (404).
         raise ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields) from None
@@ -148,7 +151,8 @@ async def delete_one(request: NodeRequest, key: str, status: Literal["success", 
         await request.read_object_with_value(may_be_empty=True)  # It may name a quorum.
     conditions, changes = {key: _condition_on_existing(request, "delete")}, (Change(Kind.DELETE, key),)
     query = request.query(WriteQuery)
-    body = await write_changes(request, query, changes, "Delete", conditions=conditions, attempt=request.attempt())
+    receipt = await submit(request, query, changes, conditions=conditions, attempt=request.attempt())
+    body = receipt_body(receipt, "Delete")
     body.key, body.status = key, status
     return receipt_response(body)
 

@@ -28,7 +28,6 @@ from retinue.http.schemas import (
     validate,
 )
 from retinue.http.values import checked_key
-from retinue.node.ttl import alive, now_ms
 from retinue.node.writes.numeric import PageDelete
 
 if TYPE_CHECKING:
@@ -42,14 +41,12 @@ async def get_many(request: NodeRequest) -> Response:
     if len(keys) > settings.batch_limit:
         raise InvalidValue(f"One read may have at most {settings.batch_limit} keys (batch_limit): read fewer at once.")
     await request.node.wait_for_state(await join_session(request, query))
-    log, database, at_ms = node.replica.log, node.names.databases[query.get("db", 0)], now_ms()
-    names = [database.name_of_text(checked_key(key)) for key in keys]
-    rows = [alive(node.replica, name, log.rows.find(name), at_ms) for name in names]
+    rows, version = node.rows_of([checked_key(key) for key in keys], request.db)
     limit_bytes = max(settings.batch_limit_bytes, node.limits.value_bytes)
     if sum(row.size_bytes for row in rows if row is not None) > limit_bytes:
         raise TooLarge(f"The values of these keys have more than {limit_bytes} bytes: read fewer keys at once.")
     items = [None if row is None else _whole_item(key, row) for key, row in zip(keys, rows, strict=True)]
-    return JsonResponse(ItemsAnswer(items, log.trusted))
+    return JsonResponse(ItemsAnswer(items, version))
 
 
 def _whole_item(key: str, row: Row) -> ItemAnswer:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from starlette.responses import Response
@@ -22,7 +21,6 @@ if TYPE_CHECKING:
     from retinue.node.node import Receipt
 
 _COMMITTED = Outcome.COMMITTED  # Looking up an enum member on every request is slow.
-_TTL = attrgetter("expires_ms")
 
 
 def submit(
@@ -40,12 +38,10 @@ def submit(
     )
 
 
-async def write_changes(
+async def write_with_ttl(
     request: NodeRequest, query: dict[str, Any], changes: tuple[Change, ...], operation: str, **options: Any
 ) -> ReceiptAnswer:
     """Write changes whose `expires_ms` is still a TTL, and return their receipt."""
-    if not any(map(_TTL, changes)):
-        return receipt_body(await submit(request, query, changes, **options), operation)
     stamped = expiry.stamped(changes)
     fingerprint = expiry.fingerprint(changes, query.get("db", 0)) if b"idempotency-key" in request.headers else None
     receipt = await submit(request, query, stamped, fingerprint=fingerprint, **options)

@@ -9,8 +9,9 @@ import pytest
 from retinue import Client, errors
 from retinue.cli import main
 from retinue.core.entries import Change, Kind, RichValue
-from retinue.core.events import LinkDown, Outcome, Reason
+from retinue.core.events import Condition, LinkDown, Outcome, Reason
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
+from retinue.node.writes.commands import Renewal
 from retinue.node.writes.data_limit import NEAR_BYTES
 from tests.core.cluster import Cluster, silent
 from tests.core.parts import FOLLOWERS, L
@@ -232,7 +233,9 @@ def test_the_renewal_of_a_collection_makes_no_room(host, start_leader):
 
     async def in_one_step():
         put_large = served.node.write((Change(Kind.PUT, "new", VALUE.encode() * 10),), batch=True)
-        return await asyncio.gather(served.node.renew("hash", 0), put_large, return_exceptions=True)
+        conditions = {"hash": Condition(present=True)}
+        renewal = served.node.write((Change(Kind.PUT, "hash"),), conditions=conditions, solo_class=Renewal)
+        return await asyncio.gather(renewal, put_large, return_exceptions=True)
 
     renewed, refused = host.run(in_one_step())
     assert renewed.result.outcome is Outcome.COMMITTED

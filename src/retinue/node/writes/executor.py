@@ -21,10 +21,9 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 - *Commit order.* No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
 - *Flag first.* No patch or marked name gets a version before its flag is trusted. Its command requests it, and waits.
 - *Confirmed no-ops.* A write that changes nothing has no entry, and waits for a confirmation (`confirmations.py`).
-- *One run per request.* A command whose request id is known gets the first result, and does not run (`numeric.py`).
 - *Final failures.* If the condition of a retry fails, a noop keeps earlier attempts from committing (`failures.py`).
 
-`circuits.py` has further rules for the connections of a proxy.
+`circuits.py` has further rules for the connections of a proxy, and `numeric.py` for commands with a request id.
 """
 
 from __future__ import annotations

@@ -1,0 +1,142 @@
+"""Typed values: what `put` takes, and what `get` returns with `type`."""
+
+import enum
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from retinue.errors import BadRequest, WrongType
+from tests.resp.serving import Raw
+
+AT = datetime(2030, 1, 2, 3, 4, 5, 6, tzinfo=UTC)
+
+
+class Plan(enum.Enum):
+    FREE = "free"
+
+
+@dataclass
+class Session:
+    user: str
+    visits: int = 0
+    since: datetime = AT
+    salt: bytes = b"\xff"
+    limits: dict[UUID, Decimal] = field(default_factory=lambda: {UUID(int=1): Decimal("0.10")})
+
+
+class Point(msgspec.Struct, rename="upper"):
+    x: float
+    plan: Plan
+
+
+@pytest.fixture
+def pydantic():
+    return pytest.importorskip("pydantic")
+
+
+@pytest.mark.parametrize(
+    ("value", "value_type"),
+    [
+        (Session("ada"), Session),
+        ([Session("ada")], list[Session]),
+        ({7: Point(1.5, Plan.FREE)}, dict[int, Point]),
+        (AT, datetime),
+        (AT.replace(tzinfo=None), datetime),
+        (date(2030, 1, 2), date),
+        (timedelta(seconds=1.5), timedelta),
+        (UUID(int=5), UUID),
+        (Decimal("1.10"), Decimal),
+        ({1, 2}, set[int]),
+        ("12", str),
+        (b"abcd", bytes),
+        (2**80, int),
+        (None, int | None),
+    ],
+)
+def test_a_value_returns_with_its_type(client, value, value_type):
+    client.put("put", value)
+    client.batch({"batch": value}, ttl=600)
+    for item in client.get("put", type=value_type), *client.get_many(["batch"], type=value_type):
+        assert repr(item.value) == repr(value)
+    assert client.get("absent", type=value_type) is None
+
+
+def test_a_typed_value_is_plain_json_and_can_be_updated(client):
+    client.put("s", Session("ada"))
+    assert client.update("s", lambda session: replace(session, visits=1), type=Session) == Session("ada", 1)
+    assert client.get("s").value["since"] == "2030-01-02T03:04:05.000006Z"
+
+
+def test_what_redis_clients_store_is_converted(leader, client):
+    with closing(Raw(leader.resp.port)) as redis:
+        redis("MSET", "number", "3", "json", '{"user": "ada"}', "base64", "abcd")
+        redis("HSET", "hash", "user", "ada", "visits", "2")
+    assert client.get("number", type=int).value == 3
+    assert client.get("json", type=Session).value == Session("ada")
+    assert client.get("base64", type=bytes).value == b"abcd"
+    assert client.get("hash", type=Session).value == Session("ada", 2)
+
+
+@pytest.mark.parametrize(
+    ("value", "value_type", "cause"),
+    [
+        ({"user": "ada", "visits": "many"}, Session, r"Session.*\$\.visits"),
+        ('{"user": 1}', Session, r"\$\.user"),
+        ([{}], list[Session], r"field `user`.*\$\[0\]"),
+        ("text", int, "Expected `int`, got `str`"),
+        (True, int, "got `bool`"),
+        (1.5, int, "got `float`"),
+        (b"\xff", str, "got `bytes`"),
+        ({}, bytes, "got `object`"),
+    ],
+)
+def test_a_value_that_does_not_fit_names_the_key_and_the_field(client, value, value_type, cause):
+    client.put("the/key", value)
+    with pytest.raises(WrongType, match=f"'the/key'.*{cause}") as failed:
+        client.get("the/key", type=value_type)
+    assert failed.value.fields["key"] == "the/key"
+
+
+@pytest.mark.parametrize("value", [object(), Session, {"a": b"x"}, Point(float("nan"), Plan.FREE), [print]])
+def test_a_value_that_would_not_return_is_refused(client, value):
+    with pytest.raises(BadRequest, match="cannot be encoded"):
+        client.put("k", value)
+
+
+@pytest.mark.full
+def test_a_pydantic_model_returns_whole(client, pydantic):
+    class User(pydantic.BaseModel, strict=True, extra="forbid"):
+        name: str = pydantic.Field(alias="userName")
+        city: str = pydantic.Field("nowhere", serialization_alias="town")
+        since: datetime
+        home: pydantic.AnyUrl
+
+        @pydantic.computed_field
+        def initial(self) -> str:
+            return self.name[0]
+
+    user = User(userName="ada", city="London", since=AT, home=pydantic.AnyUrl("https://example.org"))
+    client.put("users", {"first": user})
+    assert client.get("users", type=dict[str, User]).value == {"first": user}
+    client.put("user", {**client.get("users").value["first"], "since": "private text"})
+    with pytest.raises(WrongType, match=r"'user'.*User.*\$\.since") as failed:
+        client.get("user", type=User)
+    assert "private" not in str(failed.value)
+
+
+@pytest.mark.full
+def test_a_pydantic_model_that_would_lose_a_field_is_refused(client, pydantic):
+    class Account(pydantic.BaseModel):
+        password: pydantic.SecretStr | None = None
+        note: str = ""
+        limit: float = 0
+
+    for account in Account(password="secret"), Account(limit=float("inf")):
+        with pytest.raises(BadRequest, match="cannot be encoded"):
+            client.put("k", account)
+    client.put("k", Account(note="*" * 20))
