@@ -2,9 +2,12 @@
 
     python bench/clients.py                      # six synced nodes, write quorum 3
     python bench/clients.py --cpu HEAD~1         # the CPU time of `Client`, beside redis-py and any commits
+    python bench/clients.py --calls              # incr, update, get_many, batch and delete_prefix, beside redis-py
+    python bench/clients.py --calls incr         # only the rows of `incr`
 
 Every round measures all loads in turn, and each rate is compared with that of plain PUTs in its round. `--cpu` measures
 the calling process instead, against one node of this checkout. It starts the callers anew `--rounds` times.
+`--calls` compares each call with the Redis commands that do its work, on the same six nodes.
 """
 
 from __future__ import annotations
@@ -16,14 +19,13 @@ import statistics
 import sys
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
 if __name__ == "__main__":
     sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "src"), str(Path(__file__).resolve().parents[1])]
 
-from bench.harness import client_cpu
+from bench.harness import client_cpu, client_rates
 from bench.harness.running import at_least, console, format_ratio, new_table, run_command
 from bench.harness.sources import sources_beside
 from bench.load.generator import Load
@@ -50,16 +52,8 @@ def _key() -> str:
 
 
 def _client_rate(threads: int, port: int, seconds: float) -> float:
-    def put_until(ends_s: float) -> int:
-        count = 0
-        while time.monotonic() < ends_s:
-            client.put(_key(), VALUE)
-            count += 1
-        return count
-
-    with Client(f"{HOST}:{port}") as client, ThreadPoolExecutor(threads) as pool:
-        begun_s = time.monotonic()
-        return sum(pool.map(put_until, [begun_s + seconds] * threads)) / (time.monotonic() - begun_s)
+    with Client(f"{HOST}:{port}") as client:
+        return client_rates.calls_per_second(lambda: client.put(_key(), VALUE), threads, seconds)
 
 
 async def _async_client_rate(port: int, seconds: float) -> float:
@@ -99,15 +93,27 @@ def _print_cpu_times(commits: Sequence[str], rounds: int, tools: Tools) -> int:
     return EXIT_DONE
 
 
+def _print_call_rates(calls: Sequence[str], seconds: float, rounds: int, tools: Tools) -> int:
+    console().print(client_rates.table(client_rates.measure(tools, calls, seconds, rounds)))
+    return EXIT_DONE
+
+
 def main(argv: Sequence[str]) -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(prog="bench/clients.py", description="measure the Python clients")
     parser.add_argument("--seconds", type=at_least(0.2), default=1.0, help="seconds of each measurement (1)")
     parser.add_argument("--rounds", type=at_least(1), default=9, help="measurements of each load, or starts (9)")
-    parser.add_argument("--cpu", nargs="*", metavar="COMMIT", help="measure the CPU time of Client instead")
+    instead = parser.add_mutually_exclusive_group()
+    instead.add_argument("--cpu", nargs="*", metavar="COMMIT", help="measure the CPU time of Client instead")
+    instead.add_argument(
+        "--calls", nargs="*", choices=client_rates.CALLS, help="compare these calls with redis-py (all)"
+    )
     arguments = parser.parse_args(argv)
     if arguments.cpu is not None:
         return run_command(partial(_print_cpu_times, arguments.cpu, arguments.rounds))
+    if arguments.calls is not None:
+        calls = arguments.calls or client_rates.CALLS
+        return run_command(partial(_print_call_rates, calls, arguments.seconds, arguments.rounds))
 
     def body(tools: Tools) -> int:
         rates = measure(tools, arguments.seconds, arguments.rounds)

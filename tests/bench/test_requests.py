@@ -10,6 +10,7 @@ import pytest
 
 from bench import http_cost
 from bench.commit.systems import running_retinue
+from bench.harness import client_rates
 from bench.harness.running import CHECKOUT
 from bench.load.generator import build
 from bench.systems.contract import HOST, Tools, Work
@@ -45,6 +46,13 @@ def test_the_client_has_a_ratio_to_redis_py_and_to_another_commit():
         for call in ("put", "get")
         for ratios, client in enumerate(("redis-py", "HEAD", "this checkout"))
     ]
+
+
+@pytest.mark.slow
+def test_each_call_has_a_ratio_to_redis_py():
+    command = [sys.executable, CHECKOUT / "bench/clients.py", "--rounds", "1", "--seconds", "0.2", "--calls"]
+    rows = re.findall(r"^ (\w+) .* \d+\.\d\d \(.*\) *$", subprocess.check_output(command, text=True), re.MULTILINE)
+    assert rows == [workload.call for workload in client_rates.WORKLOADS]
 
 
 @pytest.mark.slow
