@@ -1,5 +1,7 @@
 """A rate limit that all processes of an application share, with the library `limits`.
 
+Its window slides. A fixed window needs no library, only `Client.incr`: see service.py.
+
 ./run.sh start
 .venv/bin/pip install limits redis
 .venv/bin/python examples/rate_limit.py alice    # run it twice: the count is in the cluster
