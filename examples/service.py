@@ -26,7 +26,7 @@ from flask import Flask, Response, abort, jsonify, request
 from werkzeug.exceptions import HTTPException
 
 from retinue import Client
-from retinue.errors import ConditionFailed, RetinueError
+from retinue.errors import BadRequest, ConditionFailed, InvalidValue, RetinueError
 
 NODES = os.environ.get("RETINUE_URL", "127.0.0.1:8000,127.0.0.1:8001,127.0.0.1:8002")
 FIRST_BALANCE = 100
@@ -174,6 +174,11 @@ def create_app(service: Service | None = None) -> Flask:
     @app.errorhandler(HTTPException)
     def report_refusal(error: HTTPException) -> tuple[Response, int]:
         return jsonify(error=error.description), error.code or 500
+
+    @app.errorhandler(BadRequest)
+    @app.errorhandler(InvalidValue)
+    def report_bad_input(error: RetinueError) -> tuple[Response, int]:
+        return jsonify(error=error.detail), 400  # For example, a name is too long for a key.
 
     @app.errorhandler(RetinueError)
     def report_failure(error: RetinueError) -> tuple[Response, int]:

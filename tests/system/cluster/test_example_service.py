@@ -53,6 +53,13 @@ def test_a_transfer_needs_money_another_account_and_no_maintenance(app, retinue_
     assert logged_in(app, "ada").get("/balances?user=ada&user=nobody&user=alan").json == {"ada": 30, "alan": 170}
 
 
+def test_bad_input_differs_from_a_failure_of_the_store(retinue_node):
+    browser = create_app(Service(retinue_node.client(retry=False))).test_client()
+    assert browser.post("/login/" + "a" * 2000).status_code == 400
+    retinue_node.leader.kill()
+    assert browser.post("/login/ada").status_code == 503
+
+
 class Visitor:
     """The requests of one thread, and what the service has acknowledged to it."""
 
