@@ -212,9 +212,9 @@ def test_a_watch_begins_at_a_flush_that_is_too_large_to_report(client: Client, l
         blocking(leader.http.url, since=before)
 
 
-def test_the_loop_of_the_guide_survives_crashes_and_the_end_of_the_history(client: Client) -> None:
+def test_the_loop_of_the_manual_survives_crashes_and_the_end_of_the_history(client: Client) -> None:
     names = {"client": client}
-    exec(*code_blocks(marked_part("docs/python.md", "resume"), "python"), names)
+    exec(*code_blocks(marked_part("docs/reference/python.md", "resume"), "python"), names)
     client.batch({"orders/a": 1, "orders/b": 1, "orders/c": 1})
     handled: list[KeyChange] = []
 
