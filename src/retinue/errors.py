@@ -178,7 +178,7 @@ class SettingsConflict(Conflict):
 
 
 class WrongType(Conflict):
-    """The request does not apply to the type of the key, as when it expects a string and finds a collection."""
+    """The value has another type than the request needs, as when `incr` finds text, or `type=` does not fit."""
 
     title = "Wrong type"
     resp_code = "WRONGTYPE"
@@ -198,7 +198,7 @@ class Compacted(RetinueError):
 
 
 class ConditionFailed(RetinueError):
-    """A conditional write failed. `fields["current"]` is the key's current version, 0 if it does not exist."""
+    """A condition on the key `fields["key"]` failed. `fields["current"]` is its version, 0 if it does not exist."""
 
     status = 412
     title = "Condition failed"
