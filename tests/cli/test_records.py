@@ -215,6 +215,10 @@ def test_another_form_of_file_is_named(alone, load, content, reason):
     assert reason in load(alone, content, code=2)
 
 
+def test_an_endless_line_is_refused(start_leader, load):
+    assert "longer than any record" in load(start_leader(value_limit_bytes=2000), "x" * (25 << 20), code=2)
+
+
 def test_a_file_may_be_saved_by_an_editor_or_be_a_listing(start_leader, run, load):
     served = start_leader()
     load(served, '\ufeff{"key":"a","value":1,"version":7.0}\r\n\r\n  {"key": "b", "value": 2, "ttl": null}')

@@ -34,6 +34,12 @@ WITHOUT = """
 include-name = "{operation}"
 enabled = false
 """
+RECORDS = """
+# The schema of a record does not describe the elements of each type of collection. Wrong ones are a 422.
+[[operations]]
+include-name = "POST /records"
+checks.positive_data_acceptance.expected-statuses = [200, 403, 422]
+"""
 ALONE = """
 hooks = "{hooks}"
 
@@ -70,7 +76,7 @@ only_long = pytest.mark.parametrize("effort", LONG, ids=" ".join)
 def fuzz(served: Served, config: str, directory: Path, effort: tuple[str, ...], leader: str = "") -> None:
     """Run schemathesis against a node, and fail with its output if it finds anything."""
     path = directory / "schemathesis.toml"
-    path.write_text(config + "".join(WITHOUT.format(operation=each) for each in (*ENDLESS, *DIALING)))
+    path.write_text(config + RECORDS + "".join(WITHOUT.format(operation=each) for each in (*ENDLESS, *DIALING)))
     command = [str(Path(sys.executable).with_name("st")), f"--config-file={path}", "run", "--checks=all", "--no-color"]
     found = subprocess.run(
         [*command, *effort, f"{served.http.url}/openapi.json"],

@@ -10,7 +10,7 @@ from threading import Thread
 
 from retinue.backup.reading import OnProgress
 from retinue.cli.record_files import Line, RecordFile
-from retinue.client.records import ENVELOPE_BYTES, Loaded, RecordsClient
+from retinue.client.records import EMPTY_BODY_BYTES, Loaded, RecordsClient
 
 BATCH_BYTES = 64 << 10
 """A batch of several records is no larger, so that it delays other clients little, and a slow link can carry it."""
@@ -26,7 +26,7 @@ class _Batch:
 
     records: list[bytes] = field(default_factory=list)
     keys: set[str] = field(default_factory=set)
-    size_bytes: int = ENVELOPE_BYTES
+    size_bytes: int = EMPTY_BODY_BYTES
     last_line: int = 0
 
 

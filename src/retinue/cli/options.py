@@ -19,14 +19,11 @@ Run = Callable[[argparse.Namespace], int]
 T = TypeVar("T")
 
 _SYNONYMS = {
-    "set": "put",
-    "del": "delete",
-    "rm": "delete",
-    "keys": "scan",
-    "list": "scan",
-    "ls": "scan",
-    "dump": "export",
-    "import": "load",
+    "put": ("set",),
+    "delete": ("del", "rm"),
+    "scan": ("keys", "list", "ls"),
+    "export": ("dump",),
+    "load": ("import",),
 }
 """What other programs call our subcommands."""
 
@@ -61,10 +58,10 @@ class Parser(RedactingParser):
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         """For an unknown subcommand, suggest the one whose name or synonym is nearest, if any is near."""
         if isinstance(action, Subparsers) and value not in action.choices:
-            meant = {word: name for word, name in _SYNONYMS.items() if name in action.choices}
+            meant = {word: name for name in action.choices for word in _SYNONYMS.get(name, ())}
             meant |= {name: name for name in action.choices}
-            for near in difflib.get_close_matches(value.lower(), meant, 1):
-                self.error(f"there is no subcommand {value!r}: did you mean `{self.prog} {meant[near]}`?")
+            if near := difflib.get_close_matches(value.lower(), meant, 1):
+                self.error(f"there is no subcommand {value!r}: did you mean `{self.prog} {meant[near[0]]}`?")
         super()._check_value(action, value)
 
 

@@ -22,7 +22,7 @@ TIMEOUT_S = 30.0
 SLOWEST_BYTES_PER_S = 64 << 10
 """A body adds the time that it takes at this rate to the timeout of an attempt."""
 
-ENVELOPE_BYTES = len(b'{"records":[]}')
+EMPTY_BODY_BYTES = len(b'{"records":[]}')
 """What a body has beside its records and their commas."""
 
 

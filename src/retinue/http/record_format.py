@@ -19,7 +19,7 @@ from retinue.core.stream_copy import StreamCopy
 from retinue.core.streams import decode_words, is_group_field
 from retinue.errors import InvalidValue, TooLarge
 from retinue.http.collections import elements_of, type_of
-from retinue.http.schemas import Count, Key, Ttl, Type
+from retinue.http.schemas import Count, Key, Ttl, Type, reason_of
 from retinue.http.values import (
     ENVELOPE_BYTES,
     ESCAPE_FACTOR,
@@ -89,7 +89,7 @@ def checked_record(document: object) -> Record:
         record = msgspec.convert(document, Record)
     except (msgspec.ValidationError, UnicodeEncodeError) as error:
         raise InvalidValue(
-            f"Invalid record ({_reason(error)}): give key and value, and if needed encoding, type, and either ttl in "
+            f"Invalid record ({reason_of(error)}): give key and value, and if needed encoding, type, and either ttl in "
             "seconds or expires_ms."
         ) from None
     checked_key(record.key)
@@ -120,7 +120,7 @@ def stored_value(record: Record, value_limit_bytes: int) -> tuple[bytes, int]:
         changes = _changes(type_, record)
     except (ValueError, msgspec.ValidationError) as error:
         raise InvalidValue(
-            f"Invalid {record.type} ({_reason(error)}): give its elements as `retinue export` prints them."
+            f"Invalid {record.type} ({reason_of(error)}): give its elements as `retinue export` prints them."
         ) from None
     if _longest_word_bytes(type_, changes) > value_limit_bytes:
         raise value_too_large(value_limit_bytes)
@@ -154,8 +154,3 @@ def _longest_word_bytes(type_: int, changes: Changes) -> int:
     else:
         words = [word for element in changes.items() for word in element if isinstance(word, bytes)]
     return max(map(len, words), default=0)
-
-
-def _reason(error: Exception) -> str:
-    """The message of an error. It quotes the input, which may be long and need not be valid UTF-8."""
-    return str(error).encode("utf-8", "replace").decode()[:200]
