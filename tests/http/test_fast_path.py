@@ -179,7 +179,10 @@ def refused_requests(route):
     for request in requests_of(route, "k" * (KEY_LIMIT_BYTES + 1)):
         yield *request, {}, 400
     for method, path, body in requests_of(route, "absent", "x" * 101):
-        yield method, path, body, {}, 404 if body is None else 413
+        if route.path == "/incr/{key}":  # It would create the key.
+            yield method, f"{path}&by=x", body, {}, 400
+        else:
+            yield method, path, body, {}, 404 if body is None else 413
         yield method, path, body, {"Host": "other.example"}, 421
         yield method, path, body, {"Retinue-Cluster": "other", "Connection": "close"}, 409
         if route.writes:

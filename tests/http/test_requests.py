@@ -61,7 +61,7 @@ def test_a_majority_of_all_nodes_counts_the_leader(followers: int, majority: int
         ((("If-Match", "5"),), Condition(versions=(5,))),
         ((("If-Match", '"3", "4","5"'),), Condition(versions=(3, 4, 5))),
         ((("If-Match", 'W/"3"'),), Condition(versions=(3,))),
-        ((("If-Match", '"a", W/"7", "8,9", "0"'),), Condition(versions=(7,))),
+        ((("If-Match", '"a", W/"7", "8,9", "0", "0-0"'),), Condition(versions=(7, 0))),
         ((("If-Match", '"of another server"'),), Condition(versions=())),
         ((("If-Match", "*"),), Condition(present=True)),
         ((("If-None-Match", "*"),), Condition(absent=True)),

@@ -11,15 +11,12 @@ import uuid
 from collections.abc import Iterable, Mapping
 from datetime import date, timedelta
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, get_args
+from typing import Any, Literal, get_args
 
 from retinue.client.exchange import Address, is_visible, parse_address
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.errors import BadRequest, SettingsError
 from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
-
-if TYPE_CHECKING:
-    from retinue.client.trust import Ca
 
 ReadLevel = Literal["strong", "committed", "session", "local"]
 READ_LEVELS = get_args(ReadLevel)
@@ -33,23 +30,6 @@ Duration = float | timedelta
 
 _SESSION_TOKEN = re.compile(r"([0-9]+\.)?[0-9]+")
 _ENTITY_TAG = re.compile(r'(?:W/)?("?)([0-9]+(?:-[0-9]+)?)\1')
-
-
-class ClientOptions(TypedDict, total=False):
-    """The keywords of `Client` that a `LocalCluster` passes on."""
-
-    token: str
-    ca: Ca
-    timeout_s: float
-    retry: bool
-    read: ReadLevel
-    db: int
-
-
-class AsyncClientOptions(ClientOptions, total=False):
-    """The same for `AsyncClient`."""
-
-    max_in_flight: int
 
 
 def addresses(nodes: object) -> tuple[Address, ...]:

@@ -7,7 +7,7 @@ import os
 import threading
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self
 
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.embedded.exiting import AfterExitHandlers
@@ -17,7 +17,7 @@ from retinue.errors import ClusterError
 from retinue.platforms import require_posix
 
 if TYPE_CHECKING:
-    from retinue.client.arguments import AsyncClientOptions, ClientOptions
+    from retinue.client.arguments import ReadLevel
     from retinue.client.asynchronous import AsyncClient
     from retinue.client.blocking import Client
     from retinue.client.exchange import Address
@@ -229,19 +229,18 @@ class LocalCluster:
         """The certificate that verifies the nodes; `None` without `tls`."""
         return self._running().nodes.ca_file
 
-    def client(self, **options: Unpack[ClientOptions]) -> Client:
+    def client(self, *, read: ReadLevel = "committed", **options: Any) -> Client:
         """A new client of all nodes. It takes the options of `Client`, and is closed with the cluster."""
         cluster = self._running()
-        return cluster.client(cluster.nodes.names, options)
+        return cluster.client(cluster.nodes.names, {"read": read, **options})
 
-    def async_client(self, **options: Unpack[AsyncClientOptions]) -> AsyncClient:
+    def async_client(self, *, read: ReadLevel = "committed", **options: Any) -> AsyncClient:
         """A new `AsyncClient` of all nodes. Close it on its event loop, as `async with` does."""
         from retinue.client.asynchronous import AsyncClient
 
         health = self._running().nodes.health
         self._directories |= health.directories
-        arguments: dict[str, Any] = {**health.credentials, "_directories": self._directories, **options}
-        return AsyncClient(self.urls, **arguments)
+        return AsyncClient(self.urls, read=read, **health.credentials | {"_directories": self._directories} | options)
 
     # --- faults and waits ---
 

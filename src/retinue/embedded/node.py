@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Unpack
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode, urlsplit
 
-from retinue.client.arguments import ClientOptions
+from retinue.client.arguments import ReadLevel
 from retinue.client.blocking import Client
 from retinue.errors import ClusterError
 from retinue.parsing import join_address
@@ -63,9 +63,9 @@ class LocalNode:
         """Whether its process exists, even if paused."""
         return self.pid is not None
 
-    def client(self, **options: Unpack[ClientOptions]) -> Client:
+    def client(self, *, read: ReadLevel = "session", **options: Any) -> Client:
         """A client that reads this node's own copy. It takes the options of `Client`, and closes with the cluster."""
-        return self._running().client([self.name], {"read": "session", **options})
+        return self._running().client([self.name], {"read": read, **options})
 
     def log(self, lines: int = 1000) -> str:
         """The end of its log, with at most `lines` lines."""
