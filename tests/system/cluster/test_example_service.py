@@ -14,8 +14,10 @@ import pytest
 from examples.service import FIRST_BALANCE, Rating, Service, create_app
 from tests.waiting import wait_until
 
-THREADS, FAULTS = 32, 10
-USERS = [f"user{number}" for number in range(16)]
+FAULTS = 10
+KINDS = ["transfer"] * 16 + ["visit"] * 8 + ["rate"] * 6 + ["check_balances"] * 2
+"""The kind of request of each of the 32 threads."""
+USERS = [f"user{number}" for number in range(KINDS.count("transfer"))]
 
 
 def logged_in(app, user):
@@ -61,18 +63,22 @@ def test_bad_input_differs_from_a_failure_of_the_store(retinue_node):
 
 
 class Visitor:
-    """The requests of one thread, and what the service has acknowledged to it."""
+    """The requests of one thread, and what the service has acknowledged to it.
+
+    A thread keeps to one kind of request. Otherwise most threads wait in the slowest kind, and faults miss the others.
+    """
 
     def __init__(self, app, number):
         self.user = USERS[number % len(USERS)]
         self.browser = logged_in(app, self.user)
         self.rng = random.Random(number)
+        self.send_next = getattr(self, KINDS[number])
         self.visits, self.votes, self.stars, self.gains = [], [], 0, Counter()
         self.requests = 0
 
     def run(self, stop):
         while not stop.is_set():
-            self.rng.choice([self.visit, self.rate, self.transfer, self.check_balances])()
+            self.send_next()
             self.requests += 1
 
     def send(self, method, path, expected=(200,), **options):
@@ -145,7 +151,7 @@ def run_through_faults(cluster, visitors, requests_per_phase):
 @pytest.mark.parametrize(
     "requests_per_phase",
     [
-        pytest.param(2 * THREADS, id="brief", marks=pytest.mark.retinue(failover_ms=400)),
+        pytest.param(64, id="brief", marks=pytest.mark.retinue(failover_ms=400)),
         pytest.param(
             500,
             id="tls-token-synced",
@@ -160,7 +166,7 @@ def run_through_faults(cluster, visitors, requests_per_phase):
 def test_counters_and_balances_are_exact_through_leader_faults(retinue_cluster, requests_per_phase):
     client = retinue_cluster.client()
     app = create_app(Service(client, requests_per_minute=10**9))
-    visitors = [Visitor(app, number) for number in range(THREADS)]
+    visitors = [Visitor(app, number) for number in range(len(KINDS))]
 
     run_through_faults(retinue_cluster, visitors, requests_per_phase)
 
