@@ -85,6 +85,7 @@ def test_a_collection_is_neither_counted_nor_updated(leader, client):
         with pytest.raises(WrongType, match="'h'"):
             call()
     assert leader("POST", "/update/h", {"value": 1}).status == 409
+    assert leader("POST", "/update/absent", {"value": 1}, {"If-Match": "*"}).status == 412
 
 
 @pytest.mark.parametrize("request_id", ["", "given"])
@@ -127,7 +128,7 @@ def test_an_update_repeats_after_a_conflict_until_its_time_is_up(leader, client,
         return add_one(value)
 
     assert (client.update("n", disturbed), seen) == (3, [None, 1, 2])
-    with pytest.raises(ConditionFailed, match=r"'n' was not updated within 10 s.* 3 attempts"):
+    with pytest.raises(ConditionFailed, match=r"'n' was not updated within 10 s.*attempts: 3"):
         client.update("n", disturbed)
 
 
@@ -137,6 +138,10 @@ def test_a_function_that_raises_or_forgets_its_result_writes_nothing(client):
         client.update("k", lambda _: next(iter(())))
     with pytest.raises(BadRequest, match="'k' has returned None"):
         client.update("k", lambda value: value.append(2))
+    with pytest.raises(BadRequest, match="AsyncClient"):
+        client.update("k", asyncio.sleep)
+    with pytest.raises(BadRequest, match=r"'k'.*does not fit its type.*\$\[0\]"):
+        client.update("k", lambda _: ["text"], type=list[int])
     assert (client.get("k").version, client._router.turns._queues) == (version, {})
 
 

@@ -100,7 +100,7 @@ def test_get_many_gives_what_get_gives(leader, client):
     keys = ["text", "absent", "hash", "bytes", "null", "expired", "text"]
 
     def shown(items):
-        return [item and (item.key, item.value, item.version, item.expires_ms, item.type) for item in items]
+        return [item and (repr(item), item.etag) for item in items]
 
     assert shown(client.get_many(iter(keys))) == shown(map(client.get, keys))
     assert client.get_many([]) == []

@@ -10,6 +10,7 @@ from mypy import api as mypy
 
 import retinue
 from retinue import AsyncClient, Client
+from retinue.errors import NotFound
 from tests.client.test_router import DOWN, RECEIPT, A, B, C, new_router, play, redirect
 
 METHODS = [name for name in vars(Client) if not name.startswith("_")]
@@ -90,6 +91,11 @@ def test_retries_and_a_change_of_the_leader_are_logged_without_the_key(caplog):
         ("INFO", B, C),
     ]
     assert "secret" not in caplog.text
+
+
+def test_a_node_that_lacks_a_route_is_to_be_upgraded():
+    error, _ = play(new_router().incr("n", 1, None, ""), [NotFound("No such path.")])
+    assert f"{A} lacks the route of this call: upgrade" in error.detail
 
 
 @pytest.mark.parametrize("document", [{"theme": "dark"}, {"value": 1, "unit": "kg"}, {}, [1]])

@@ -5,6 +5,7 @@ from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from typing import Annotated, Any
 from uuid import UUID
 
 import msgspec
@@ -69,6 +70,8 @@ def test_a_value_returns_with_its_type(client, value, value_type):
 def test_a_typed_value_is_plain_json_and_can_be_updated(client):
     client.put("s", Session("ada"))
     assert client.update("s", lambda session: replace(session, visits=1), type=Session) == Session("ada", 1)
+    with pytest.raises(BadRequest, match="pass its `type`"):
+        client.update("new", lambda session: session or Session("ada"))
     assert client.get("s").value["since"] == "2030-01-02T03:04:05.000006Z"
 
 
@@ -78,8 +81,46 @@ def test_what_redis_clients_store_is_converted(leader, client):
         redis("HSET", "hash", "user", "ada", "visits", "2")
     assert client.get("number", type=int).value == 3
     assert client.get("json", type=Session).value == Session("ada")
-    assert client.get("base64", type=bytes).value == b"abcd"
     assert client.get("hash", type=Session).value == Session("ada", 2)
+
+
+def test_text_is_never_taken_for_base64(leader, client):
+    with closing(Raw(leader.resp.port)) as redis:
+        redis("SET", "text", "abcd")
+        redis("RPUSH", "list", "abcd", b"\xff")
+        redis("HSET", "hash", "user", "ada", "salt", "abcd")
+    for value_type in bytes, bytes | None, bytearray:
+        assert client.get("text", type=value_type).value == b"abcd"
+    assert client.get("list", type=list[bytes]).value == [b"abcd", b"\xff"]
+    assert client.get("hash", type=dict[str, bytes]).value == {"user": b"ada", "salt": b"abcd"}
+    with pytest.raises(WrongType, match="all as bytes"):
+        client.get("hash", type=Session)
+
+
+@dataclass
+class Team:
+    lead: Session
+    members: list[Session]
+    scores: dict[str, int]
+
+
+def test_an_update_keeps_the_fields_that_its_type_lacks(client):
+    person = {"user": "ada", "email": "ada@example.org"}
+    client.put("t", {"lead": person, "members": [person], "scores": {"a": 1, "b": 2}, "motto": "new"})
+    client.update("t", lambda team: replace(team, lead=replace(team.lead, visits=1), scores={"b": 3}), type=Team)
+    stored = client.get("t").value
+    assert (stored["motto"], stored["members"], stored["scores"]) == ("new", [person], {"b": 3})
+    assert (stored["lead"]["email"], stored["lead"]["visits"]) == (person["email"], 1)
+    with pytest.raises(WrongType, match=r"'t' has fields in `\$\.members`"):
+        client.update("t", lambda team: team.members.append(Session("alan")) or team, type=Team)
+    assert client.get("t").value == stored
+
+
+@pytest.mark.parametrize("value_type", [Raw, "int", Session | Team, list[Raw]])
+def test_an_unsupported_type_names_the_key(client, value_type):
+    client.put("k", [{}])
+    with pytest.raises(BadRequest, match="'k' cannot be read as"):
+        client.get("k", type=value_type)
 
 
 @pytest.mark.parametrize(
@@ -102,10 +143,11 @@ def test_a_value_that_does_not_fit_names_the_key_and_the_field(client, value, va
     assert failed.value.fields["key"] == "the/key"
 
 
-@pytest.mark.parametrize("value", [object(), Session, {"a": b"x"}, Point(float("nan"), Plan.FREE), [print]])
+@pytest.mark.parametrize("value", [object(), Session, {"a": b"x"}, {b"x"}, Point(float("nan"), Plan.FREE), [print]])
 def test_a_value_that_would_not_return_is_refused(client, value):
-    with pytest.raises(BadRequest, match="cannot be encoded"):
-        client.put("k", value)
+    for write in lambda: client.put("k", value), lambda: client.batch({"good": 1, "k": value}):
+        with pytest.raises(BadRequest, match="key 'k' cannot be encoded"):
+            write()
 
 
 @pytest.mark.full
@@ -134,9 +176,21 @@ def test_a_pydantic_model_that_would_lose_a_field_is_refused(client, pydantic):
     class Account(pydantic.BaseModel):
         password: pydantic.SecretStr | None = None
         note: str = ""
-        limit: float = 0
+        hidden: str = pydantic.Field("", exclude=True)
+        doubled: Annotated[int, pydantic.AfterValidator(lambda number: 2 * number)] = 0
+        anything: Any = None
 
-    for account in Account(password="secret"), Account(limit=float("inf")):
-        with pytest.raises(BadRequest, match="cannot be encoded"):
-            client.put("k", account)
+    for name, value in {"password": "secret", "hidden": "x", "doubled": 1, "anything": float("inf")}.items():
+        with pytest.raises(BadRequest, match=f"Account.{name} would read back"):
+            client.put("k", Account(**{name: value}))
     client.put("k", Account(note="*" * 20))
+
+
+@pytest.mark.full
+def test_an_update_is_not_undone_by_a_stored_alias(client, pydantic):
+    class User(pydantic.BaseModel):
+        name: str = pydantic.Field(alias="userName")
+
+    client.put("k", {"userName": "ada"})
+    with pytest.raises(WrongType, match="cannot keep"):
+        client.update("k", lambda _: User(userName="alan"), type=User)

@@ -28,6 +28,9 @@ MAX_TIMEOUT_S = 1e7
 Duration = float | timedelta
 """A number of seconds, or a `timedelta`."""
 
+RequestId = str | uuid.UUID | int
+"""An idempotency key. The empty string stands for none."""
+
 _SESSION_TOKEN = re.compile(r"([0-9]+\.)?[0-9]+")
 _ENTITY_TAG = re.compile(r'(?:W/)?("?)([0-9]+(?:-[0-9]+)?)\1')
 
@@ -176,8 +179,12 @@ def key_versions(argument: object) -> dict[str, object]:
     """Validate the keys of `if_versions`, and that each has a version."""
     if argument is None:
         return {}
-    if not isinstance(argument, Mapping) or None in argument.values():
-        raise BadRequest('if_versions must map keys to versions, such as {"color": 42}. For an absent key, give 0.')
+    usage = 'if_versions must map keys to versions, such as {"color": item.version}, with 0 for an absent key'
+    if not isinstance(argument, Mapping):
+        raise BadRequest(f"{usage}.")
+    for key, version in argument.items():
+        if not (type(version) is int or isinstance(version, str)) or not _ENTITY_TAG.fullmatch(str(version)):
+            raise BadRequest(f"{usage}. The {type(version).__name__} for key {key!r} is no version.")
     return {key_text(key): version for key, version in argument.items()}
 
 

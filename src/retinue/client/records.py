@@ -12,7 +12,7 @@ from retinue.client.blocking import Client
 from retinue.client.exchange import JSON, query_of
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.session import cluster_header
-from retinue.errors import NotFound, RetinueError
+from retinue.errors import RetinueError
 
 T = TypeVar("T")
 
@@ -70,5 +70,5 @@ class RecordsClient:
             response = self._client._run(steps)
             self._cluster = response.cluster
             return msgspec.json.decode(response.body, type=schema)
-        except (NotFound, msgspec.DecodeError):
-            raise RetinueError("This server lacks the route /records: upgrade the nodes of the cluster.") from None
+        except msgspec.DecodeError:
+            raise RetinueError("The response was truncated, or the server is not a retinue node.") from None

@@ -37,7 +37,7 @@ class KeyValue(Generic[V]):
     answer: Mapping[str, Any] = field(repr=False)
     """All fields of the node's HTTP response."""
     etag: str = field(default="", repr=False, compare=False)
-    """Set by `get` only. As `if_version` it identifies exactly this value, even if it is not committed."""
+    """Set by `get` and `get_many`. As `if_version` it identifies exactly this value, even if it is not committed."""
     expires_ms: int | None = None
     """When the value expires, as a Unix timestamp in milliseconds; `None` without a TTL."""
     type: str = "string"

@@ -26,6 +26,7 @@ from __future__ import annotations
 import logging
 import math
 import random
+import re
 from collections.abc import Generator, Iterable, Mapping
 from typing import NoReturn, TypeVar
 
@@ -54,8 +55,10 @@ from retinue.errors import (
     Conflict,
     DiskLowError,
     KeyNotFound,
+    MethodNotAllowed,
     NoLeader,
     NoQuorum,
+    NotFound,
     NotLeader,
     NotServing,
     Overloaded,
@@ -89,6 +92,9 @@ RETRY_HEADER = "Retinue-Retry"
 
 READ_MANY_PATH = "/mget"
 """The path of the one read that is a POST, because its keys do not fit into a URL."""
+
+is_about_keys = re.compile(r"/(kv|incr|update|mget|count|records|batch|watch)\b").match
+"""Whether a path is that of a route for keys."""
 
 _LEADER_ERRORS = (NoQuorum, QuorumTimeout, Overloaded, DiskLowError)
 """Errors that only a current or recent leader returns."""
@@ -349,6 +355,10 @@ class Retries(NodeChoice):
             self.seen.learn(sent, response.cluster, error.fields.get("session"))
             raise
         except RetinueError as error:
+            if type(error) in (NotFound, MethodNotAllowed) and is_about_keys(path):
+                raise type(error)(
+                    f"{address.url} lacks the route of this call: upgrade all nodes to the release of this client."
+                ) from None
             if error.outcome != UNKNOWN and response.json_object.get("outcome") == UNKNOWN:
                 raise QuorumTimeout(error.detail, **error.fields) from None
             raise

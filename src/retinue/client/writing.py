@@ -11,7 +11,7 @@ from typing import Any, TypedDict, Unpack
 import msgspec
 
 from retinue.client import arguments
-from retinue.client.arguments import Duration
+from retinue.client.arguments import Duration, RequestId
 from retinue.client.exchange import JSON, query_of, quoted
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.results import ProvisionalTags, WriteReceipt, checked_fields, write_receipt
@@ -19,7 +19,16 @@ from retinue.client.retries import RETRY_HEADER, Retries, Steps
 from retinue.client.session import SessionState, cluster_header, version_of
 from retinue.client.values import json_body, value_fields
 from retinue.core.origin import base_version
-from retinue.errors import UNKNOWN, BadRequest, ConditionFailed, Conflict, KeyNotFound, QuorumTimeout, RetinueError
+from retinue.errors import (
+    UNKNOWN,
+    BadRequest,
+    ConditionFailed,
+    Conflict,
+    InvalidValue,
+    KeyNotFound,
+    QuorumTimeout,
+    RetinueError,
+)
 
 CALLS_IN_DOUBT = 1000
 """A client remembers so many conditional writes with an unknown outcome."""
@@ -35,7 +44,7 @@ class WriteOptions(TypedDict, total=False):
 
     w: int | str | None
     timeout_ms: float | None
-    request_id: str
+    request_id: RequestId
 
 
 class _Write(msgspec.Struct):
@@ -76,15 +85,16 @@ class Writing(Retries):
         """Store a value."""
         if if_absent and arguments.flag(if_absent, "if_absent") and if_version is not None:
             raise BadRequest("A write takes one condition: a version, or that the key is absent.")
+        key = arguments.key_text(key)
         if ttl is not None:
-            body, headers = json_body(value_fields(value) | _ttl_field(ttl)), {"Content-Type": JSON}
+            body, headers = json_body(value_fields(value) | _ttl_field(ttl), key), {"Content-Type": JSON}
         elif isinstance(value, arguments.BYTES_TYPES):
             body, headers = bytes(value), {"Content-Type": "application/octet-stream"}
         else:
-            body, headers = json_body({"value": value}, is_text=type(value) is str), {"Content-Type": JSON}
+            body, headers = json_body({"value": value}, key, is_text=type(value) is str), {"Content-Type": JSON}
         if if_absent:
             headers["If-None-Match"] = "*"
-        write = _Write("PUT", "/kv/", arguments.key_text(key), body, headers, is_conditional=bool(if_absent))
+        write = _Write("PUT", "/kv/", key, body, headers, is_conditional=bool(if_absent))
         return self._write(write, **options) if if_version is None else self._write_if(write, if_version, **options)
 
     def delete(
@@ -112,10 +122,11 @@ class Writing(Retries):
         self, key: str, value: object, version: int | str, ttl_s: float | None, request_id: str
     ) -> Steps[WriteReceipt]:
         """The write of an update: replace the value that has `version`, and keep its TTL."""
-        write = _Write("POST", "/update/", key, json_body(value_fields(value)), {"Content-Type": JSON}, {"ttl": ttl_s})
+        body = json_body(value_fields(value), key)
+        write = _Write("POST", "/update/", key, body, {"Content-Type": JSON}, {"ttl": ttl_s})
         return self._write_if(write, version, request_id=request_id)
 
-    def incr(self, key: str, by: int, ttl: Duration | None, request_id: str) -> Steps[int]:
+    def incr(self, key: str, by: int, ttl: Duration | None, request_id: RequestId) -> Steps[int]:
         """Add to a counter, and return the sum."""
         query = {} if ttl is None else _ttl_field(ttl)
         if type(by) is not int or by != 1:
@@ -137,23 +148,25 @@ class Writing(Retries):
         pairs, ttl_field = arguments.key_value_pairs(puts), _ttl_field(ttl)
         writes = [{"key": key, **value_fields(value), **ttl_field} for key, value in pairs]
         writes += [{"key": key, "delete": True} for key in arguments.key_list(deletes, "deletes")]
+        if not writes:
+            raise InvalidValue("The batch is empty: give it at least one put or delete.")
         versions = arguments.key_versions(if_versions)
         sent = {key: self.tags.resolve(key, version) for key, version in versions.items()}
         tags = {key: arguments.entity_tag(version) for key, version in sent.items()}
-        write = _batch_write(encoded := json_body(writes), tags)
+        write = _batch_write(encoded := _encoded(writes), tags)
         if failing := {key: NO_TAG for key, tag in tags.items() if tag != _ABSENT_TAG}:
             write.failing = _batch_write(encoded, failing)
         steps = self._rejecting_tags(self._write(write, **options), versions, sent)
         return self._recording_tags(steps, [key for key, _ in pairs])
 
-    def delete_prefix(self, prefix: str, request_id: str) -> Steps[int]:
+    def delete_prefix(self, prefix: str, request_id: RequestId) -> Steps[int]:
         """Delete the keys with a prefix, page by page, and return their number."""
-        prefix, request_id = arguments.deleted_prefix(prefix), arguments.idempotency_key(request_id)
+        prefix, given_id = arguments.deleted_prefix(prefix), arguments.idempotency_key(request_id)
         deleted, pages, has_more = 0, itertools.count(), True
         while has_more:
             write = _Write("DELETE", "/kv", None, None, {}, {"prefix": prefix})
             try:
-                receipt = yield from self._write(write, request_id=_page_id(request_id, next(pages)))
+                receipt = yield from self._write(write, request_id=_page_id(given_id, next(pages)))
             except RetinueError as error:
                 reraise_interruption(error)
                 if not deleted:
@@ -195,7 +208,7 @@ class Writing(Retries):
         return receipt
 
     def _write(
-        self, write: _Write, *, w: int | str | None = None, timeout_ms: float | None = None, request_id: str = ""
+        self, write: _Write, *, w: int | str | None = None, timeout_ms: float | None = None, request_id: RequestId = ""
     ) -> Steps[WriteReceipt]:
         given_id = arguments.idempotency_key(request_id)
         write.headers["Idempotency-Key"] = given_id or os.urandom(12).hex()
@@ -268,6 +281,16 @@ def _unless_missing(steps: Steps[WriteReceipt]) -> Steps[WriteReceipt | None]:
     except KeyNotFound as error:
         reraise_interruption(error)
         return None
+
+
+def _encoded(writes: list[dict[str, Any]]) -> bytes:
+    """The writes of a batch as JSON. Only a failure makes it encode each alone, so that the error names the key."""
+    try:
+        return json_body(writes)
+    except BadRequest:
+        for write in writes:
+            json_body(write, write["key"])
+        raise
 
 
 def _batch_write(writes: bytes, tags: Mapping[str, str]) -> _Write:

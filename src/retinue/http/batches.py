@@ -65,5 +65,7 @@ def _change(request: NodeRequest, item: BatchItem, default_ttl_s: float | None) 
 
 
 def _condition(request: NodeRequest, key: str, version: int | str, changes: dict[str, Change]) -> Condition:
-    condition = request.condition_of_tags(checked_key(key), b'"%b"' % str(version).strip('"').encode())
+    condition = request.condition_of_tags(
+        checked_key(key), b'"%b"' % str(version).removeprefix("W/").strip('"').encode()
+    )
     return sparing_collections(condition, changes[key]) if key in changes else condition

@@ -137,12 +137,16 @@ async def write_one(request: NodeRequest, change: Change) -> Response:
         else:
             body = receipt_body(await submit(request, query, (change,), **options), "Write")
     except KeyNotFound as error:
-        # For a PUT with `If-Match: *` an absent key is a failed condition (412), not a missing resource (404).
-        raise ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields) from None
+        raise absent_for_put(error) from None
     body.key = change.key
     if len(change.value) <= ECHO_LIMIT_BYTES:
         body.value, body.encoding = json_from_stored(change.value, change.encoding)
     return receipt_response(body)
+
+
+def absent_for_put(error: KeyNotFound) -> ConditionFailed:
+    """For a put with `If-Match: *`, an absent key is a failed condition (412), not a missing resource (404)."""
+    return ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields)
 
 
 async def delete_one(request: NodeRequest, key: str, status: Literal["success", "deleted"]) -> Response:

@@ -76,11 +76,13 @@ async def delete_prefix(request: NodeRequest) -> Response:
     async with aclosing(_pages(request, query["prefix"])) as pages:
         async for names in pages:
             found += names
-            if len(found) >= PAGE_LIMIT:
+            if len(found) > PAGE_LIMIT:
                 break
-    command = PageDelete(query["prefix"], found[:PAGE_LIMIT], request.request_id(), query.get("db", 0))
+    page, has_more = found[:PAGE_LIMIT], len(found) > PAGE_LIMIT
+    command = PageDelete(query["prefix"], page, request.request_id(), request.db, has_more=has_more)
     body = receipt_body(await node.execute(command), "Delete")
-    body.writes, body.more = command.number, command.number == PAGE_LIMIT
+    deleted, more = command.words
+    body.writes, body.more = deleted, bool(more)
     return JsonResponse(body)
 
 

@@ -12,9 +12,9 @@ from starlette.responses import Response
 
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Condition
-from retinue.errors import BadRequest
+from retinue.errors import BadRequest, KeyNotFound
 from retinue.http import expiry
-from retinue.http.keys import value_of_put
+from retinue.http.keys import absent_for_put, value_of_put
 from retinue.http.receipts import receipt_body, receipt_response, submit
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import IncrementQuery, PutQuery
@@ -34,7 +34,7 @@ async def increment(request: NodeRequest) -> Response:
     db, ttl_ms = query.get("db", 0), expiry.ttl_ms(query.get("ttl"))
     name = request.node.names.databases[db].name_of_text(key)
     command = Increment(key, name, query.get("by", 1), ttl_ms, request.request_id(), db)
-    body = receipt_body(await request.node.execute(command), "Increment")
+    body = receipt_body(await request.node.execute(command, key), "Increment")
     body.key, body.value = key, command.number
     return JsonResponse(body)  # It has no `ETag`, because later increments may share its version.
 
@@ -44,15 +44,18 @@ async def update(request: NodeRequest) -> Response:
     key, query = request.key_in_path(), request.query(PutQuery)
     value, encoding, ttl_ms = await value_of_put(request)
     changes = expiry.stamped([Change(Kind.PUT, key, value, encoding, ttl_ms or expiry.ttl_ms(query.get("ttl")))])
-    receipt = await submit(
-        request,
-        query,
-        changes,
-        conditions={key: msgspec.structs.replace(request.condition() or Condition(), no_collection=True)},
-        fingerprint=expiry.fingerprint([Change(Kind.NOOP, key, b"update")], query.get("db", 0)),
-        attempt=request.attempt(),
-        solo_class=Replacement,
-    )
+    try:
+        receipt = await submit(
+            request,
+            query,
+            changes,
+            conditions={key: msgspec.structs.replace(request.condition() or Condition(), no_collection=True)},
+            fingerprint=expiry.fingerprint([Change(Kind.NOOP, key, b"update")], query.get("db", 0)),
+            attempt=request.attempt(),
+            solo_class=Replacement,
+        )
+    except KeyNotFound as error:
+        raise absent_for_put(error) from None
     body = receipt_body(receipt, "Update")
     body.key = key
     if receipt.result.replayed and (entry := request.node.entry_at(receipt.result.version)) is not None:

@@ -92,21 +92,21 @@ def test_a_refused_increment_leaves_its_id_free():
 
 def test_a_page_without_keys_is_logged_so_that_its_retry_deletes_nothing():
     harness = Harness(Cluster())
-    submit(harness, PageDelete("k", [], "a", 0))
+    submit(harness, PageDelete("k", [], "a", 0, has_more=False))
     harness.step()
     harness.solo("k")
     harness.step()
-    retry = submit(harness, PageDelete("k", ["k"], "a", 0))
+    retry = submit(harness, PageDelete("k", ["k"], "a", 0, has_more=False))
     harness.step()
-    assert (outcome(retry), harness.cluster.value(L)) == ((Outcome.COMMITTED, 0, True), b"v")
+    assert (retry.results[0].replayed, retry.words, harness.cluster.value(L)) == (True, (0, 0), b"v")
 
 
 def test_a_page_skips_a_key_that_has_gone():
     harness = Harness(Cluster())
     harness.solo("k")
     harness.step()
-    submit(harness, PageDelete("k", ["k", "k2"], "", 0))
-    assert harness.step() == [[("k", None)]]
+    page = submit(harness, PageDelete("k", ["k", "k2"], "", 0, has_more=True))
+    assert (harness.step(), page.words) == ([[("k", None)]], (1, 1))
 
 
 def test_a_flush_in_the_step_of_a_retry_lists_only_real_keys():

@@ -2,8 +2,8 @@
 
 They share an entry with other writes, as Redis commands do. A retry must get the same number, also from another leader
 that knows the entry only from a snapshot. So the number is stored among the entry's request ids, and is kept as long.
-A fingerprint has 32 bits, so each half of the number is the fingerprint of a further id, unless it is 0. No client can
-send these ids, because they are not ASCII.
+A result is two *words* of 32 bits, the size of a fingerprint. Each word but 0 is the fingerprint of a further id. No
+client can send these ids, because they are not ASCII.
 """
 
 from __future__ import annotations
@@ -20,7 +20,9 @@ from retinue.node.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
 from retinue.node.writes.batch import Finish, State
 from retinue.node.writes.commands import SoloWrite, Writes
 
-_NUMBER, _HALVES = struct.Struct("<q"), struct.Struct("<II")
+Words = tuple[int, ...]
+
+_NUMBER, _WORDS = struct.Struct("<q"), struct.Struct("<II")
 
 
 class NumericCommand:
@@ -33,32 +35,32 @@ class NumericCommand:
     def __init__(self, keys: Sequence[str], request_id: str, request: str) -> None:
         self.keys = keys
         self.request_id = request_id
-        self.number = 0
+        self.words: Words = (0, 0)
         self.error: RetinueError | None = None
         """After `run`: why the command has written nothing."""
         self._fingerprint = crc32(request.encode())
-        self._half_ids = f"{request_id}\N{PLUS-MINUS SIGN}0", f"{request_id}\N{PLUS-MINUS SIGN}1"
+        self._word_ids = f"{request_id}\N{PLUS-MINUS SIGN}0", f"{request_id}\N{PLUS-MINUS SIGN}1"
 
     @property
     def needs_confirmation(self) -> bool:
         """Always: an error or a count of 0 is true only if this node still leads."""
         return True
 
-    def compute(self, state: State) -> tuple[int, Writes]:
-        """Return the number and the writes. Raises the error for the client."""
+    def compute(self, state: State) -> tuple[Words, Writes]:
+        """Return the result and the writes. Raises the error for the client."""
         raise NotImplementedError
 
     def run(self, state: State) -> Writes:
-        """Return the writes, and have the number logged with them."""
+        """Return the writes, and have the result logged with them."""
         try:
-            self.number, writes = self.compute(state)
+            self.words, writes = self.compute(state)
         except RetinueError as error:
             self.error = error.with_traceback(None)
             return ()
         self.error = None
         if self.request_id:
-            halves = zip(self._half_ids, _HALVES.unpack(_NUMBER.pack(self.number)), strict=True)
-            state.fingerprints = {self.request_id: self._fingerprint} | {each: half for each, half in halves if half}
+            words = zip(self._word_ids, self.words, strict=True)
+            state.fingerprints = {self.request_id: self._fingerprint} | {each: word for each, word in words if word}
         return writes
 
     def finish(self, result: Result) -> None:
@@ -66,16 +68,15 @@ class NumericCommand:
         self.on_result(result)
 
     def retry(self, log: Log, since_ms: float, deadline: float) -> SoloWrite | None:
-        """Take the number of an earlier attempt, and return a write to which the core gives that attempt's result.
+        """Take the words of an earlier attempt, and return a write to which the core gives that attempt's outcome.
 
         Returns `None` if the log lacks the request id. If another request has used the id, the core refuses the write.
         """
         if (known := log.request(self.request_id)) is None:
             return None
         version, _ = known
-        records = [log.request(each) or (version, 0) for each in self._half_ids]
-        halves = [half if its_version == version else 0 for its_version, half in records]
-        (self.number,) = _NUMBER.unpack(_HALVES.pack(*halves))
+        records = [log.request(each) or (version, 0) for each in self._word_ids]
+        self.words = tuple(word if its_version == version else 0 for its_version, word in records)
         self.error = None
         return SoloWrite(
             [Change(Kind.NOOP, "")],
@@ -94,7 +95,13 @@ class Increment(NumericCommand):
         super().__init__([name], request_id, f"incr {db} {amount} {ttl_ms} {key}")
         self._key, self._amount, self._ttl_ms = key, amount, ttl_ms
 
-    def compute(self, state: State) -> tuple[int, Writes]:
+    @property
+    def number(self) -> int:
+        """The sum."""
+        number: int = _NUMBER.unpack(_WORDS.pack(*self.words))[0]
+        return number
+
+    def compute(self, state: State) -> tuple[Words, Writes]:
         """Store the sum as a JSON number, which Redis clients read as its digits."""
         (name,) = self.keys
         if (row := state.get(name)) is None:
@@ -108,15 +115,17 @@ class Increment(NumericCommand):
             number, expires_ms = before + self._amount, row.expires_ms
         if not INTEGER_MIN <= number <= INTEGER_MAX:
             raise InvalidValue(f"The counter {self._key!r} would no longer fit into 64 bits: reset it with a put.")
-        return number, [(name, content_of(b"%d" % number, Encoding.JSON, expires_ms))]
+        return _WORDS.unpack(_NUMBER.pack(number)), [(name, content_of(b"%d" % number, Encoding.JSON, expires_ms))]
 
 
 class PageDelete(NumericCommand):
-    """Deletes the names that a listing of `prefix` has found. Its number is their count."""
+    """Deletes the names that a listing of `prefix` has found. Its words are the keys deleted, and 1 if more follow."""
 
-    def __init__(self, prefix: str, names: Sequence[str], request_id: str, db: int) -> None:
+    def __init__(self, prefix: str, names: Sequence[str], request_id: str, db: int, *, has_more: bool) -> None:
         super().__init__(names, request_id, f"delete {db} {prefix}")
+        self._has_more = has_more
 
-    def compute(self, state: State) -> tuple[int, Writes]:
-        """Skip a key that has gone since the listing, so that watches see only one delete of it."""
-        return len(self.keys), [(name, None) for name in self.keys if state.stored(name) is not None]
+    def compute(self, state: State) -> tuple[Words, Writes]:
+        """Skip a key that has gone since the listing, so that it is counted and watched as deleted only once."""
+        deletes = [(name, None) for name in self.keys if state.get(name) is not None]
+        return (len(deletes), 1 if self._has_more else 0), deletes
