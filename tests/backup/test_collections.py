@@ -121,7 +121,7 @@ def test_a_missing_or_repeated_chunk_is_detected_under_a_new_trailer(tmp_path: P
         ('"set","count":2', '"set","count":1', "more than its count"),
         ('"stream","count":0', '"list","count":0', "no elements"),
         ('"0.1"', '"nan"', "not a number"),
-        ('"9-9"', '"9"', "not the id"),
+        ('"9-9"', '"9"', "last_id needs an id"),
         ('"1-1"', '"0-0"', "from 0-1 to last_id"),
         (f'"{TOP}-5"', '"1-1"', "from 0-1 to last_id"),
         ('["g",""]', '["g"]', "fields with values"),

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import pty
+import random
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 import redis
@@ -16,11 +19,14 @@ from retinue import Client, cli
 from retinue.cli import loading
 from retinue.cluster.ports import free_ports
 from retinue.cluster.processes import RETINUE
+from retinue.http.record_format import ELEMENT_LIMIT
 from retinue.node.ttl import now_ms
 from tests.serving import Cluster, Served
 from tests.waiting import wait_until
 
 GOOD = '{"key":"good","value":1}\n'
+BACKUP = Path(__file__).parents[1] / "backup" / "format4.jsonl"
+MAX_COUNT = (1 << 63) - 1
 VALUES = {
     "text": "é\u2028\n\x00😀",
     "digits": "12",
@@ -46,6 +52,19 @@ def redis_of(served: Served, db: int = 0) -> redis.Redis:
 
 def numbered(count: int) -> str:
     return "".join(f'{{"key":"k{number:06}","value":{number}}}\n' for number in range(count))
+
+
+def stream_line(*elements: object, **head: str) -> str:
+    record = {"key": "a", "type": "stream", "last_id": "5-0", "max_deleted_id": "0-0", "entries_added": "5"}
+    return json.dumps(record | head | {"value": elements})
+
+
+def group_parts(id_: str, count: str) -> list[dict[str, object]]:
+    return [
+        {"type": "group", "group": "g", "last_delivered_id": id_, "entries_read": count},
+        {"type": "consumer", "group": "g", "consumer": "c", "seen_ms": 1, "active_ms": 1},
+        {"type": "pending", "group": "g", "id": id_, "consumer": "c", "delivered_ms": 1, "deliveries": count},
+    ]
 
 
 @pytest.fixture
@@ -95,7 +114,7 @@ def test_a_round_trip_keeps_collections(start_leader, run, load):
         old.hset("pairs", b"\xfe", "x")
         old.sadd("set", "a", b"\xff")
         old.zadd("zset", {"a": 0.1, "b": "inf", "c": "-inf"})
-        old.rpush("list", *range(6000), "")
+        old.rpush("list", *range(30_000), "")
         old.expire("list", 600)
         for id_ in "1-1", "2-1", "3-1":
             old.xadd("stream", {"job": id_}, id=id_)
@@ -111,6 +130,46 @@ def test_a_round_trip_keeps_collections(start_leader, run, load):
             for words in map(str.split, reads):
                 assert new.execute_command(*words) == old.execute_command(*words), words
             assert new.xreadgroup("workers", "w2", {"stream": ">"}) == [[b"stream", [(b"2-1", {b"job": b"2-1"})]]]
+
+
+def random_stream_command(rng: random.Random, key: str) -> str:
+    id_, group, consumer, count = rng.randrange(12), rng.choice("gh"), rng.choice("cd"), rng.choice([0, 3, 1 << 62])
+    commands = [f"XADD {key} {id_}-* a b", f"XDEL {key} {id_}", f"XTRIM {key} MAXLEN {id_ // 3}"]
+    commands += [f"XGROUP CREATE {key} {group} 0 MKSTREAM", f"XGROUP SETID {key} {group} {id_} ENTRIESREAD {count}"]
+    commands += [f"XREADGROUP GROUP {group} {consumer} COUNT 2 STREAMS {key} {start}" for start in ">>0"]
+    commands += [f"XCLAIM {key} {group} {consumer} 0 {id_} FORCE RETRYCOUNT {rng.choice([count, MAX_COUNT])}"]
+    commands += [f"XACK {key} {group} {id_}", f"XGROUP DELCONSUMER {key} {group} {consumer}"]
+    return rng.choice(commands)
+
+
+def test_every_stream_that_commands_make_is_loaded_unchanged(start_leader, run, load):
+    served, rng = start_leader(), random.Random(1)
+    with redis_of(served) as client, client.pipeline(transaction=False) as pipeline:
+        for _ in range(3000):
+            pipeline.execute_command(*random_stream_command(rng, f"s{rng.randrange(60)}").split())
+        pipeline.execute(raise_on_error=False)
+    exported, _ = run(served, "export")
+    assert load(served, exported, "--db", "1") == "Loaded 60 records.\n"
+    assert run(served, "export", "--db", "1")[0] == exported
+
+
+def test_the_counts_of_a_loaded_group_cannot_overflow(start_leader, run, load):
+    served = start_leader()
+    load(served, stream_line(["1-0", ["a", "b"]], ["2-0", ["a", "b"]], *group_parts("1-0", str((1 << 64) - 1))))
+    with redis_of(served) as client:
+        assert client.xinfo_groups("a")[0]["entries-read"] == MAX_COUNT
+        assert client.xpending_range("a", "g", "-", "+", 1, "c")[0]["times_delivered"] == MAX_COUNT
+        assert client.xreadgroup("g", "c", {"a": ">"}) == [[b"a", [(b"2-0", {b"a": b"b"})]]]
+    assert load(served, run(served, "export")[0]) == "Loaded 1 record.\n"
+
+
+def test_the_elements_of_a_request_are_counted_before_they_are_converted(start_leader, load):
+    served, half = start_leader(), [0] * (ELEMENT_LIMIT // 2 + 1)
+    lists = [{"key": "a", "type": "list", "value": half}] * 2
+    for records in lists, [lists[0] | {"value": half * 2}], [json.loads(stream_line(["1-0", half * 4]))]:
+        assert "50,000 elements" in served("POST", "/records", {"records": records}).json()["detail"]
+    densest = json.dumps({"key": "a", "type": "set", "value": [""] * 5000}, separators=(",", ":")) + "\n"
+    assert load(served, densest * 25) == "Loaded 25 records.\n"
 
 
 @pytest.mark.parametrize(
@@ -136,15 +195,18 @@ def test_a_loaded_list_wakes_its_waiters(start_leader, load):
         assert {pop.result() for pop in pops} == {(b"jobs", b"a"), (b"jobs", b"b")}
 
 
-def test_an_export_names_what_it_leaves_out(start_leader, run):
+def test_an_export_names_what_it_leaves_out(start_leader, run, load):
     served = start_leader()
     with redis_of(served) as client:
-        client.rpush("a/long", *[bytes(1 << 20)] * 4)
+        client.rpush("a/long", *[bytes(1 << 20)] * 4, "x")
+        client.execute_command("XADD", "a/wide", "*", *[""] * 2 * (ELEMENT_LIMIT + 1))
         client.mset({"a/text": "1", b"a/\xff": "2"} | {b"b/\xff%d" % number: "" for number in range(11)})
     out, err = run(served, "export", "a/", code=1)
-    assert out == '{"key":"a/text","value":"1"}\n'
+    assert out.splitlines()[:-1] == ['{"key":"a/text","value":"1"}']
+    assert "has left out keys: move all keys with `retinue backup`" in load(served, out, code=2)
     assert err.splitlines() == [
-        "retinue: Key 'a/long' is a list that takes more than 4 MiB of memory.",
+        "retinue: Key 'a/long' is a list that has more than 50,000 elements or 4 MiB.",
+        "retinue: Key 'a/wide' is a stream that has more than 50,000 elements or 4 MiB.",
         r"retinue: Key 'a/\xff' is not 1 to 1024 bytes of UTF-8.",
         "retinue: The export lacks the keys above, and has all others. `retinue backup` saves every key.",
     ]
@@ -182,10 +244,19 @@ def test_a_load_refuses_a_failed_export(start_leader, run, load):
         ('{"key":"a","value":null,"type":"set","count":1,"value_omitted":true}', "lacks the elements"),
         ('{"key":"a","type":"set","value":[]}', "no elements"),
         ('{"key":"a","type":"set","value":["YQ=="],"encoding":"base64"}', "cannot have an encoding"),
-        ('{"key":"a","type":"hash","value":{"n":1}}', "Invalid hash"),
+        ('{"key":"a","type":"hash","value":{"n":1}}', "at `$.value[...]`): give its elements as an object of strings"),
+        ('{"key":"a","type":"list","value":["a",1]}', "at `$.value[1]`): give its elements as an array of strings"),
+        ('{"key":"a","val', "string starting at character 11"),
+        ('{"key":"a","type":"stream","value":[]}', "last_id needs an id"),
+        (stream_line(["1-0", ["a", "b"]], ["2-0", ["a", "b"]], entries_added="1"), "entries_added must be from 2"),
+        (stream_line(entries_added=str(MAX_COUNT + 1)), "entries_added must be from 0"),
+        (stream_line(*group_parts("5-1", "1")), "a pending entry must not be above last_id"),
+        (stream_line(max_deleted_id="5-1"), "max_deleted_id must not be above last_id"),
+        (stream_line(["1-0", ["a", "b"]], ["1-0", ["a", "c"]]), "entry 1-0 is there twice"),
         ('{"key":"a","type":"zset","value":[["a","nan"]]}', "not a number"),
         ('{"key":"a","type":"list","value":["' + "x" * 2001 + '"]}', "larger than 2000 bytes"),
-        ('{"key":"a","type":"list","value":' + json.dumps([""] * 30_000) + "}", "more than 4 MiB"),
+        ('{"key":"a","type":"list","value":' + json.dumps([""] * 50_001) + "}", "more than 50,000 elements"),
+        ('{"key":"a","type":"list","value":' + json.dumps(["x" * 2000] * 2100) + "}", "or 4 MiB"),
         ('{"key":"a","type":"stream","value":[["2-1",["a","b"]]],"last_id":"1-1"}', "Invalid stream"),
         ('"text"', "must be a JSON object"),
     ],
@@ -209,19 +280,22 @@ def test_a_bad_line_is_refused_before_anything_is_written(start_leader, load, li
         ('{"key":"é","value":1}'.encode("latin-1"), "not valid UTF-8"),
         (f"[{GOOD.strip()}]", "JSON array"),
         (json.dumps(json.loads(GOOD), indent=2), "spans several lines"),
+        (BACKUP.read_bytes(), "This is a backup, not an export: start a cluster from it with `retinue restore`"),
+        (gzip.compress(BACKUP.read_bytes(), mtime=0), "if it is a backup, use `retinue restore`"),
     ],
+    ids=lambda value: value[:20] if isinstance(value, str) else "bytes",
 )
 def test_another_form_of_file_is_named(alone, load, content, reason):
     assert reason in load(alone, content, code=2)
 
 
 def test_an_endless_line_is_refused(start_leader, load):
-    assert "longer than any record" in load(start_leader(value_limit_bytes=2000), "x" * (25 << 20), code=2)
+    assert "longer than any record" in load(start_leader(value_limit_bytes=2000), "x" * (28 << 20), code=2)
 
 
 def test_a_file_may_be_saved_by_an_editor_or_be_a_listing(start_leader, run, load):
     served = start_leader()
-    load(served, '\ufeff{"key":"a","value":1,"version":7.0}\r\n\r\n  {"key": "b", "value": 2, "ttl": null}')
+    load(served, '\ufeff{"key":"a","value":1,"version":7.0}\r\n\r\n\ufeff  {"key": "b", "value": 2, "ttl": null}')
     assert run(served, "export")[0] == '{"key":"a","value":1}\n{"key":"b","value":2}\n'
     assert load(served, "") == "Loaded 0 records.\n"
 

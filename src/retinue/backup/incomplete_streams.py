@@ -17,9 +17,11 @@ from retinue.core.streams import (
     UNKNOWN,
     Consumer,
     Cursor,
+    Head,
     Pending,
     decode_part,
     id_field,
+    split_field,
 )
 
 
@@ -30,13 +32,15 @@ def made_consistent(row: Row) -> Row:
     stream = Stream(row.collection)
     if stream.get(LAST_ID) is None:
         stream.put(LAST_ID, id_field(0))
-    if stream.length and stream.newest_id > stream.last_id:
-        head = stream.head._replace(last_id=id_field(stream.newest_id))
-        stream.put(LAST_ID, head.encode() if stream.has_counters else head.last_id)
+    ids = [id_field(stream.newest_id)] if stream.length else []
     if stored := dict(stream.encoded_at(range(1 + stream.length, stream.count))):
         stream.start_counting()
         wanted = _consistent(stored)
         stream.update({field: wanted.get(field) for field in stored | wanted if stored.get(field) != wanted.get(field)})
+        ids += [split_field(field)[2] for field in wanted if field.startswith(PENDING)]
+    last_id, max_deleted_id, entries_added = stream.head
+    head = Head(max([last_id, *ids]), max_deleted_id, max(entries_added, stream.length))
+    stream.put(LAST_ID, head.encode() if stream.has_counters else head.last_id)
     return msgspec.structs.replace(row, collection=stream.collection)
 
 

@@ -13,7 +13,10 @@ from retinue.cli.record_files import Line, RecordFile
 from retinue.client.records import EMPTY_BODY_BYTES, Loaded, RecordsClient
 
 BATCH_BYTES = 64 << 10
-"""A batch of several records is no larger, so that it delays other clients little, and a slow link can carry it."""
+"""A batch of several records is no larger, so that it delays other clients little, and a slow link can carry it.
+
+It cannot have more elements than a request may, because each takes several bytes.
+"""
 
 BATCHES_IN_FLIGHT = 16
 BYTES_IN_FLIGHT = BATCHES_IN_FLIGHT * BATCH_BYTES // 2

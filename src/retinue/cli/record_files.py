@@ -7,16 +7,28 @@ import os
 import shutil
 import sys
 import tempfile
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import IO, NamedTuple
 
+import msgspec
+
+from retinue.backup.format import FORMAT
 from retinue.errors import BadRequest, RetinueError, TooLarge
 from retinue.http.record_format import checked_record, record_limit_bytes, stored_value
 from retinue.http.values import parse_json
 
-FAILED_EXPORT = b'{"error":"This export has failed, and lacks keys."}'
-"""The last line of an export that has failed. It keeps a load from taking the lines before it for all the keys."""
+FAILED_EXPORT = "The export of these records has failed here: export them again."
+PARTIAL_EXPORT = (
+    "The export of these records has left out keys: move all keys with `retinue backup` and `retinue restore`, or "
+    "remove this line to load the others."
+)
+
+
+def error_line(reason: str) -> bytes:
+    """The last line of an export that lacks keys. A load refuses it with this reason."""
+    return msgspec.json.encode({"error": reason}) + b"\n"
 
 
 class Line(NamedTuple):
@@ -34,7 +46,7 @@ class RecordFile:
         self._name, self._raw, self._start = name, raw, raw.tell()
         self._size_bytes = os.fstat(raw.fileno()).st_size
         # With these errors, the check of a line finds invalid bytes, and can report its number.
-        self._text = io.TextIOWrapper(raw, encoding="utf-8-sig", errors="surrogateescape")
+        self._text = io.TextIOWrapper(raw, encoding="utf-8", errors="surrogateescape")
 
     @property
     def fraction(self) -> float:
@@ -49,7 +61,8 @@ class RecordFile:
             number += 1
             line = read.encode("utf-8", "surrogateescape")
             try:
-                if text := line.strip():
+                # Files that were joined may each begin with a byte order mark.
+                if text := line.removeprefix(BOM_UTF8).strip():
                     _check_form(text, is_too_long=len(line) > limit_bytes)
                     yield Line(number, _checked_key_of(text, value_limit_bytes), text)
             except RetinueError as error:
@@ -58,23 +71,34 @@ class RecordFile:
 
 def _check_form(text: bytes, *, is_too_long: bool) -> None:
     """Refuse a line for which the JSON parser would give a misleading reason."""
+    if text.startswith(b"\x1f\x8b"):
+        raise BadRequest("This is compressed with gzip: decompress it, or if it is a backup, use `retinue restore`.")
     if b"\0" in text:
         raise BadRequest("This is not UTF-8, but perhaps UTF-16 or compressed: save the file as plain UTF-8.")
     if text.startswith(b"["):
         raise BadRequest("This is a JSON array: put each record on a line of its own, as `jq -c '.[]'` does.")
     if text == b"{":
         raise BadRequest("This JSON spans several lines: put each record on one line, as `jq -c .` does.")
-    if text == FAILED_EXPORT:
-        raise BadRequest("The export of these records has failed here: export them again.")
     if is_too_long:
         raise TooLarge("It is longer than any record: store less in one key.")
 
 
 def _checked_key_of(text: bytes, value_limit_bytes: int) -> str:
     """Check a record as a node does, and return its key."""
-    record = checked_record(parse_json(text, "line"))
+    document = parse_json(text, "line")
+    if isinstance(document, dict) and "key" not in document:
+        _check_origin(document)
+    record = checked_record(document)
     stored_value(record, value_limit_bytes)
     return record.key
+
+
+def _check_origin(document: dict[str, object]) -> None:
+    """Refuse a line that retinue has written, and that is no record."""
+    if document.get("format") == FORMAT:
+        raise BadRequest("This is a backup, not an export: start a cluster from it with `retinue restore`.")
+    if (reason := document.get("error")) in (FAILED_EXPORT, PARTIAL_EXPORT):
+        raise BadRequest(str(reason))
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from retinue.cli.keys import add_db_option, retrying_client
 from retinue.cli.loading import Loader, count_checked
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.cli.progress import key_progress
-from retinue.cli.record_files import FAILED_EXPORT, open_records
+from retinue.cli.record_files import FAILED_EXPORT, PARTIAL_EXPORT, error_line, open_records
 from retinue.client.records import TIMEOUT_S, Page, RecordsClient
 from retinue.cluster.processes import interruptible
 from retinue.errors import EXIT_DONE, RetinueError
@@ -51,13 +51,19 @@ def _export(parsed: argparse.Namespace) -> int:
         with interruptible(), _records_client(parsed) as client, key_progress(is_shown=not sink.isatty()) as stage:
             is_whole = _print_pages(client, parsed.prefix, sink, stage("exporting"))
     except BaseException:
-        if not sink.isatty():
-            with suppress(OSError):
-                sink.write(FAILED_EXPORT + b"\n")
+        _mark_incomplete(sink, FAILED_EXPORT)
         raise
     if not is_whole:
+        _mark_incomplete(sink, PARTIAL_EXPORT)
         raise RetinueError("The export lacks the keys above, and has all others. `retinue backup` saves every key.")
     return EXIT_DONE
+
+
+def _mark_incomplete(sink: IO[bytes], reason: str) -> None:
+    """End an export with a line that keeps a load from taking the lines before it for all the keys."""
+    if not sink.isatty():
+        with suppress(OSError):
+            sink.write(error_line(reason))
 
 
 def _print_pages(client: RecordsClient, prefix: str, sink: IO[bytes], progress: OnProgress | None) -> bool:

@@ -11,15 +11,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import UNSET, Meta, Struct
 
-from retinue.core.entries import ROW_BYTES, Change, CollectionRow, Kind
+from retinue.core.entries import ROW_BYTES, Change, Kind
 from retinue.errors import BadRequest, InvalidValue, TooLarge
 from retinue.http import expiry
 from retinue.http.collections import type_of
 from retinue.http.record_format import (
-    COLLECTION_BYTES,
+    ELEMENT_LIMIT,
     TOO_LARGE,
     Record,
     checked_record,
+    element_count,
     record_limit_bytes,
     record_of,
     stored_value,
@@ -92,12 +93,11 @@ async def _extend(page: RecordPage, node: Node, prefix: str, db: int, room_bytes
     """Add the keys of one scan to a page, as far as it has room. Returns their size."""
     scanned, size_bytes = await node.scan(prefix, page.next or None, PAGE_LIMIT, "committed", db), 0
     for key, row in scanned.items:
-        size_bytes += ROW_BYTES + len(key)
-        if isinstance(row, CollectionRow) and row.size_bytes > COLLECTION_BYTES:
+        size_bytes += ROW_BYTES + len(key) + row.size_bytes
+        if (record := record_of(key, row)) is None:
             page.left_out.append(f"Key {key!r} is a {type_of(row)} that {TOO_LARGE}.")
         else:
-            page.records.append(record_of(key, row))
-            size_bytes += row.size_bytes
+            page.records.append(record)
         if size_bytes >= room_bytes:
             page.next = key
             return size_bytes
@@ -137,8 +137,9 @@ async def load_records(request: NodeRequest) -> Response:
     if len(documents) > 1 and len(body) > settings.batch_limit_bytes:
         raise TooLarge(f"Several records may have up to {settings.batch_limit_bytes} bytes together: split them.")
     at_ms = now_ms()
-    changes = [_change(node, checked_record(document), at_ms) for document in documents]
+    changes = [_change(node, record, at_ms) for record in _checked_records(documents)]
     if changes:
+        await asyncio.sleep(0)  # Other requests run before the write, which builds the collections.
         # A retry may have other changes, because they depend on the clock. Its body is the same.
         await node.load(changes, db=db, request_id=request.request_id(), fingerprint=zlib.crc32(body, db))
     else:
@@ -147,6 +148,14 @@ async def load_records(request: NodeRequest) -> Response:
     return JsonResponse(
         LoadedRecords(expired, node.limits.value_bytes, settings.batch_limit, settings.batch_limit_bytes)
     )
+
+
+def _checked_records(documents: list[Any]) -> list[Record]:
+    """The records of one request. Their elements are counted before any is converted."""
+    records = [checked_record(document) for document in documents]
+    if sum(map(element_count, records)) > ELEMENT_LIMIT:
+        raise TooLarge(f"Several records may have up to {ELEMENT_LIMIT:,} elements together: split them.")
+    return records
 
 
 def _change(node: Node, record: Record, at_ms: int) -> Change:

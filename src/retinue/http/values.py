@@ -49,7 +49,8 @@ def parse_json(body: bytes, noun: str = "body") -> object:
             raise json.JSONDecodeError("Extra data", text, end)
         return document
     except json.JSONDecodeError as error:
-        raise BadRequest(f"The {noun} is not valid JSON ({error.msg} at character {error.pos}): correct it.") from None
+        reason = error.msg.removesuffix(" at")
+        raise BadRequest(f"The {noun} is not valid JSON ({reason} at character {error.pos}): correct it.") from None
     except RecursionError:
         raise _too_deep() from None
     except ValueError:
