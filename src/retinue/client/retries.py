@@ -357,7 +357,7 @@ class Retries(NodeChoice):
         except RetinueError as error:
             if type(error) in (NotFound, MethodNotAllowed) and is_about_keys(path):
                 raise type(error)(
-                    f"{address.url} lacks the route of this call: upgrade all nodes to the release of this client."
+                    f"{address.url} lacks the route of this call: upgrade all nodes, or check the address."
                 ) from None
             if error.outcome != UNKNOWN and response.json_object.get("outcome") == UNKNOWN:
                 raise QuorumTimeout(error.detail, **error.fields) from None
