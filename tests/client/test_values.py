@@ -1,12 +1,15 @@
 """Typed values: what `put` takes, and what `get` returns with `type`."""
 
 import enum
+import json
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Any
-from uuid import UUID
+from functools import cached_property
+from typing import Annotated, Any, TypedDict
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -46,6 +49,7 @@ def pydantic():
         (Session("ada"), Session),
         ([Session("ada")], list[Session]),
         ({7: Point(1.5, Plan.FREE)}, dict[int, Point]),
+        ({UUID(int=1): Point(0.5, Plan.FREE)}, dict[UUID, Point]),
         (AT, datetime),
         (AT.replace(tzinfo=None), datetime),
         (date(2030, 1, 2), date),
@@ -77,9 +81,10 @@ def test_a_typed_value_is_plain_json_and_can_be_updated(client):
 
 def test_what_redis_clients_store_is_converted(leader, client):
     with closing(Raw(leader.resp.port)) as redis:
-        redis("MSET", "number", "3", "json", '{"user": "ada"}', "base64", "abcd")
+        redis("MSET", "number", "3", "json", '{"user": "ada"}', "exact", "12345678901234567.89")
         redis("HSET", "hash", "user", "ada", "visits", "2")
     assert client.get("number", type=int).value == 3
+    assert client.get("exact", type=Decimal | None).value == Decimal("12345678901234567.89")
     assert client.get("json", type=Session).value == Session("ada")
     assert client.get("hash", type=Session).value == Session("ada", 2)
 
@@ -104,16 +109,60 @@ class Team:
     scores: dict[str, int]
 
 
-def test_an_update_keeps_the_fields_that_its_type_lacks(client):
-    person = {"user": "ada", "email": "ada@example.org"}
-    client.put("t", {"lead": person, "members": [person], "scores": {"a": 1, "b": 2}, "motto": "new"})
-    client.update("t", lambda team: replace(team, lead=replace(team.lead, visits=1), scores={"b": 3}), type=Team)
-    stored = client.get("t").value
-    assert (stored["motto"], stored["members"], stored["scores"]) == ("new", [person], {"b": 3})
-    assert (stored["lead"]["email"], stored["lead"]["visits"]) == (person["email"], 1)
-    with pytest.raises(WrongType, match=r"'t' has fields in `\$\.members`"):
-        client.update("t", lambda team: team.members.append(Session("alan")) or team, type=Team)
-    assert client.get("t").value == stored
+class Pair(msgspec.Struct, array_like=True, tag=True):
+    left: int
+
+
+class Sparse(msgspec.Struct, omit_defaults=True, rename="camel", tag=True):
+    page_size: int = 0
+
+
+class Named(TypedDict):
+    name: str
+
+
+PERSON = {"user": "ada", "email": "ada@example.org"}
+
+
+@pytest.mark.parametrize(
+    ("stored", "value_type", "path"),
+    [
+        (PERSON, Session, "email"),
+        (json.dumps(PERSON), Session, "email"),
+        ({"lead": {"user": "ada"}, "members": [PERSON], "scores": {}}, Team, "members.0.email"),
+        ({"7": PERSON}, dict[int, Session], "7.email"),
+        ({"name": "ada", "age": 3}, Named, "age"),
+        (["Pair", 1, 2], Pair, "2"),
+    ],
+)
+def test_an_update_does_not_delete_a_field_that_its_type_lacks(client, stored, value_type, path):
+    client.put("k", stored)
+    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}`"):
+        client.update("k", lambda value: value, type=value_type)
+    assert client.get("k").value == stored
+
+
+@pytest.mark.parametrize(
+    ("stored", "value_type"),
+    [
+        ([{"type": "Sparse", "pageSize": 0}], list[Sparse]),
+        (["Pair", 1], Pair),
+        ({AT.isoformat(): 1}, dict[datetime, int]),
+        ({"cart": [{"a": 1}, {"b": 2}]}, dict),
+        ([3, 1, 2], set[int]),
+        ('{"a": 1}', str),
+        ('{"a": 12345678901234567.89}', dict[str, Decimal]),
+    ],
+)
+def test_an_update_takes_any_spelling_of_its_type(client, stored, value_type):
+    client.put("k", stored)
+    before = client.get("k", type=value_type).value
+    assert client.update("k", lambda value: value, type=value_type) == client.get("k", type=value_type).value == before
+
+
+def test_an_update_takes_no_string_for_another_type(client):
+    with pytest.raises(BadRequest, match="does not fit its type"):
+        client.update("k", lambda _: "2", type=int)
 
 
 @pytest.mark.parametrize("value_type", [Raw, "int", Session | Team, list[Raw]])
@@ -187,10 +236,36 @@ def test_a_pydantic_model_that_would_lose_a_field_is_refused(client, pydantic):
 
 
 @pytest.mark.full
-def test_an_update_is_not_undone_by_a_stored_alias(client, pydantic):
+def test_an_update_knows_the_aliases_and_computed_fields_of_a_model(client, pydantic):
     class User(pydantic.BaseModel):
         name: str = pydantic.Field(alias="userName")
 
-    client.put("k", {"userName": "ada"})
-    with pytest.raises(WrongType, match="cannot keep"):
-        client.update("k", lambda _: User(userName="alan"), type=User)
+        @pydantic.computed_field
+        def initial(self) -> str:
+            return self.name[0]
+
+    client.put("k", {"userName": "ada", "initial": "a"})
+    client.update("k", lambda _: User(userName="bob"), type=User)
+    assert client.get("k").value == {"name": "bob"}
+    client.put("k", [{"name": "ada", "age": 3}])
+    with pytest.raises(WrongType, match=r"\$\.0\.age"):
+        client.update("k", lambda users: users, type=pydantic.RootModel[list[User]])
+
+
+@pytest.mark.full
+def test_only_the_data_of_a_model_must_read_back(client, pydantic):
+    class Visit(pydantic.BaseModel):
+        at: datetime
+        _id: UUID = pydantic.PrivateAttr(default_factory=uuid4)
+
+        @cached_property
+        def year(self):
+            return self.at.year
+
+    class Log(pydantic.BaseModel):
+        visits: list[Visit]
+
+    log = Log(visits=[Visit(at=datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")))])
+    assert log.visits[0].year == 2030
+    client.put("k", log)
+    assert client.get("k", type=Log).value.visits[0].at == datetime(2030, 10, 27, 1, 30, tzinfo=UTC)

@@ -3,7 +3,8 @@
 `blocking.py` has `Client` and `asynchronous.py` has `AsyncClient`; `retinue` exports both. Read `router.py` first: it
 has their reads, `writing.py` their writes, and `updating.py` and `turns.py` the loop of `update`.
 `retries.py` has leader discovery and failover, and `session.py` the session token.
-`arguments.py` validates arguments, `values.py` converts typed values, and `results.py` has the result types.
+`arguments.py` validates arguments, and `results.py` has the result types.
+`values.py` converts typed values, and `losses.py` finds what such a conversion would lose.
 `locks.py` has `Lock` and `AsyncLock`, and `lease.py` their protocol.
 `blocking_pool.py` and `pool.py` are the two transports, which share the HTTP code in `wire.py`.
 An exception of the application may strike at any line: read `interruptions.py` before you write an `except` clause.

@@ -68,8 +68,8 @@ class Turns:
         if queue is None or queue.is_abandoned:
             queue = self._queues[place] = _Queue()
         turn, is_progress = Turn(queue, timeout_s), True
-        queue.wakeups.append(turn.wakeup)
         try:
+            queue.wakeups.append(turn.wakeup)
             yield turn
         except RetinueError as error:
             is_progress = error.status < 500
@@ -77,7 +77,8 @@ class Turns:
         finally:
             if is_progress and not queue.is_abandoned and queue.first is turn.wakeup:
                 queue.progress_s = now_s()
-            queue.wakeups.remove(turn.wakeup)
+            with suppress_own(ValueError):  # An exception may have come before it has joined.
+                queue.wakeups.remove(turn.wakeup)
             if (following := queue.first) is not None:
                 following.set()
             elif self._queues.get(place) is queue:

@@ -6,15 +6,17 @@ import inspect
 from contextlib import AbstractContextManager
 from typing import Any
 
+import msgspec
+
 from retinue.client import arguments
 from retinue.client.arguments import Duration, RequestId
 from retinue.client.interruptions import reraise_interruption
+from retinue.client.losses import unread_field
 from retinue.client.results import KeyValue, WriteReceipt, key_value
 from retinue.client.retries import Steps
 from retinue.client.router import Router
 from retinue.client.turns import Turn
-from retinue.client.unknown_fields import FieldsWouldBeLost, with_unknown_fields
-from retinue.client.values import parsed, plain, typed
+from retinue.client.values import exactly, parsed, plain, typed
 from retinue.client.writing import NO_TAG
 from retinue.clock import now_s
 from retinue.errors import BadRequest, ConditionFailed, WrongType
@@ -32,9 +34,6 @@ class Update:
         self._ttl_s = None if ttl is None else arguments.ttl_seconds(ttl)
         self._request_id = arguments.idempotency_key(request_id)
         self._version = self._conflicts = 0
-        self._stored: Any = None
-        self._known: Any = None
-        """With a type: the stored JSON, and the part of it that the type has."""
         self._end_s: float | None = None
 
     def take_turn(self) -> AbstractContextManager[Turn]:
@@ -73,15 +72,19 @@ class Update:
 
     def _read(self) -> Steps[None]:
         item = yield from self._router.get(self._key, read="committed")
-        self.value = self._stored = self._known = None
+        self.value = None
         self._version = 0 if item is None else item.version
         if item is None:
             return
         if item.type != "string":
             raise WrongType(f"Key {self._key!r} is a {item.type}: change it with Redis commands.", key=self._key)
         self.value = self._value_of(item)
-        if self._type is not None:
-            self._stored, self._known = parsed(item.value), plain(self._key, self.value)
+        if self._type is not None and (path := unread_field(parsed(item.value), self.value)):
+            raise WrongType(
+                f"Key {self._key!r} has the field `{path}`, which its type lacks, so the update would delete it: add "
+                "the field to the type, or update the key without `type`.",
+                key=self._key,
+            )
 
     def _value_of(self, item: KeyValue) -> object:
         return (item if self._type is None else typed(item, self._type)).value
@@ -93,41 +96,27 @@ class Update:
             self.value.close()
             raise self._bad_result("is async: pass it to the update of an AsyncClient.")
         value = plain(self._key, self.value)
-        if self._type is not None:
-            value = self._merged(value)
-        elif value != self.value:  # Otherwise only the second update of the key would fail.
-            raise self._bad_result("has returned a value that the next call would get as plain JSON: pass its `type`.")
+        self.value = self._read_back(value)
         receipt = yield from self._router.replace(self._key, value, self._version, self._ttl_s, self._request_id)
         if self._request_id:  # A concurrent call with the same id may have been faster.
             self._take_first_result(receipt)
 
-    def _merged(self, new: object) -> object:
-        """The function's result, with the fields that the type lacks. It must read back as that result."""
+    def _read_back(self, value: object) -> object:
+        """The function's result as the next update will get it. Without these checks, only that update would fail."""
+        if self._type is None:
+            if value != self.value:
+                raise self._bad_result(
+                    "has returned more than plain JSON, such as an object or a tuple: pass its `type`."
+                )
+            return value
         try:
-            merged = with_unknown_fields(self._stored, self._known, new)
-            result, read_back = (
-                self._value_of(KeyValue(key=self._key, value=each, version=0, answer={})) for each in (new, merged)
-            )
-        except FieldsWouldBeLost as error:
-            raise self._unknown_fields(str(error)) from None
-        except WrongType as error:
+            return exactly(self._key, value, self._type)
+        except msgspec.ValidationError as error:
             reraise_interruption(error)
-            raise self._bad_result(
-                f"has returned a value that does not fit its type ({error.fields['cause']})."
-            ) from None
-        if plain(self._key, read_back) != plain(self._key, result):  # An unknown field is the alias of a known one.
-            raise self._unknown_fields("$")
-        return merged
+            raise self._bad_result(f"has returned a value that does not fit its type ({error}).") from None
 
     def _bad_result(self, problem: str) -> BadRequest:
         return BadRequest(f"The function that updates key {self._key!r} {problem}")
-
-    def _unknown_fields(self, path: str) -> WrongType:
-        return WrongType(
-            f"Key {self._key!r} has fields in `{path}` that its type lacks, and that this update cannot keep: add them "
-            "to the type, or update the key without `type`.",
-            key=self._key,
-        )
 
     def _take_first_result(self, receipt: WriteReceipt) -> bool:
         """Take the value that a replayed receipt has, unless that write has left the history."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import dataclasses
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -12,6 +14,7 @@ import msgspec
 
 from retinue.client.arguments import BYTES_TYPES
 from retinue.client.interruptions import reraise_interruption, suppress_own
+from retinue.client.losses import changed_field, is_model
 from retinue.client.results import KeyValue
 from retinue.errors import BadRequest, WrongType
 
@@ -31,16 +34,21 @@ def json_body(document: object, key: str = "", *, is_text: bool = False) -> byte
     msgspec is faster, but accepts and refuses the same as `json` only if the value `is_text`.
     """
     try:
-        return msgspec.json.encode(document) if is_text else _JSON_ENCODER.encode(document).encode()
+        return msgspec.json.encode(document) if is_text else _encoded(document)
     except UnicodeEncodeError:
         raise BadRequest("A key or value is not UTF-8 text: pass binary data as a value of type bytes.") from None
     except (TypeError, ValueError, RecursionError) as error:
         reraise_interruption(error)
         subject = f"The value of key {key!r}" if key else "The value"
-        raise BadRequest(
-            f"{subject} cannot be encoded as JSON ({error}): pass a JSON value, bytes, a dataclass, or a model of "
-            "msgspec or pydantic."
-        ) from None
+        raise BadRequest(f"{subject} cannot be encoded as JSON: {error}.") from None
+
+
+def _encoded(document: object) -> bytes:
+    """Encode with `json`. It has no hook for the keys of a dict, so msgspec converts a document that it refuses."""
+    with suppress_own(TypeError):
+        return _JSON_ENCODER.encode(document).encode()
+    converted = msgspec.to_builtins(document, str_keys=True, builtin_types=BYTES_TYPES, enc_hook=_dump_model)
+    return _JSON_ENCODER.encode(converted).encode()
 
 
 def plain(key: str, value: object) -> Any:
@@ -51,7 +59,7 @@ def plain(key: str, value: object) -> Any:
 def _builtins_of(value: object) -> object:
     """Convert what `json` cannot encode. Bytes in a plain container are refused: they would return as base64 text."""
     if isinstance(value, BYTES_TYPES):
-        raise TypeError("it has bytes inside a dict, a list or a set")
+        raise TypeError("it has bytes inside a dict, a list or a set. Store them under a key of their own")
     if isinstance(value, set | frozenset):
         return list(value)
     return msgspec.to_builtins(value, str_keys=True, enc_hook=_dump_model)
@@ -59,16 +67,14 @@ def _builtins_of(value: object) -> object:
 
 def _dump_model(model: Any) -> object:
     """Convert a pydantic model that reads back unchanged. A secret, an excluded field or a validator may prevent it."""
-    if not hasattr(model, "model_dump") or isinstance(model, type):
-        raise TypeError(f"it has an object of type {type(model).__name__}")
+    name = type(model).__name__
+    if not is_model(model):
+        raise TypeError(
+            f"it has an object of type {name}. Pass JSON, bytes, a dataclass, or a msgspec or pydantic model"
+        )
     fields = model.model_dump(mode="json", by_alias=False, round_trip=True)
-    loaded = dict(_load_model(type(model), fields))
-    for name, value in model:
-        if name not in loaded or loaded[name] != value:
-            raise TypeError(
-                f"the field {type(model).__name__}.{name} would read back with another value; to accept that, pass the "
-                'result of model_dump(mode="json")'
-            )
+    if path := changed_field(model, _load_model(type(model), fields), name):
+        raise TypeError(f'{path} would read back with another value. To accept that, pass model_dump(mode="json")')
     return fields
 
 
@@ -79,22 +85,42 @@ _JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators
 
 def typed(item: KeyValue, value_type: Any) -> KeyValue:
     """The same item with a value of `value_type`. Raises `WrongType`, and `BadRequest` for an unsupported type."""
-    name = value_type.__name__ if isinstance(value_type, type) else repr(value_type)
     try:
-        return dataclasses.replace(item, value=_converted(item, value_type))
+        with _supported(item.key, value_type):
+            return dataclasses.replace(item, value=_converted(item, value_type))
     except msgspec.ValidationError as error:
         reraise_interruption(error)
         raise WrongType(
-            f"The value of key {item.key!r} does not fit the type {name} ({error}): read it without `type` to see it.",
+            f"The value of key {item.key!r} does not fit the type {_name_of(value_type)} ({error}): read it without "
+            "`type` to see it.",
             key=item.key,
-            cause=str(error),
         ) from None
+
+
+def exactly(key: str, value: object, value_type: Any) -> object:
+    """Convert a result of `plain`, without the leniency for Redis's strings. Raises `msgspec.ValidationError`."""
+    with _supported(key, value_type):
+        return _convert(value, value_type, builtin_types=BYTES_TYPES if isinstance(value, str | bytes) else None)
+
+
+@contextmanager
+def _supported(key: str, value_type: Any) -> Iterator[None]:
+    try:
+        yield
     except (TypeError, NameError, NotImplementedError) as error:
         reraise_interruption(error)
         raise BadRequest(
-            f"Key {item.key!r} cannot be read as {name} ({error}): give a dataclass, a model of msgspec or pydantic, "
-            "or another type that msgspec supports."
+            f"Key {key!r} cannot be read as {_name_of(value_type)} ({error}): give a dataclass, a model of msgspec or "
+            "pydantic, or another type that msgspec supports."
         ) from None
+
+
+def _name_of(value_type: Any) -> str:
+    return value_type.__name__ if isinstance(value_type, type) else repr(value_type)
+
+
+def _convert(value: object, value_type: Any, **options: Any) -> object:
+    return msgspec.convert(value, value_type, str_keys=True, dec_hook=_load_model, **options)
 
 
 def _converted(item: KeyValue, value_type: Any) -> object:
@@ -102,20 +128,20 @@ def _converted(item: KeyValue, value_type: Any) -> object:
 
     Only a string inside a JSON value can be base64.
     """
-    value, convert = item.value, partial(msgspec.convert, type=value_type, str_keys=True, dec_hook=_load_model)
+    value = item.value
     if item.type == "string" and not isinstance(value, str | bytes):
-        return convert(value)
+        return _convert(value, value_type)
     try:
-        return convert(value, builtin_types=BYTES_TYPES)
+        return _convert(value, value_type, builtin_types=BYTES_TYPES)
     except msgspec.ValidationError as error:
         reraise_interruption(error)
         with suppress_own(msgspec.ValidationError):
-            return convert(_as_bytes(value), builtin_types=BYTES_TYPES)
+            return _convert(_as_bytes(value), value_type, builtin_types=BYTES_TYPES)
         if item.type == "string":
-            if (document := parsed(value)) is value:
+            if parsed(value) is value:
                 raise
-            return convert(document)
-    result = convert(value, strict=False)
+            return msgspec.json.decode(value, type=value_type, dec_hook=_load_model)
+    result = _convert(value, value_type, strict=False)
     if _has_bytes(result):
         raise msgspec.ValidationError(f"The elements of a {item.type} must be read all as bytes, or none")
     return result
@@ -139,7 +165,7 @@ def _as_bytes(value: object) -> object:
 
 
 def _has_bytes(value: object) -> bool:
-    builtins = partial(msgspec.to_builtins, value, enc_hook=_dump_model)
+    builtins = partial(msgspec.to_builtins, value, enc_hook=repr)
     return bool(builtins() != builtins(builtin_types=BYTES_TYPES))
 
 
