@@ -11,7 +11,7 @@ import pytest
 
 from retinue import AsyncClient, Client
 from retinue.client.exchange import ResponseLost
-from retinue.errors import BadRequest, ConditionFailed, InvalidValue, RequestIdReused, Unreachable, WrongType
+from retinue.errors import BadRequest, ConditionFailed, Conflict, RequestIdReused, Unreachable, WrongType
 from tests.resp.serving import Raw
 from tests.waiting import in_loop, wait_until
 
@@ -70,7 +70,7 @@ def test_only_a_whole_number_is_a_counter(client, value):
 
 def test_bad_amounts_change_nothing(client):
     client.incr("n", 2**63 - 1)
-    with pytest.raises(InvalidValue, match="64 bits"):
+    with pytest.raises(Conflict, match="64 bits"):
         client.incr("n")
     for amount in 0.5, True, None, 2**63:
         with pytest.raises(BadRequest, match="whole number"):

@@ -40,6 +40,12 @@ RECORDS = """
 include-name = "POST /records"
 checks.positive_data_acceptance.expected-statuses = [200, 403, 422]
 """
+BATCHES = """
+# A valid batch has conditions in its body, which need not hold.
+[[operations]]
+include-name = "POST /batch"
+checks.positive_data_acceptance.expected-statuses = [200, 403, 409, 412]
+"""
 ALONE = """
 hooks = "{hooks}"
 
@@ -76,7 +82,8 @@ only_long = pytest.mark.parametrize("effort", LONG, ids=" ".join)
 def fuzz(served: Served, config: str, directory: Path, effort: tuple[str, ...], leader: str = "") -> None:
     """Run schemathesis against a node, and fail with its output if it finds anything."""
     path = directory / "schemathesis.toml"
-    path.write_text(config + RECORDS + "".join(WITHOUT.format(operation=each) for each in (*ENDLESS, *DIALING)))
+    left_out = "".join(WITHOUT.format(operation=each) for each in (*ENDLESS, *DIALING))
+    path.write_text(config + RECORDS + BATCHES + left_out)
     command = [str(Path(sys.executable).with_name("st")), f"--config-file={path}", "run", "--checks=all", "--no-color"]
     found = subprocess.run(
         [*command, *effort, f"{served.http.url}/openapi.json"],

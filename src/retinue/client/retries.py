@@ -403,7 +403,7 @@ class Retries(NodeChoice):
 
 
 def _effect(method: str, path: str) -> str:
-    """The method that says whether a request reads or writes."""
+    """The method by which to judge a lost response: `GET` for every read."""
     return "GET" if path.startswith(READ_MANY_PATH) else method
 
 

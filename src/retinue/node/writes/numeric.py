@@ -15,7 +15,7 @@ from zlib import crc32
 from retinue.core.entries import Change, CollectionRow, Encoding, Kind, content_of
 from retinue.core.events import Result
 from retinue.core.log import Log
-from retinue.errors import InvalidValue, RetinueError, WrongType
+from retinue.errors import Conflict, RetinueError, WrongType
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
 from retinue.node.writes.batch import Finish, State
 from retinue.node.writes.commands import SoloWrite, Writes
@@ -114,7 +114,7 @@ class Increment(NumericCommand):
         else:
             number, expires_ms = before + self._amount, row.expires_ms
         if not INTEGER_MIN <= number <= INTEGER_MAX:
-            raise InvalidValue(f"The counter {self._key!r} would no longer fit into 64 bits: reset it with a put.")
+            raise Conflict(f"The counter {self._key!r} would not fit into 64 bits: reset it with a put.")
         return _WORDS.unpack(_NUMBER.pack(number)), [(name, content_of(b"%d" % number, Encoding.JSON, expires_ms))]
 
 
