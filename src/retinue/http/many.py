@@ -34,13 +34,17 @@ if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
 
 
+_LISTED_KEYS = PAGE_LIMIT + 1
+"""With one key more than a delete takes, one listing shows whether further keys follow."""
+
+
 async def get_many(request: NodeRequest) -> Response:
     """Read several keys at one version."""
     node, settings, query = request.node, request.settings, request.query(StateQuery)
     keys = validate(await request.read_object(settings.batch_limit_bytes), KeysBody).keys
     if len(keys) > settings.batch_limit:
         raise InvalidValue(f"One read may have at most {settings.batch_limit} keys (batch_limit): read fewer at once.")
-    await request.node.wait_for_state(await join_session(request, query))
+    await node.wait_for_state(await join_session(request, query))
     rows, version = node.rows_of([checked_key(key) for key in keys], request.db)
     limit_bytes = max(settings.batch_limit_bytes, node.limits.value_bytes)
     if sum(row.size_bytes for row in rows if row is not None) > limit_bytes:
@@ -91,7 +95,7 @@ async def _pages(request: NodeRequest, prefix: str) -> AsyncGenerator[list[str],
     node, after = request.node, None
     while True:
         await node.sort_keys()
-        page = node.page_in(node.names.databases[request.db].text_ranges(prefix), after, PAGE_LIMIT, math.inf)
+        page = node.page_in(node.names.databases[request.db].text_ranges(prefix), after, _LISTED_KEYS, math.inf)
         yield [name for name, _ in page.items]
         if (after := page.next) is None:
             return
