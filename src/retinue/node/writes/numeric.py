@@ -9,6 +9,7 @@ client can send these ids, because they are not ASCII.
 from __future__ import annotations
 
 import struct
+from abc import abstractmethod
 from collections.abc import Sequence
 from zlib import crc32
 
@@ -46,9 +47,9 @@ class NumericCommand:
         """Always: an error or a count of 0 is true only if this node still leads."""
         return True
 
+    @abstractmethod
     def compute(self, state: State) -> tuple[Words, Writes]:
         """Return the result and the writes. Raises the error for the client."""
-        raise NotImplementedError
 
     def run(self, state: State) -> Writes:
         """Return the writes, and have the result logged with them."""
