@@ -28,7 +28,8 @@ from retinue.files import read_at_most
 from retinue.parsing import SECONDS, quantity
 from retinue.settings import VALUE_BYTES_MAX, named
 
-PROMOTE_TIMEOUT_S = COUNT_TIMEOUT_S = 30.0
+PROMOTE_TIMEOUT_S = 30.0
+COUNT_TIMEOUT_S = 30.0
 PROBE_TIMEOUT_S = 0.5
 
 ACCEPT_LOSS = (
