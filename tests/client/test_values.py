@@ -2,6 +2,7 @@
 
 import enum
 import json
+from collections import deque
 from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
@@ -50,6 +51,7 @@ def pydantic():
         ([Session("ada")], list[Session]),
         ({7: Point(1.5, Plan.FREE)}, dict[int, Point]),
         ({UUID(int=1): Point(0.5, Plan.FREE)}, dict[UUID, Point]),
+        ({date(2030, 1, 2): [{Plan.FREE: Session("ada")}]}, dict[date, list[dict[Plan, Session]]]),
         (AT, datetime),
         (AT.replace(tzinfo=None), datetime),
         (date(2030, 1, 2), date),
@@ -121,6 +123,12 @@ class Named(TypedDict):
     name: str
 
 
+@dataclass(frozen=True)
+class Tag:
+    name: str
+    parent: "Tag | None" = None
+
+
 PERSON = {"user": "ada", "email": "ada@example.org"}
 
 
@@ -133,11 +141,13 @@ PERSON = {"user": "ada", "email": "ada@example.org"}
         ({"7": PERSON}, dict[int, Session], "7.email"),
         ({"name": "ada", "age": 3}, Named, "age"),
         (["Pair", 1, 2], Pair, "2"),
+        ([{"name": "a"}, {"name": "a", "color": "red"}], set[Tag], "1.color"),
+        ([{"name": "a"}, {"name": "b", "parent": {"name": "a", "color": "red"}}], frozenset[Tag], "1.parent"),
     ],
 )
 def test_an_update_does_not_delete_a_field_that_its_type_lacks(client, stored, value_type, path):
     client.put("k", stored)
-    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}`"):
+    with pytest.raises(WrongType, match=rf"'k' has the field `\$\.{path}\b"):
         client.update("k", lambda value: value, type=value_type)
     assert client.get("k").value == stored
 
@@ -150,6 +160,8 @@ def test_an_update_does_not_delete_a_field_that_its_type_lacks(client, stored, v
         ({AT.isoformat(): 1}, dict[datetime, int]),
         ({"cart": [{"a": 1}, {"b": 2}]}, dict),
         ([3, 1, 2], set[int]),
+        ([{"name": "a"}, {"name": "b", "parent": {"name": "a"}}], set[Tag]),
+        ("[[1, 2]]", str),
         ('{"a": 1}', str),
         ('{"a": 12345678901234567.89}', dict[str, Decimal]),
     ],
@@ -163,6 +175,20 @@ def test_an_update_takes_any_spelling_of_its_type(client, stored, value_type):
 def test_an_update_takes_no_string_for_another_type(client):
     with pytest.raises(BadRequest, match="does not fit its type"):
         client.update("k", lambda _: "2", type=int)
+
+
+@dataclass
+class AdminSession(Session):
+    level: int = 1
+
+
+@pytest.mark.parametrize(
+    ("result", "value_type", "path"), [(AdminSession("ada"), Session, "level"), ({"name": "a", "age": 3}, Named, "age")]
+)
+def test_an_update_stores_no_field_that_its_type_lacks(client, result, value_type, path):
+    with pytest.raises(BadRequest, match=rf"has returned the field `\$\.{path}`"):
+        client.update("k", lambda _: result, type=value_type)
+    assert client.get("k") is None
 
 
 @pytest.mark.parametrize("value_type", [Raw, "int", Session | Team, list[Raw]])
@@ -183,6 +209,7 @@ def test_an_unsupported_type_names_the_key(client, value_type):
         (1.5, int, "got `float`"),
         (b"\xff", str, "got `bytes`"),
         ({}, bytes, "got `object`"),
+        ("ada@example.info", UUID, "Invalid UUID"),  # as many bytes as a UUID
     ],
 )
 def test_a_value_that_does_not_fit_names_the_key_and_the_field(client, value, value_type, cause):
@@ -192,7 +219,9 @@ def test_a_value_that_does_not_fit_names_the_key_and_the_field(client, value, va
     assert failed.value.fields["key"] == "the/key"
 
 
-@pytest.mark.parametrize("value", [object(), Session, {"a": b"x"}, {b"x"}, Point(float("nan"), Plan.FREE), [print]])
+@pytest.mark.parametrize(
+    "value", [object(), Session, {"a": b"x"}, {b"x"}, {b"x": 1}, Point(float("nan"), Plan.FREE), [print]]
+)
 def test_a_value_that_would_not_return_is_refused(client, value):
     for write in lambda: client.put("k", value), lambda: client.batch({"good": 1, "k": value}):
         with pytest.raises(BadRequest, match="key 'k' cannot be encoded"):
@@ -250,6 +279,19 @@ def test_an_update_knows_the_aliases_and_computed_fields_of_a_model(client, pyda
     client.put("k", [{"name": "ada", "age": 3}])
     with pytest.raises(WrongType, match=r"\$\.0\.age"):
         client.update("k", lambda users: users, type=pydantic.RootModel[list[User]])
+    with pytest.raises(WrongType, match=r"\$\.0\.age"):
+        client.update("k", lambda users: users, type=pydantic.RootModel[deque[User]])
+
+
+@pytest.mark.full
+def test_an_update_knows_the_fields_of_an_attrs_class(client):
+    attrs = pytest.importorskip("attrs")
+    user_type = attrs.make_class("User", {"user": attrs.field(type=str)})
+    client.put("k", PERSON)
+    with pytest.raises(WrongType, match=r"\$\.email"):
+        client.update("k", lambda user: user, type=user_type)
+    client.put("k", {"user": "ada"})
+    assert client.update("k", lambda _: user_type("bob"), type=user_type) == user_type("bob")
 
 
 @pytest.mark.full

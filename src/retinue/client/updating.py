@@ -110,10 +110,13 @@ class Update:
                 )
             return value
         try:
-            return exactly(self._key, value, self._type)
+            result = exactly(self._key, value, self._type)
         except msgspec.ValidationError as error:
             reraise_interruption(error)
             raise self._bad_result(f"has returned a value that does not fit its type ({error}).") from None
+        if path := unread_field(value, result):
+            raise self._bad_result(f"has returned the field `{path}`, which its type lacks: add it to the type.")
+        return result
 
     def _bad_result(self, problem: str) -> BadRequest:
         return BadRequest(f"The function that updates key {self._key!r} {problem}")

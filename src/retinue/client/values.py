@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
@@ -44,11 +45,21 @@ def json_body(document: object, key: str = "", *, is_text: bool = False) -> byte
 
 
 def _encoded(document: object) -> bytes:
-    """Encode with `json`. It has no hook for the keys of a dict, so msgspec converts a document that it refuses."""
+    """Encode with `json`. It has no hook for the keys of a dict, so they are converted if it refuses a document."""
     with suppress_own(TypeError):
         return _JSON_ENCODER.encode(document).encode()
-    converted = msgspec.to_builtins(document, str_keys=True, builtin_types=BYTES_TYPES, enc_hook=_dump_model)
-    return _JSON_ENCODER.encode(converted).encode()
+    return _JSON_ENCODER.encode(_with_plain_keys(document)).encode()
+
+
+def _with_plain_keys(value: object) -> object:
+    """A copy of nested dicts and lists in which keys such as a `UUID` or a `date` are strings."""
+    if isinstance(value, dict):
+        return {
+            msgspec.to_builtins(key, builtin_types=BYTES_TYPES): _with_plain_keys(each) for key, each in value.items()
+        }
+    if isinstance(value, list | tuple):
+        return [_with_plain_keys(each) for each in value]
+    return value
 
 
 def plain(key: str, value: object) -> Any:
@@ -136,7 +147,8 @@ def _converted(item: KeyValue, value_type: Any) -> object:
     except msgspec.ValidationError as error:
         reraise_interruption(error)
         with suppress_own(msgspec.ValidationError):
-            return _convert(_as_bytes(value), value_type, builtin_types=BYTES_TYPES)
+            # Unless `UUID` is listed, msgspec takes any 16 bytes for one.
+            return _convert(_as_bytes(value), value_type, builtin_types=(*BYTES_TYPES, UUID))
         if item.type == "string":
             if parsed(value) is value:
                 raise
