@@ -45,6 +45,16 @@ def test_a_script_confirms_by_an_option_and_may_repeat_it(delete):
     assert delete("--prefix", "a/")[:2] == (0, "deleted 0 keys\n")
 
 
+def test_a_repeated_id_spares_newer_keys_and_says_so(start_leader, capsys):
+    url = start_leader().http.url
+    with Client(url) as client:
+        for key in "a/old", "a/new":
+            client.put(key, 1)
+            assert cli.main(["delete", "--prefix", "a/", "--yes", "--id", "x", "--url", url]) == 0
+            assert ("still has 1 key" in capsys.readouterr().err) == (key == "a/new")
+        assert [item.key for item in client.scan()] == ["a/new"]
+
+
 @pytest.mark.parametrize("words", [[], ["b", "--prefix", "a/"], ["--prefix", ""], ["--prefix", "a", "--if-version=1"]])
 def test_an_unclear_request_deletes_nothing(delete, words):
     code, _, _, left = delete(*words, "--yes")

@@ -179,15 +179,21 @@ def _delete_prefix(parsed: argparse.Namespace) -> int:
         raise BadRequest("--if-version, --w and --timeout-ms are for one key: leave them out with --prefix.")
     prefix = arguments.deleted_prefix(parsed.prefix)
     with retrying_client(parsed) as client:
-        path = "/count" + query_of({"prefix": prefix, "read": "committed"})
-        count = client.request("GET", path, timeout_s=COUNT_TIMEOUT_S, at_leader=True)["count"]
+        count = _count(client, prefix)
         if count == 0:
             return _show_deleted(parsed, 0)
         output.note(f"The prefix {prefix!r} has {_keys(count)} in database {parsed.db}.")
         output.confirm(f"Delete {_keys(count)}?", yes=parsed.yes)
         with spinner("deleting"):
             deleted = client.delete_prefix(prefix, request_id=parsed.id)
+        if parsed.id and (left := _count(client, prefix)):
+            output.note(f"The prefix still has {_keys(left)}, newer than the first delete with this --id.")
     return _show_deleted(parsed, deleted)
+
+
+def _count(client: Client, prefix: str) -> int:
+    path = "/count" + query_of({"prefix": prefix, "read": "committed"})
+    return int(client.request("GET", path, timeout_s=COUNT_TIMEOUT_S, at_leader=True)["count"])
 
 
 def _keys(count: int) -> str:
