@@ -129,6 +129,14 @@ class Tag:
     parent: "Tag | None" = None
 
 
+@dataclass
+class SortedTags:
+    tags: list[Tag]
+
+    def __post_init__(self):
+        self.tags.sort(key=lambda tag: tag.name)
+
+
 PERSON = {"user": "ada", "email": "ada@example.org"}
 
 
@@ -142,7 +150,8 @@ PERSON = {"user": "ada", "email": "ada@example.org"}
         ({"name": "ada", "age": 3}, Named, "age"),
         (["Pair", 1, 2], Pair, "2"),
         ([{"name": "a"}, {"name": "a", "color": "red"}], set[Tag], "1.color"),
-        ([{"name": "a"}, {"name": "b", "parent": {"name": "a", "color": "red"}}], frozenset[Tag], "1.parent"),
+        ([{"name": "a"}, {"name": "b", "parent": {"name": "a", "color": "red"}}], frozenset[Tag], "1.parent.color"),
+        (["a", {"name": "a", "color": "red"}], set[Tag | str], "1.color"),
     ],
 )
 def test_an_update_does_not_delete_a_field_that_its_type_lacks(client, stored, value_type, path):
@@ -161,6 +170,8 @@ def test_an_update_does_not_delete_a_field_that_its_type_lacks(client, stored, v
         ({"cart": [{"a": 1}, {"b": 2}]}, dict),
         ([3, 1, 2], set[int]),
         ([{"name": "a"}, {"name": "b", "parent": {"name": "a"}}], set[Tag]),
+        (["a", {"name": "a"}], set[Tag | str]),
+        ({"tags": [{"name": "b", "parent": {"name": "a"}}, {"name": "a"}]}, SortedTags),
         ("[[1, 2]]", str),
         ('{"a": 1}', str),
         ('{"a": 12345678901234567.89}', dict[str, Decimal]),
@@ -281,6 +292,17 @@ def test_an_update_knows_the_aliases_and_computed_fields_of_a_model(client, pyda
         client.update("k", lambda users: users, type=pydantic.RootModel[list[User]])
     with pytest.raises(WrongType, match=r"\$\.0\.age"):
         client.update("k", lambda users: users, type=pydantic.RootModel[deque[User]])
+
+
+@pytest.mark.full
+def test_an_update_pairs_the_fields_of_a_dict_by_name(client, pydantic):
+    class Parts(pytest.importorskip("typing_extensions").TypedDict):
+        tag: Tag
+        others: SortedTags
+
+    client.put("k", {"others": {"tags": []}, "tag": {"name": "a"}})
+    parts = client.update("k", lambda parts: parts, type=pydantic.RootModel[Parts])
+    assert parts.root["tag"] == Tag("a")
 
 
 @pytest.mark.full

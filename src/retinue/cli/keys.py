@@ -187,7 +187,7 @@ def _delete_prefix(parsed: argparse.Namespace) -> int:
         with spinner("deleting"):
             deleted = client.delete_prefix(prefix, request_id=parsed.id)
         if parsed.id and (left := _count(client, prefix)):
-            output.note(f"The prefix still has {_keys(left)}, newer than the first delete with this --id.")
+            output.note(f"The prefix still has {_keys(left)}: to delete newer keys, give a new --id.")
     return _show_deleted(parsed, deleted)
 
 

@@ -19,42 +19,55 @@ def is_model(value: object) -> bool:
     return hasattr(type(value), "model_dump")
 
 
-def unread_field(stored: object, value: Any, path: str = "$") -> str | None:
-    """A part of the `stored` JSON that the `value` which was read from it has no place for."""
+def unread_field(stored: object, value: Any, path: str = "$", *, is_candidate: bool = False) -> str | None:
+    """A part of the `stored` JSON that the `value` which was read from it has no place for.
+
+    If the value `is_candidate`, it may have been read from other JSON, so it must have the same shape as well.
+    """
+    if not stored or not isinstance(stored, dict | list) or value is _DERIVED:
+        return None
     if is_model(value) and type(value).__pydantic_root_model__:
         value = value.root
-    if stored and isinstance(stored, dict | list) and value is None:
-        return path
+    parts = stored if isinstance(stored, dict) else dict(enumerate(stored))
     if isinstance(stored, list) and isinstance(value, Set):
-        return _first(_unread_in_all(part, value, f"{path}.{index}") for index, part in enumerate(stored))
-    if isinstance(stored, dict):
-        parts = stored.items()
-        fields = _fields_of(value)
-        if isinstance(value, dict):  # Its keys may have another type. Only a `TypedDict` has fewer.
-            fields = dict(zip(stored, value.values(), strict=True)) if len(value) == len(stored) else value
-    elif isinstance(stored, list) and isinstance(value, list | tuple | deque):
-        parts, fields = dict(enumerate(stored)).items(), dict(enumerate(value))
-    elif isinstance(stored, list) and isinstance(value, msgspec.Struct):
-        tag = [] if value.__struct_config__.tag is None else [_DERIVED]
-        return unread_field(stored, [*tag, *msgspec.structs.astuple(value)], path)
-    else:
-        return None
-    if fields is None:
-        return None
-    return _first(
-        unread_field(part, fields[name], f"{path}.{name}") if name in fields else f"{path}.{name}"
-        for name, part in parts
-    )
+        return _first(_unread_in_all(part, value, f"{path}.{index}") for index, part in parts.items())
+    places = _named_places(stored, value) if isinstance(stored, dict) else _numbered_places(value)
+    if places is None:
+        return path if is_candidate else None
+    for name, part in parts.items():
+        if name not in places:
+            return f"{path}.{name}"
+        if loss := unread_field(part, places[name], f"{path}.{name}", is_candidate=is_candidate):
+            return loss
+    return None
 
 
 def _unread_in_all(stored: object, elements: Set[object], path: str) -> str | None:
     """A part of a stored element that no element of a set has a place for. A set has no order to pair them by."""
-    loss: str | None = path
+    losses = []
     for element in elements:
-        loss = unread_field(stored, element, path)
+        loss = unread_field(stored, element, path, is_candidate=True)
         if loss is None:
-            break
-    return loss
+            return None
+        losses.append(loss)
+    return max(losses, key=len, default=path)  # The longest path is from the element that fits best.
+
+
+def _named_places(stored: dict[str, object], value: Any) -> dict[Any, object] | None:
+    """The parts of a value that was read from a JSON object, under the names of that object."""
+    if not isinstance(value, dict):
+        return _fields_of(value)
+    if len(value) == len(stored) and value.keys() != stored.keys():  # The keys were converted to another type.
+        return dict(zip(stored, value.values(), strict=True))
+    return value
+
+
+def _numbered_places(value: Any) -> dict[Any, object] | None:
+    """The parts of a value that was read from a JSON array, under their positions."""
+    if isinstance(value, msgspec.Struct):
+        tag = [] if value.__struct_config__.tag is None else [_DERIVED]
+        value = [*tag, *msgspec.structs.astuple(value)]
+    return dict(enumerate(value)) if isinstance(value, list | tuple | deque) else None
 
 
 def _fields_of(value: Any) -> dict[Any, object] | None:
