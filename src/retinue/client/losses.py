@@ -10,6 +10,8 @@ from typing import Any
 
 import msgspec
 
+_CONTAINERS = (dict, list)
+
 _DERIVED = object()
 """Stands for a tag or a computed field. The type derives it again, so it is never lost."""
 
@@ -24,7 +26,7 @@ def unread_field(stored: object, value: Any, path: str = "$", *, is_candidate: b
 
     If the value `is_candidate`, it may have been read from other JSON, so it must have the same shape as well.
     """
-    if not stored or not isinstance(stored, dict | list) or value is _DERIVED:
+    if not stored or not isinstance(stored, _CONTAINERS) or value is _DERIVED:
         return None
     if is_model(value) and type(value).__pydantic_root_model__:
         value = value.root
@@ -37,6 +39,8 @@ def unread_field(stored: object, value: Any, path: str = "$", *, is_candidate: b
     for name, part in parts.items():
         if name not in places:
             return f"{path}.{name}"
+        if not isinstance(part, _CONTAINERS):  # Most parts are scalars, and a call for each would dominate an update.
+            continue
         if loss := unread_field(part, places[name], f"{path}.{name}", is_candidate=is_candidate):
             return loss
     return None
