@@ -1,7 +1,12 @@
 """Commit order: which versions may commit before an earlier one."""
 
+import cProfile
+import pstats
+import random
+
 import pytest
 
+from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Kind, merge_changes
 from retinue.core.events import Outcome, Write
 from tests.core.cluster import silent
@@ -12,6 +17,10 @@ QUORUM = (F1, F2, F3)
 
 def batch(call_id, *keys):
     return Write(call_id, merge_changes([Change(Kind.PUT, key, b"batch") for key in keys]), FOREVER)
+
+
+def patch(call_id, key):
+    return Write(call_id, Change(Kind.PUT, key, encode_patch((True, {b"field": b"value"})), HASH), FOREVER)
 
 
 @pytest.mark.parametrize(
@@ -61,3 +70,59 @@ def test_a_value_is_pinned_until_the_entry_that_read_it_is_trusted():
     assert (order.pins("x", 7), order.pins("x", 8), order.pins("y", 7)) == (True, False, False)
     cluster.ack(QUORUM, 1)
     assert not order.pins("x", 7)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_each_version_commits_as_soon_as_the_rules_allow(seed):
+    rng, writes, holds_back, waits_for = random.Random(seed), [], {}, {}
+    for version in range(1, 31):
+        key, other = rng.sample("abcdef", 2)
+        kind = rng.choice([*["put", "batch", "reader"] * 4, "patch", "flush"])
+        change, written, holds_back[version] = {
+            "put": (write(version, key), {key}, set()),
+            "batch": (batch(version, key, other), {key, other}, {key, other}),
+            "reader": (write(version, key, reads={other: 0}), {key}, {other}),
+            "patch": (patch(version, key), None, set()),
+            "flush": (Write(version, Change(Kind.FLUSH, "", b""), FOREVER), None, set("abcdef")),
+        }[kind]
+        writes.append(change)
+        waits_for[version] = {each for each in range(1, version) if written is None or written & holds_back[each]}
+    cluster, acked, committed = silent(), set(), set()
+    cluster.propose(*writes)
+    for version in rng.sample(sorted(waits_for), len(waits_for)):
+        cluster.ack(QUORUM, version)
+        acked.add(version)
+        for each in sorted(acked):
+            if waits_for[each] <= committed:
+                committed.add(each)
+        assert cluster.replies.keys() == committed
+    assert not cluster.leading().commit_order.deferred
+
+
+def calls_of_burst(write_of, count):
+    """The function calls of a leader that gets the acknowledgements of so many writes in a random order."""
+    cluster, versions = silent(1, 1), range(1, count + 1)
+    cluster.after_step.clear()  # The checks of the invariants pass over all pending versions.
+    cluster.propose(*map(write_of, versions))
+    with cProfile.Profile() as profile:
+        for version in random.Random(0).sample(versions, count):
+            cluster.ack(F1, version)
+    cluster.assert_committed(*versions)
+    return pstats.Stats(profile).total_calls
+
+
+@pytest.mark.parametrize(
+    "write_of",
+    [
+        pytest.param(lambda n: write(n, "hot"), id="puts"),
+        pytest.param(lambda n: batch(n, "hot", f"k{n}"), id="batches"),
+        pytest.param(lambda n: write(n, f"k{n}", reads={"hot": 0}), id="readers"),
+        pytest.param(
+            lambda n: write(n, "hot") if n % 2 else write(n, f"k{n}", reads={"hot": 0}), id="readers and puts"
+        ),
+        pytest.param(lambda n: write(n, f"k{n}") if n % 2 else batch(n, "hot", f"k{n}"), id="batches among puts"),
+        pytest.param(lambda n: write(n, f"k{n}") if n % 2 else patch(n, "hot"), id="patches among puts"),
+    ],
+)
+def test_the_work_for_a_burst_on_one_key_is_not_quadratic(write_of):
+    assert calls_of_burst(write_of, 800) < 12 * calls_of_burst(write_of, 100)

@@ -16,14 +16,49 @@ has a patch that is not applied.
 
 It is still replicated immediately. Links deliver in order, so this matters only with simulated delays or after a
 message is lost.
+
+No commit passes over all pending versions, which would make a burst quadratic. The batches and readers are indexed by
+key, and a deferred version is examined again only when the last version that holds it back commits or becomes trusted.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Mapping
 
 from retinue.core.entries import Kind
 from retinue.core.log import Log
+
+
+class _VersionsByKey:
+    """Some versions, each under several keys."""
+
+    def __init__(self) -> None:
+        self._versions: dict[str, list[int]] = {}
+        self._keys: dict[int, Collection[str]] = {}
+
+    def add(self, version: int, keys: Collection[str]) -> None:
+        """Add a version that is above all others."""
+        self._keys[version] = keys
+        for key in keys:
+            self._versions.setdefault(key, []).append(version)
+
+    def discard(self, version: int) -> None:
+        """Remove a version, if it is there."""
+        for key in self._keys.pop(version, ()):
+            versions = self._versions[key]
+            del versions[bisect_left(versions, version)]
+            if not versions:
+                del self._versions[key]
+
+    def last_below(self, version: int, keys: Collection[str]) -> int:
+        """The last version below `version` under one of `keys`; 0 if there is none."""
+        last = 0
+        for key in keys:
+            versions = self._versions.get(key, [])
+            if count := bisect_left(versions, version):
+                last = max(last, versions[count - 1])
+        return last
 
 
 class CommitOrder:
@@ -36,28 +71,54 @@ class CommitOrder:
         """`Write.reads` by version, until that version is trusted."""
         self._deletes: list[int] = []
         """Versions with `Write.is_flush`: all that are untrusted, and some others."""
-        self.deferred: set[int] = set()
-        """Versions that have their quorum and wait for an earlier one."""
+        self.deferred: dict[int, set[int]] = {}
+        """The versions that have their quorum, by the earlier version that they wait for."""
+        self.released: set[int] = set()
+        """Versions that were deferred, and have to be examined again."""
+        self._batches, self._readers = _VersionsByKey(), _VersionsByKey()
+        self._indexed = 0
+        """These two indexes have the uncommitted versions up to this one. Commits in log order leave them empty."""
 
     def defers(self, version: int) -> bool:
         """Whether a version that has its quorum must wait. If so, it is added to `deferred`."""
         if version == self._log.trusted + 1:
             return False
-        keys = self._log.keys_at(version)
-        is_in_order = self.follows_flush(version) or self.has_patch(version)
-        if not (is_in_order or self.follows_batch(version, keys) or self.follows_reader(version, keys)):
-            return False
-        self.deferred.add(version)
-        return True
+        self._index_below(version)
+        flush, keys = self.last_flush(version), self._log.keys_at(version)
+        if flush == version or self.has_patch(version):
+            awaited = version - 1  # Once that one is trusted, all earlier versions have committed.
+        else:
+            awaited = max(flush, self.last_batch(version, keys), self.last_reader(version, keys))
+        if awaited:
+            self.deferred.setdefault(awaited, set()).add(version)
+        return awaited > 0
 
-    def take_deferred(self) -> list[int]:
-        """Return the deferred versions in order, and forget them: `defers` adds those again that must still wait."""
-        deferred, self.deferred = sorted(self.deferred), set()
-        return deferred
+    def _index_below(self, version: int) -> None:
+        log = self._log
+        for earlier in range(max(self._indexed, log.trusted) + 1, version):
+            self._indexed = earlier
+            if earlier not in self._committed:
+                if log.above[earlier].kind == Kind.BATCH:
+                    self._batches.add(earlier, log.keys_at(earlier))
+                if earlier in self.reads:
+                    self._readers.add(earlier, self.reads[earlier])
 
-    def follows_flush(self, version: int) -> bool:
-        """Whether `version` or an untrusted one below it is a flush."""
-        return any(self._log.trusted < flush <= version for flush in (*self._log.flushes, *self._deletes))
+    def release(self, version: int) -> None:
+        """Release the versions that wait for this one, which has just committed or become trusted."""
+        if version <= self._indexed:
+            self._batches.discard(version)
+            self._readers.discard(version)
+            self.released.update(self.deferred.pop(version, ()))
+
+    def take_released(self) -> list[int]:
+        """Return the released versions in order, and forget them: `defers` defers those again that must still wait."""
+        released, self.released = sorted(self.released), set()
+        return released
+
+    def last_flush(self, version: int) -> int:
+        """The last untrusted flush up to `version`; 0 if there is none."""
+        flushes = (*self._log.flushes, *self._deletes)
+        return max((flush for flush in flushes if self._log.trusted < flush <= version), default=0)
 
     def note_deletes(self, version: int) -> None:
         """Let a batch with the deletes of a flush count as a flush."""
@@ -67,21 +128,13 @@ class CommitOrder:
         """Whether `version` changes a collection."""
         return self._log.has_patch(version)
 
-    def follows_batch(self, version: int, keys: Collection[str]) -> bool:
-        """Whether an uncommitted batch below `version` writes one of `keys`."""
-        log = self._log
-        return any(
-            earlier < version and earlier not in self._committed and log.above[earlier].kind == Kind.BATCH
-            for key in keys
-            for earlier in log.versions_of[key]
-        )
+    def last_batch(self, version: int, keys: Collection[str]) -> int:
+        """The last uncommitted batch below `version` that writes one of `keys`; 0 if there is none."""
+        return self._batches.last_below(version, keys)
 
-    def follows_reader(self, version: int, keys: Collection[str]) -> bool:
-        """Whether an uncommitted entry below `version` has read one of `keys`."""
-        return any(
-            earlier < version and earlier not in self._committed and not reads.keys().isdisjoint(keys)
-            for earlier, reads in self.reads.items()
-        )
+    def last_reader(self, version: int, keys: Collection[str]) -> int:
+        """The last uncommitted entry below `version` that has read one of `keys`; 0 if there is none."""
+        return self._readers.last_below(version, keys)
 
     def pins(self, key: str, row_version: int) -> bool:
         """Whether an entry that is not trusted yet relies on this expiring value of `key`."""

@@ -149,20 +149,20 @@ class _StrongReadsJudgeLate(PipelineClient):
 
 @mutant("no version commits before an earlier batch with one of its keys", draw_pipelined)
 class _OvertakesBatches(CommitOrder):
-    def follows_batch(self, version: int, keys: Iterable[str]) -> bool:
-        return False
+    def last_batch(self, version: int, keys: Iterable[str]) -> int:
+        return 0
 
 
 @mutant("no version commits before an earlier entry that has read one of its keys", draw_pipelined)
 class _OvertakesReaders(CommitOrder):
-    def follows_reader(self, version: int, keys: Iterable[str]) -> bool:
-        return False
+    def last_reader(self, version: int, keys: Iterable[str]) -> int:
+        return 0
 
 
 @mutant("a flush neither overtakes a version nor is overtaken", draw_flushing)
 class _OvertakesFlushes(CommitOrder):
-    def follows_flush(self, version: int) -> bool:
-        return False
+    def last_flush(self, version: int) -> int:
+        return 0
 
 
 # --- final failures ---

@@ -65,7 +65,7 @@ def _of_commits(leadership: Leadership) -> Iterator[str]:
         yield "nothing new commits before the recovery barrier"
     if any(version in log.flushes or log.has_patch(version) for version in leadership.committed):
         yield "a flush or a patch is trusted as soon as it commits"
-    deferred = order.deferred.copy()
+    deferred = {awaited: versions.copy() for awaited, versions in order.deferred.items()}
     is_ready = any(leadership.may_commit(each) for each in leadership.pending.all() if not each.committed)
     if is_ready or order.deferred != deferred:
         yield "no version that meets the commit rule stays pending"
