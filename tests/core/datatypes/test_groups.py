@@ -1,6 +1,7 @@
 """Consumer groups as fields of their stream."""
 
 import random
+from collections import Counter
 
 import pytest
 
@@ -78,6 +79,7 @@ def test_the_groups_of_a_stream_are_independent_of_each_other_and_of_its_entries
             for consumer in None, *NAMES:
                 expected = sorted(each for each in pending.values() if consumer in (None, each.consumer))
                 assert [*group.pending_at(group.pending_ranks(consumer=consumer))] == expected
+            assert group.pending_counts() == Counter(each.consumer for each in pending.values())
             assert not group.pending_ranks(MAX_ID + 1)
     replayed = Collection(STREAM).patched(stream.encode())
     assert [*replayed.elements()] == [*stream.collection.elements()]

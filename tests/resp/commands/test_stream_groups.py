@@ -7,6 +7,7 @@ import redis
 
 from retinue.core.streams import DELIVERY_BYTES, MAX_DELIVERIES
 from retinue.settings import MIB
+from tests.resp.counting import counting_calls
 from tests.resp.execution.test_blocking import block, fail_over, three  # noqa: F401
 from tests.resp.serving import encoded
 from tests.waiting import wait_until
@@ -282,6 +283,22 @@ def test_a_watch_judges_a_write_that_was_in_flight_alike(three, connect, open_cl
         assert [writer("WATCH", "s"), writer("MULTI"), writer("XADD", "s", 3, "f", "v")][-1] == b"+QUEUED"
         writer.send(encoded("EXEC"))
     assert (writer.reply() == b"*-1\r\n") == is_change
+
+
+def test_the_summary_passes_over_neither_idle_consumers_nor_pending_entries(host, client):
+    def calls_of_summary(start, stop):
+        with client.pipeline() as pipeline:
+            for number in range(start, stop):
+                pipeline.xgroup_createconsumer("s", "g", f"idle-{number}")
+                for name in "b", "aa":  # The index has the shorter name first.
+                    pipeline.xadd("s", {"f": "v"}).xreadgroup("g", name, {"s": ">"})
+            pipeline.execute()
+        with counting_calls(host) as calls:
+            summary = client.xpending("s", "g")
+        assert summary["consumers"] == [{"name": b"aa", "pending": stop}, {"name": b"b", "pending": stop}]
+        return calls["decode_part"]
+
+    assert calls_of_summary(0, 1) == calls_of_summary(1, 50) > 0
 
 
 def test_an_error_names_the_key_and_the_group(client):

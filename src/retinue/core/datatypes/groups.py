@@ -137,6 +137,15 @@ class Group:
         """The pending entries with these ranks."""
         return _parts_at(self.stream, ranks)
 
+    def pending_counts(self) -> dict[bytes, int]:
+        """How many pending entries each consumer has, if it has any. This takes a few searches for each of those."""
+        counts, ranks = {}, _ranks_under(self.stream, prefix_of(OWNED, self.name))
+        while ranks:
+            consumer = next(self.pending_at(ranks[:1])).consumer
+            counts[consumer] = len(self.pending_ranks(consumer=consumer))
+            ranks = ranks[counts[consumer] :]
+        return counts
+
     def deliver(self, pending: Pending) -> None:
         """Make an entry pending for a consumer, and take it from any other."""
         if (before := self.pending(pending.id)) is not None and before.consumer != pending.consumer:

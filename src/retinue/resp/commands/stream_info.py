@@ -67,7 +67,8 @@ def _summary(client: ClientState, group: Group) -> bytes:
     if not (ranks := group.pending_ranks()):
         return array([ZERO, NULLS[client.protocol], NULLS[client.protocol], NO_LIST[client.protocol]])
     ends = [_id(pending.id) for end in (ranks[:1], ranks[-1:]) for pending in group.pending_at(end)]
-    owners = [array([bulk(each.name), bulk(b"%d" % len(own))]) for each, own in _owners(client.view, group) if own]
+    client.view.expect(min(len(ranks), len(group.consumer_ranks())))
+    owners = [array([bulk(name), bulk(b"%d" % count)]) for name, count in sorted(group.pending_counts().items())]
     return array([integer(len(ranks)), *ends, array(owners)])
 
 
