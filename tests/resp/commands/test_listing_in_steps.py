@@ -6,6 +6,7 @@ import pytest
 import redis
 
 from retinue import tokens
+from tests.resp.counting import counting_calls
 from tests.resp.serving import encoded
 from tests.waiting import wait_until
 
@@ -67,6 +68,19 @@ def test_a_step_is_charged_only_for_the_keys_that_match_and_writes_nothing_beyon
         with pytest.raises(redis.ResponseError, match="raise entry_limit_bytes"):
             step.set("written", 1).execute()
     assert client.dbsize() == 48_000
+
+
+@pytest.mark.parametrize(("prefix", "count"), [("k", 45_000), ("k" * 500, 13_000)], ids=["many", "long"])
+def test_too_many_keys_are_refused_before_any_is_read(host, start_leader, open_client, prefix, count):
+    client = open_client(start_leader(entry_limit_bytes="1MiB"))
+    for part in range(count // 1000):
+        fill(client, f"{prefix}:{part}", 1000)
+    with counting_calls(host) as calls:
+        for pattern in "*", "k*", "*:*":
+            with pytest.raises(redis.ResponseError, match="needs more memory than a step may take"):
+                client.eval("return #redis.call('KEYS', ARGV[1])", 0, pattern)
+        assert client.eval("return #redis.call('KEYS', '*:0:7')", 0) == 1
+    assert calls["Draft.find"] == 1
 
 
 def test_listings_count_towards_the_reply_of_their_transaction(start_leader, connect):

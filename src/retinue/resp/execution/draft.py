@@ -36,7 +36,7 @@ from retinue.resp.execution.writes import (
     stored_value_of,
     sum_of,
 )
-from retinue.resp.keys import Pattern, View
+from retinue.resp.keys import KEYS_PER_SLICE, Pattern, View
 from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooLarge, error
 
 if TYPE_CHECKING:
@@ -171,15 +171,31 @@ class Draft(View):
 
     def matching(self, pattern: Pattern) -> list[bytes]:
         """The keys that match, in order. Until the index is built, this passes over all keys. Raises `StepTooLarge`."""
-        if not self._rows.is_sorted:
-            self._node.start_index()
         found = []
-        for key in chain(self._rows.keys_of(self.database, pattern.prefix), self._beyond_table(0, 1 << PLACE_BITS)):
-            if (raw_key := self.key_of(key)).startswith(pattern.prefix):
-                if pattern.matches(raw_key) and self.find(key) is not None:
-                    found.append(raw_key)
-                self.check()
+        for key in self._names_matching(pattern):
+            if self.find(key) is not None:
+                found.append(self.key_of(key))
+            self.check()
         return sorted(found)
+
+    def _names_matching(self, pattern: Pattern) -> list[str]:
+        """The names alone show whether the keys fit into the step, so too many are refused before any is read."""
+        rows = self._rows
+        if pattern.matches_all:
+            self.expect(rows.count_of(self.database))
+        if not rows.is_sorted:
+            self._node.start_index()
+        names = chain(rows.keys_of(self.database, pattern.prefix), self._beyond_table(0, 1 << PLACE_BITS))
+        matching: list[str] = []
+        size_bytes = 0
+        while page := list(islice(names, KEYS_PER_SLICE)):
+            if not pattern.matches_all:
+                by_key = {self.key_of(name): name for name in page}
+                page = [by_key[raw_key] for raw_key in finish(self, pattern.among(list(by_key)))]
+            matching += page
+            size_bytes += sum(map(len, page))
+            self.expect(len(matching), size_bytes)
+        return matching
 
     def _row(self, key: str) -> Row | None:
         if key in self._changed:
