@@ -8,10 +8,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 
+import psutil
 import pytest
 
 from retinue import LocalCluster
 from retinue.proxy.relay import OUTAGE_S
+from retinue.proxy.server import TICK_S
 from retinue.settings import MIB
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import ask
@@ -87,6 +89,22 @@ def test_unread_replies_count_whole_although_the_kernel_has_taken_a_part(proxy, 
         conn.send(encoded("GET", "large"))
         assert select.select([conn.socket], [], [], 20)[0], "it gets its reply, or is closed"
     assert CLOSED in proxy.log
+
+
+@pytest.mark.main
+@pytest.mark.skipif("CS_GNU_LIBC_VERSION" not in os.confstr_names, reason="needs glibc")
+def test_the_memory_of_unread_replies_is_returned_after_the_last_client_has_left(cluster):
+    with ProxyProcess(cluster.urls) as proxy:
+        process, conns = psutil.Process(proxy.process.pid), [proxy.connect() for _ in range(60)]
+        assert conns[0]("SET", "large", b"x" * MIB) == b"+OK"
+        before_bytes = process.memory_info().rss
+        for conn in conns:
+            conn.send(encoded("GET", "large") * 8)
+        wait_until(lambda: process.memory_info().rss > before_bytes + 30 * MIB, "the replies are buffered")
+        time.sleep(2 * TICK_S)
+        for conn in conns:
+            conn.close()
+        wait_until(lambda: process.memory_info().rss < before_bytes + 10 * MIB, "the memory is returned")
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""The C allocator: its options, and returning the memory of deleted data to the system. Only glibc needs either."""
+"""The C allocator: its options, and returning freed memory to the system. Only glibc needs either."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def _discard_pages(address: int, size_bytes: int) -> int:
 
 
 class Trimmer:
-    """Trims the heap when the data has shrunk. It has no timer: call `tick` periodically."""
+    """Trims the heap when a node's data or a proxy's buffers have shrunk. It has no timer: call `tick` periodically."""
 
     def __init__(self) -> None:
         self._peak_bytes = 0
@@ -98,6 +98,11 @@ class Trimmer:
         self._follow_ups_s: list[float] = []
         self._paused_until_s = 0.0
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no trim will be due unless the data shrinks."""
+        return not self._follow_ups_s
+
     def tick(self, data_bytes: int, now_s: float) -> bool:
         """Trim if that is due at this size of the data, and return whether it was."""
         self._peak_bytes = max(self._peak_bytes, data_bytes)
@@ -105,7 +110,7 @@ class Trimmer:
             self._freed_bytes += self._peak_bytes - data_bytes
             self._peak_bytes = data_bytes
             self._follow_ups_s = [now_s + delay_s for delay_s in FOLLOW_UPS_S]
-        if not self._follow_ups_s or now_s < self._paused_until_s:
+        if self.is_idle or now_s < self._paused_until_s:
             return False
         if self._freed_bytes < STEP_BYTES and now_s < self._follow_ups_s[0]:
             return False

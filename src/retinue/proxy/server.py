@@ -16,6 +16,7 @@ from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
 from retinue.local_users.gate import Gate, PortProtocols, listen
 from retinue.local_users.users import Users
+from retinue.node.allocator import MIN_BYTES, Trimmer
 from retinue.node.memory import usable_bytes
 from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
 from retinue.parsing import join_address
@@ -70,6 +71,7 @@ class ProxyServer:
         self._listener: asyncio.Server | Gate | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self._buffered_bytes = self._unchecked_bytes = 0
+        self._trimmer = Trimmer()
         self._responding_s = math.inf
         self._has_noted_plain_forwarding = False
 
@@ -132,8 +134,7 @@ class ProxyServer:
             return False
         self.relays[relay] = None
         self.lingering.make_room()
-        if self._ticker is None:
-            self.discovery.has_clients = True
+        if not self.discovery.has_clients:
             self._tick()
         return True
 
@@ -160,6 +161,12 @@ class ProxyServer:
             self._buffered_bytes -= buffered.pop(largest)
             largest.close(f"it holds the most of the {self.memory_bytes >> 20} MiB for all buffers", flushes=False)
 
+    def _return_memory(self) -> None:
+        """Trim the heap when the buffers have shrunk. They are counted only if they may be large enough for that."""
+        if self._buffered_bytes + self._unchecked_bytes >= MIN_BYTES:
+            self._check_memory()
+        self._trimmer.tick(self._buffered_bytes, clock.node_s())
+
     def note_plain_forwarding(self, reason: str) -> None:
         """Say once for each leader that its clients get no circuit."""
         if not self._has_noted_plain_forwarding:
@@ -175,16 +182,19 @@ class ProxyServer:
         self.dialer.is_probing = False
 
     def _tick(self) -> None:
-        """Runs while there are clients."""
+        """Runs while there are clients, and until the memory of their buffers is returned."""
+        if self._ticker is not None:
+            self._ticker.cancel()
+        self._return_memory()
         self.discovery.has_clients = bool(self.relays)
-        self._ticker = self._loop.call_later(TICK_S, self._tick) if self.relays else None
+        if self.relays or not self._trimmer.is_idle:
+            self._ticker = self._loop.call_later(TICK_S, self._tick)
         self.discovery.tick()
         now_s = clock.node_s()
         self._responding_s = min(self._responding_s, now_s) if self.discovery.is_leader_responding else math.inf
         for relay in list(self.relays):
             relay.tick(now_s, self._responding_s)
         if not self.has_room:
-            self._check_memory()
             for relay in list(self.relays):
                 relay.regulate()
 
