@@ -39,6 +39,77 @@ def test_fifty_rounds_take_one_or_two_entries(start_leader, connect, commands):
     assert served.last_version - since <= 2
 
 
+SMALL_READS = [
+    *("ZREVRANK board 7", "ZREVRANGE board 0 9 WITHSCORES", "ZRANGEBYSCORE board 5 +inf LIMIT 0 3", "ZCOUNT board 0 9"),
+    *("ZMSCORE board 1 7", "ZRANDMEMBER one", "ZINTERCARD 2 board one", "LRANGE list -3 -1", "LINDEX list 5"),
+    *(
+        "HSCAN hash 0",
+        "HMGET hash" + " 2" * 30,
+        "SMISMEMBER set 1 x",
+        "XREVRANGE stream + - COUNT 1",
+        "XINFO GROUPS stream",
+    ),
+    *(
+        "XREAD COUNT 1 STREAMS stream 0",
+        "STRLEN text",
+        "GETRANGE text 0 9",
+        "EXISTS text board",
+        "GET session",
+        "GET list",
+    ),
+]
+
+
+def test_no_small_reply_waits_for_a_commit_however_large_its_value_is(start_leader, connect):
+    served = start_leader()
+    conn, numbers = connect(served), range(6000)
+    conn("ZADD", "board", *[number for number in numbers for _ in range(2)])
+    for command, key in ("RPUSH", "list"), ("HSET", "hash"), ("SADD", "set"):
+        conn(command, key, *numbers)
+    conn("SET", "text", bytes(900_000))
+    replies(conn, ["ZADD one 1 7", "XADD stream 1 f v", "SET session x EX 3600"])
+    forms = [
+        ["ZINCRBY board 1 7", "{}"],
+        ["MULTI", "ZINCRBY board 1 7", "{}", "EXEC"],
+        ["LMOVE list list LEFT LEFT", "{}"],
+    ]
+    for read in SMALL_READS:
+        for form in forms:
+            since = served.last_version
+            *_, last, _ = replies(conn, [*[each.format(read) for each in form] * 20, "INCR n"])
+            assert served.last_version - since <= 5, (read, form)
+            assert last.endswith(replies(conn, [read])[0]), (read, form)
+
+
+def test_many_reads_between_two_writes_share_their_entry(start_leader, connect):
+    served = start_leader()
+    conn = connect(served)
+    since = served.last_version
+    assert replies(conn, ["INCR n", *["GET n"] * 20] * 10)[-1] == b"$2\r\n10"
+    assert served.last_version - since <= 4
+
+
+def test_a_long_read_between_writes_waits_so_that_it_can_run_in_slices(start_leader, connect):
+    served = start_leader()
+    conn = connect(served)
+    conn("RPUSH", "list", *range(30_000))
+    since = served.last_version
+    found = replies(conn, ["RPUSH list x", "LRANGE list 0 -1"] * 4)
+    assert [reply.split()[0] for reply in found[1::2]] == [b"*%d" % length for length in range(30_001, 30_005)]
+    assert served.last_version - since == 4
+
+
+def test_a_read_that_blocks_does_so_between_writes_too(start_leader, connect):
+    served = start_leader()
+    conn, other = connect(served), connect(served)
+    conn.send(encoded("INCR", "n") + encoded("XREAD", "block", 0, "STREAMS", "s", 0) + encoded("INCR", "n"))
+    assert conn.reply() == b":1\r\n"
+    assert other("INCR", "n") == b":2"
+    other("XADD", "s", "*", "f", "v")
+    assert conn.reply().endswith(b"v\r\n")
+    assert conn.reply() == b":3\r\n"
+
+
 def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(fast_forward, connect):
     cluster = Cluster(fast_forward, failover_ms=0, write_timeout_ms=1500)
     try:

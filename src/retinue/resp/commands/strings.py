@@ -203,7 +203,7 @@ def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
     return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
 
 
-@command("setrange", 4, WRITE, ONE_KEY, amplifies=True)
+@command("setrange", 4, WRITE, ONE_KEY)
 def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
     """SETRANGE key offset value: overwrites a part of a value, which is padded with zero bytes if it is too short."""
     offset, part = integer_of(arguments[2]), arguments[3]

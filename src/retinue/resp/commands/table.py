@@ -55,13 +55,11 @@ class CommandSpec(msgspec.Struct, frozen=True):
     reads_keyspace: bool = False
     """Whether it reads keys (assumed if it has keys). Unless it needs `WRITE`, clients may send it to a replica."""
     returns_value: bool = False
-    """Whether it is a write whose reply is the value of its key; see `reply_budget.py`."""
+    """Whether it is a write whose reply is the value of its key; see `reply_estimates.py`."""
     movable_keys: KeyFinder | None = None
     """Finds the keys that have no fixed position."""
     may_write: bool = False
     """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
-    amplifies: bool = False
-    """Whether it may store more than its request has. Assumed for `TWO_KEYS`, `movable_keys`, and "store" commands."""
 
     @property
     def title(self) -> str:
@@ -107,8 +105,7 @@ def command(
 
     `fields` are the optional fields of `CommandSpec`. A subcommand must be registered after its command.
     """
-    amplifies = keys == TWO_KEYS or "movable_keys" in fields or "store" in names
-    fields = {"in_scripts": keys != NO_KEY, "reads_keyspace": keys != NO_KEY, "amplifies": amplifies} | fields
+    fields = {"in_scripts": keys != NO_KEY, "reads_keyspace": keys != NO_KEY} | fields
 
     def add(run: Run) -> Run:
         summary = (run.__doc__ or "").partition("\n")[0]

@@ -25,7 +25,7 @@ from retinue.resp.connections.read_gate import ReadWait
 from retinue.resp.connections.reply_budget import ReplyBudget
 from retinue.resp.connections.requests import RequestBuffer
 from retinue.resp.connections.slots import DeferredSlot, Slot
-from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
+from retinue.resp.connections.states import IDLE, LONE_GET, LONE_SET, QUEUED
 from retinue.resp.execution.blocking import BlockedCommand, BlockedRead
 from retinue.resp.keys import ReplyTask
 from retinue.resp.protocol.replies import ERROR_BYTE, error
@@ -138,8 +138,6 @@ class RespConnection(ClientState, asyncio.Protocol):
         """Enter `QUEUED`, and catch up on what the fast path has left out."""
         if self.state is LONE_SET:
             self.add_slot(Slot(self), is_barrier=True)
-        elif self.state is LONE_WRITE:
-            self.reply_budget.values_may_grow = True
         self.state = QUEUED
 
     # --- transport callbacks ---

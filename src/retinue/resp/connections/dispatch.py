@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from functools import partial
 from itertools import islice
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -20,7 +21,7 @@ from retinue.node.work import BYTES_PER_ITEM
 from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec, Work, find
 from retinue.resp.connections.large_requests import check_request
 from retinue.resp.connections.read_gate import pass_gate
-from retinue.resp.connections.reply_budget import returns_value
+from retinue.resp.connections.reply_estimates import read_estimate, transaction_estimate, write_estimate
 from retinue.resp.connections.slots import Slot
 from retinue.resp.execution.atomic import AtomicCommand, PipelinedRead, RepeatedCommand
 from retinue.resp.execution.blocking import BlockedCommand, BlockedRead, Blocking
@@ -38,9 +39,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("retinue.resp.connection")
 
-SHORT_READ_ARGUMENTS = 16
-LOOKAHEAD = 8
-"""A read joins the lane only if it has few arguments, and a write may follow within `LOOKAHEAD` requests."""
+SHORT_READ_ARGUMENTS = 128
+LOOKAHEAD = 64
+"""A read joins the lane only if it has few arguments, and a write may follow within `LOOKAHEAD` requests.
+
+More keys or reads than that cost more in the lane than the wait for a commit does.
+"""
 
 _WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
 
@@ -170,12 +174,14 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
         return False
     is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
-    if not is_end_of_chunk and not any(each[0].lower() in _WRITE_NAMES for each in islice(backlog, LOOKAHEAD)):
-        return False
-    if not budget.has_room_for(reply_bytes := budget.bound(connection, command, arguments)):
+    next_names = map(itemgetter(0), islice(backlog, LOOKAHEAD))
+    if not is_end_of_chunk and _WRITE_NAMES.isdisjoint(map(bytes.lower, next_names)):
         return False
     read = PipelinedRead(connection, command, arguments)
-    if not all(_is_free_to_read(connection, key) for key in read.keys):
+    if not (read.keys and _are_free_to_read(connection, read.keys)):
+        return False
+    if not budget.has_room_for(reply_bytes := read_estimate(connection, command, arguments)):
+        connection.has_barrier = True  # There is no room before the last reply, so this saves further trials.
         return False
     budget.reserve(0, reply_bytes)
     budget.can_rewind = True
@@ -187,14 +193,19 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     return True
 
 
-def _is_free_to_read(connection: RespConnection, key: str) -> bool:
-    """Whether reading a key in the lane adds no wait for another client's entry, and pins no further TTL."""
-    if (leadership := connection.node.replica.leadership) is None:
+def _are_free_to_read(connection: RespConnection, keys: list[str]) -> bool:
+    """Whether reading keys in the lane adds no wait for another client's entry, and no pin that delays an expiry."""
+    node, view = connection.node, connection.view
+    if (leadership := node.replica.leadership) is None:
         return False
-    if any(key in earlier.keys for earlier in islice(reversed(connection.lane.commands), LOOKAHEAD)):
-        return True
-    row = connection.view.find(key)
-    return not leadership.undecided(key) and (row is None or not row.expires_ms)
+    for key in keys:
+        if any(key in earlier.keys for earlier in islice(reversed(connection.lane.commands), LOOKAHEAD)):
+            continue
+        row = view.find(key)
+        may_expire = row is not None and 0 < row.expires_ms <= view.now_ms() + node.settings.write_timeout_ms
+        if may_expire or leadership.undecided(key):
+            return False
+    return True
 
 
 # --- writes ---
@@ -203,19 +214,19 @@ def _is_free_to_read(connection: RespConnection, key: str) -> bool:
 def _admit_write(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
     """Take a write's share of the window and of the reply budget; false if it must wait. Raises `CommandError`."""
     scheduler, budget, transaction = connection.scheduler, connection.reply_budget, connection.transaction
-    reply_bytes = budget.estimate(connection.view, arguments[1]) if returns_value(command, arguments) else 0
+    reply_bytes = write_estimate(connection, command, arguments)
     if not scheduler.in_turn:
         return reply_bytes < BYTES_PER_ITEM
+    if connection.slots and scheduler.allowance <= 0 and (budget.can_rewind or transaction.begun):
+        return False  # No rewind undoes a refusal.
     if transaction.begun:
         items, size_bytes = transaction.argument_count // 2 + 1, transaction.buffered_bytes
-        budget.values_may_grow |= transaction.amplifies
         if connection.slots:
-            reply_bytes = sum(budget.bound(connection, *queued, size_bytes) for queued in transaction.commands)
+            reply_bytes = transaction_estimate(connection)
     else:
         items, size_bytes = 1 if len(arguments) < 4 else len(command.keys_in(arguments)), sum(map(len, arguments))
-        budget.values_may_grow |= command.amplifies
-    must_wait = scheduler.allowance <= 0 and (budget.can_rewind or transaction.begun)  # No rewind undoes a refusal.
-    if connection.slots and (must_wait or not budget.has_room_for(reply_bytes)):
+    if connection.slots and not budget.has_room_for(reply_bytes):
+        connection.has_barrier = True
         return False
     if scheduler.allowance <= 0:
         if not scheduler.is_stalled:

@@ -1,8 +1,8 @@
 """Rewinding a pipeline: requests that have started but not run go back to the backlog, and start again later.
 
-Commands join the lane on an estimate of their replies (`reply_budget.py`). It can be far too low, for a pop with a
-count or after another client's write. The rest of the pipeline must not wait in the lane until the client reads: it
-would occupy the write window, and its TTLs would run out.
+Commands join the lane on an estimate of their replies (`reply_estimates.py`). It can be far too low: for a pop with a
+count, or after a `COPY` or another client's write. The rest of the pipeline must not wait in the lane until the client
+reads: it would occupy the write window, and its TTLs would run out.
 
 A rewind goes back to the next read or `MULTI`. The writes before it run, since their client may never read. While keys
 are watched, which no rewind could restore, and after a rewind, a read or `MULTI` waits for the earlier replies instead.

@@ -138,7 +138,7 @@ class PipelinedRead(AtomicCommand):
 
     def __init__(self, connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
         keys = list(map(connection.view.name_of, command.keys_in(arguments)))
-        super().__init__(connection, Atomic(keys, lambda draft: draft.reply(command, arguments)))
+        super().__init__(connection, Atomic(keys, partial(Draft.reply, command=command, arguments=arguments)))
         self._committed_rows: dict[str, Row | None] = {}
 
     def run(self, state: State) -> Writes:

@@ -50,8 +50,6 @@ class TransactionState:
         self.buffered_bytes = 0
         self.commands: list[tuple[CommandSpec, list[bytes]]] = []
         self.argument_count = 0
-        self.amplifies = False
-        """See `CommandSpec.amplifies`."""
         self.concerns_client = False
         """One of the commands, such as `SELECT`, may read or change the client's state, so later commands wait."""
         self._selected: Database | None = None
@@ -70,7 +68,6 @@ class TransactionState:
         self.argument_count += len(arguments)
         if command.role is _WRITE:
             self.writes = True
-            self.amplifies |= command.amplifies
         elif not command.reads_keyspace:
             self.concerns_client = True
         return size_bytes

@@ -1,0 +1,85 @@
+"""The expected size of a reply in a lane, for `reply_budget.py`.
+
+A reply is expected to be as large as it would be now, or as the largest write in flight, which it may show. For a read,
+a *trial* on the committed state gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import TYPE_CHECKING
+
+from retinue import clock
+from retinue.core.entries import CollectionRow
+from retinue.node.tasks import SLICE_S
+from retinue.node.work import ITEM_S
+from retinue.resp.commands.table import WRITE, CommandSpec
+from retinue.resp.connections.reply_budget import BUDGET_BYTES
+from retinue.resp.execution.draft import Aborted, Draft
+from retinue.resp.keys import View
+from retinue.resp.protocol.replies import CommandError
+
+if TYPE_CHECKING:
+    from retinue.resp.connections.connection import RespConnection
+
+_GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
+
+_MUST_WAIT = ("eval_ro", "evalsha_ro", "hkeys", "hvals")
+"""A script may read any key. `HKEYS` and `HVALS` must agree on an order of fields, which a commit may change."""
+
+
+def write_estimate(connection: RespConnection, write: CommandSpec, arguments: list[bytes]) -> int:
+    """The expected size of the reply to a write. It counts only if it is the value of the key."""
+    returns_value = not _GET.isdisjoint(arguments[3:]) if write.name == "set" else write.returns_value
+    if not returns_value:
+        return 0
+    return max(_value_bytes(connection.view, arguments[1]), connection.reply_budget.largest_write_bytes)
+
+
+def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
+    """The expected size of the reply to a read. A long read must wait, so that it can run in slices."""
+    may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
+    if may_block or read.name in _MUST_WAIT or not read.reads_keyspace:
+        return BUDGET_BYTES
+    trial = _Trial(connection)
+    view, connection.view = connection.view, trial
+    try:
+        return max(len(trial.reply(read, arguments)), connection.reply_budget.largest_write_bytes)
+    except Aborted:
+        return BUDGET_BYTES
+    finally:
+        connection.view = view
+
+
+def transaction_estimate(connection: RespConnection) -> int:
+    """The expected size of the reply to `EXEC`. The count ends at `BUDGET_BYTES`."""
+    total_bytes = 0
+    for command, arguments in connection.transaction.commands:
+        estimate = write_estimate if command.role is WRITE else read_estimate
+        total_bytes += estimate(connection, command, arguments)
+        if total_bytes >= BUDGET_BYTES:
+            break
+    return total_bytes
+
+
+def _value_bytes(view: View, raw_key: bytes) -> int:
+    """The size of a key's value; for a collection, that of its average element."""
+    try:
+        row = view.row(raw_key)
+    except CommandError:  # The command will reply with this error.
+        return 0
+    if row is None:
+        return 0
+    return row.size_bytes // row.collection.count if isinstance(row, CollectionRow) else len(row.value)
+
+
+class _Trial(Draft):
+    """A draft that raises `Aborted` when a read needs more than one slice of a task."""
+
+    def expect(self, count: int, size_bytes: int = 0) -> None:
+        if count * ITEM_S > SLICE_S:
+            raise Aborted
+
+    def check(self) -> None:
+        if clock.node_s() > self.begun_s + SLICE_S:
+            raise Aborted
