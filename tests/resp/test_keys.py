@@ -75,11 +75,11 @@ def test_no_pattern_backtracks_exponentially() -> None:
 
 def test_keys_are_found_by_pattern_and_by_pages(start_leader: StartLeader, connect: Connect) -> None:
     conn = connect(start_leader())
-    names = {b"s:%03d" % number for number in range(250)}
+    names = {b"s:%03d" % number for number in range(900)}
     conn("MSET", *[part for name in names for part in (name, b"v")], "other", "v")
-    assert conn("DBSIZE") == b":251"
+    assert conn("DBSIZE") == b":901"
     assert conn("KEYS", "s:1[0-4]?").count(b"$5") == 50
-    assert conn("KEYS", "*").startswith(b"*251\r\n")
+    assert conn("KEYS", "*").startswith(b"*901\r\n")
     odd = {name for name in names if name.endswith(b"1")}
     for words, expected in (
         (("MATCH", "s:*"), names),
@@ -97,7 +97,7 @@ def test_keys_are_found_by_pattern_and_by_pages(start_leader: StartLeader, conne
 
 def test_a_scan_continues_while_keys_are_added_and_deleted(start_leader: StartLeader, connect: Connect) -> None:
     conn = connect(start_leader())
-    conn("MSET", *[part for number in range(100) for part in (f"k:{number:02}", "v")])
+    conn("MSET", *[part for number in range(3000) for part in (f"k:{number:02}", "v")])
     found, cursor = scanned(conn, b"0", "COUNT", "9")
     turn = 0
     while cursor != b"0":
@@ -106,13 +106,14 @@ def test_a_scan_continues_while_keys_are_added_and_deleted(start_leader: StartLe
         conn("DEL", f"k:{turn:02}")
         more, cursor = scanned(conn, cursor, "COUNT", "9")
         found += more
-    assert set(found) >= {b"k:%02d" % number for number in range(turn + 1, 100)}
+    assert set(found) >= {b"k:%02d" % number for number in range(turn + 1, 3000)}
+    assert 5 < turn < 3000 / 256, "a page looks at 256 keys or more"
 
 
 def test_a_cursor_is_all_that_a_scan_needs(start_leader: StartLeader, connect: Connect) -> None:
     """Neither other clients' scans nor switching nodes changes where a scan resumes."""
     nodes = [connect(start_leader()) for _ in range(2)]
-    names = {b"c:%03d" % number for number in range(300)}
+    names = {b"c:%03d" % number for number in range(1000)}
     for conn in nodes:
         conn("MSET", *[part for name in names for part in (name, "v")])
     found, cursor = scanned(nodes[0], b"0", "COUNT", "1")

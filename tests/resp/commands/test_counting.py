@@ -169,6 +169,7 @@ def test_order_holds_across_kinds_with_slow_replication(slow: Served, connect: C
 def test_a_scan_and_a_count_see_what_was_just_written(slow: Served, connect: Connect) -> None:
     """Also while an earlier version of another client has still to commit."""
     conn, noisy = connect(slow), connect(slow)
+    conn("MSET", *range(1200))  # A scan takes several pages.
     for turn in range(20):
         noisy.send(encoded("SET", f"noise:{turn}", "x") * 5)
         assert conn("SET", f"mine:{turn:02}", "x") == b"+OK"
