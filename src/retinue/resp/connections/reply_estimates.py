@@ -1,7 +1,7 @@
 """The expected size of a reply in a lane, for `reply_budget.py`.
 
 A reply is expected to be as large as it would be now, or as the largest write in flight, which it may show. For a read,
-a *trial* on the committed state gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
+a *trial* run gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from itertools import product
 from typing import TYPE_CHECKING
 
 from retinue import clock
-from retinue.core.entries import CollectionRow
+from retinue.core.entries import CollectionRow, Row
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import ITEM_S
 from retinue.resp.commands.table import WRITE, CommandSpec
@@ -75,6 +75,10 @@ def _value_bytes(view: View, raw_key: bytes) -> int:
 
 class _Trial(Draft):
     """A draft that raises `Aborted` when a read needs more than one slice of a task."""
+
+    def find(self, key: str) -> Row | None:
+        """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""
+        return self._replica.read_local(key)
 
     def expect(self, count: int, size_bytes: int = 0) -> None:
         if count * ITEM_S > SLICE_S:
