@@ -45,13 +45,13 @@ def prepare() -> None:
 
 def safe(text: object, keep: str = "") -> str:
     """Escape the control characters of a text, except those in `keep`."""
-    return "".join(char if char in keep or not _is_control(char) else _escape(char) for char in str(text))
+    return _escape_controls(str(text), keep, _escape)
 
 
 def safe_json(value: object, indent: int | None = 2) -> str:
     """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept in UTF-8."""
     text = json_for_stdout(json.dumps(value, ensure_ascii=False, indent=indent))
-    return "".join(char if char == "\n" or not _is_control(char) else json.dumps(char)[1:-1] for char in text)
+    return _escape_controls(text, "\n", lambda char: json.dumps(char)[1:-1])
 
 
 def result(parsed: argparse.Namespace, document: object, show: Callable[[], None]) -> int:
@@ -167,6 +167,12 @@ def format_value(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     return json.dumps(value, ensure_ascii=False)
+
+
+def _escape_controls(text: str, keep: str, escape: Callable[[str], str]) -> str:
+    if text.isprintable():
+        return text
+    return text.translate({ord(char): escape(char) for char in set(text) if char not in keep and _is_control(char)})
 
 
 def _is_control(char: str) -> bool:
