@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import ClassVar
 
 NOT_WRITTEN = "not_written"
@@ -419,13 +420,19 @@ def _all_errors(root: type[RetinueError]) -> list[type[RetinueError]]:
     return kinds
 
 
+@lru_cache(128)
+def _class_of(status: int, problem_type: str, subtype: str) -> type[RetinueError]:
+    """The class of a problem. It is cached, because a missing key or a failed condition is an everyday response."""
+    kinds = _all_errors(RetinueError)
+    named = [kind for kind in kinds if kind.problem_type() == problem_type]
+    exact = [kind for kind in named if (kind.subtype or "") == subtype]
+    same_status = [kind for kind in kinds if kind.status == status]
+    return (exact or named or same_status or [RetinueError])[0]
+
+
 def from_problem(status: int, problem: Mapping[str, object]) -> RetinueError:
     """Rebuild the error of an HTTP response: by its `type`, else as the most general error with that status."""
-    kinds = _all_errors(RetinueError)
-    named = [kind for kind in kinds if kind.problem_type() == problem.get("type")]
-    exact = [kind for kind in named if kind.subtype == problem.get("subtype")]
-    same_status = [kind for kind in kinds if kind.status == status]
-    kind = (exact or named or same_status or [RetinueError])[0]
+    kind = _class_of(status, str(problem.get("type")), str(problem.get("subtype", "")))
     detail = problem.get("detail") or problem.get("error") or f"The node returned HTTP status {status}."
     known = ("type", "subtype", "title", "status", "detail", "error", "outcome")
     return kind(str(detail), **{name: value for name, value in problem.items() if name not in known})

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import base64
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+import msgspec
 
 from retinue.client.exchange import Response
 from retinue.errors import RetinueError, Unreachable
@@ -132,7 +133,7 @@ def key_value(fields: Mapping[str, Any], etag: str = "") -> KeyValue:
     """Build a `KeyValue` from the fields of a response."""
     value, type_ = fields.get("value"), fields.get("type", "string")
     if fields.get("encoding") == "base64" and isinstance(value, str):
-        value = base64.b64decode(value)
+        value = msgspec.convert(value, bytes)
     elif type_ != "string" and value is not None:
         value = _elements(type_, value)
     key, version, expires_ms = fields.get("key", ""), fields.get("version", 0), fields.get("expires_ms")
@@ -151,7 +152,7 @@ def _elements(type_: str, value: Any) -> object:
 
 
 def _string(text: str | dict[str, str]) -> str | bytes:
-    return text if isinstance(text, str) else base64.b64decode(text["base64"])
+    return text if isinstance(text, str) else msgspec.convert(text["base64"], bytes)
 
 
 def write_receipt(fields: Mapping[str, Any], etag: str) -> WriteReceipt:
