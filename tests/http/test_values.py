@@ -66,8 +66,23 @@ def test_other_values_are_stored_as_compact_text() -> None:
     assert stored_from_json({"a": [1, None, "\u00e9"]}) == ('{"a":[1,null,"\u00e9"]}'.encode(), Encoding.JSON)
 
 
+CONFUSING_TEXT = st.text('"[]{}\\a', max_size=5)
+
+
+@given(st.lists(st.tuples(st.booleans(), CONFUSING_TEXT, CONFUSING_TEXT), min_size=30, max_size=35))
+def test_brackets_and_quotes_in_strings_do_not_count_as_nesting(levels):
+    value = 1
+    for is_list, before, after in levels:
+        value = [before, value, after] if is_list else {before: value, f"{before}2": after}
+    if len(levels) <= DEPTH_LIMIT:
+        assert json.loads(stored_from_json(value)[0]) == value
+    else:
+        with pytest.raises(InvalidValue, match="nested deeper"):
+            stored_from_json(value)
+
+
 def test_binary_values_round_trip_as_base64() -> None:
-    shown, encoding = json_from_stored(b"\xff\x00", Encoding.RAW)
+    shown, encoding = json.loads(encode_json(json_from_stored(b"\xff\x00", Encoding.RAW)))
     assert (shown, encoding) == ("/wA=", "base64")
     assert stored_from_json(shown, encoding) == (b"\xff\x00", Encoding.RAW)
 

@@ -6,8 +6,8 @@ double, lone surrogates, a byte order mark), and nesting deeper than `DEPTH_LIMI
 
 from __future__ import annotations
 
-import base64
 import json
+import math
 from typing import Any, Literal, NoReturn
 
 import msgspec
@@ -23,7 +23,8 @@ ESCAPE_FACTOR = 6
 ENVELOPE_BYTES = 8192
 
 DEPTH_LIMIT = 32
-_CONTAINERS = (dict, list)
+_BRACES_AS_BRACKETS = bytes.maketrans(b"{}", b"[]")
+_NO_QUOTE_OR_BRACKET = bytes(byte for byte in range(256) if byte not in b'"[]{}')
 _SPACES = " \t\n\r"
 
 # Looking up an enum member on every request is slow.
@@ -68,8 +69,13 @@ def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
     return fields
 
 
-_decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_refuse_constant)
-_encoder = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), check_circular=False)
+def _finite(text: str) -> float:
+    if math.isinf(number := float(text)):
+        raise InvalidValue("A number is beyond what a double can hold: send it as a string.")
+    return number
+
+
+_decoder = json.JSONDecoder(object_pairs_hook=_unique, parse_constant=_refuse_constant, parse_float=_finite)
 
 
 def _too_deep() -> InvalidValue:
@@ -78,21 +84,17 @@ def _too_deep() -> InvalidValue:
     )
 
 
-def _check_depth(value: object) -> None:
-    """Walk the value a level at a time: a call for each object would take several times as long as parsing."""
-    level: list[Any] = [value] if isinstance(value, _CONTAINERS) else []
+def _check_depth(text: bytes) -> None:
+    """Check the nesting of valid JSON by its brackets. A walk over its elements would take as long as parsing."""
+    without_escapes = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    marks = without_escapes.translate(_BRACES_AS_BRACKETS, delete=_NO_QUOTE_OR_BRACKET)
+    marks = marks.replace(b'""', b"")  # Most strings have no brackets, and need not be split off.
+    brackets = b"".join(marks.split(b'"')[::2])  # The other parts are inside strings.
     for _ in range(DEPTH_LIMIT):
-        if not level:
+        brackets = brackets.replace(b"[]", b"")  # This removes the innermost level.
+        if not brackets:
             return
-        level = [
-            child
-            for parent in level
-            if parent
-            for child in (parent.values() if isinstance(parent, dict) else parent)
-            if isinstance(child, _CONTAINERS)
-        ]
-    if level:
-        raise _too_deep()
+    raise _too_deep()
 
 
 def checked_key(key: object) -> str:
@@ -126,28 +128,26 @@ def stored_from_json(value: object, encoding_name: object = None) -> tuple[bytes
     try:
         if isinstance(value, str):
             return value.encode(), _RAW
-        _check_depth(value)
-        return _encoder.encode(value).encode(), Encoding.JSON
+        text = msgspec.json.encode(value)
     except UnicodeEncodeError:
         raise InvalidValue("A string in the value contains a lone surrogate: send valid Unicode.") from None
-    except ValueError:
-        raise InvalidValue("The value has a number beyond what a double can hold: send it as a string.") from None
+    except RecursionError:
+        raise _too_deep() from None
+    _check_depth(text)
+    return text, _JSON
 
 
 def _bytes_from_base64(value: object, encoding_name: object) -> bytes:
     if encoding_name != "base64" or not isinstance(value, str):
         raise InvalidValue('The field "encoding" may only be "base64", with a value that is a base64 string.')
     try:
-        # The decoder would accept excess padding.
-        if len(value) % 4 or value.endswith("==="):
-            raise ValueError
-        return base64.b64decode(value, validate=True)
+        return msgspec.convert(value, bytes)
     except ValueError:
         raise InvalidValue("The value is not valid base64: correct it, or omit the field encoding.") from None
 
 
 def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"] | msgspec.UnsetType]:
-    """Convert a stored value to JSON. The second result is `base64` if the value is bytes."""
+    """Convert a stored value for msgspec's JSON. The second result is `base64` for bytes, which it encodes so."""
     if encoding == _JSON:
         return msgspec.Raw(value), msgspec.UNSET
     if encoding != _BYTES:
@@ -155,7 +155,7 @@ def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"
             return value.decode(), msgspec.UNSET
         except UnicodeDecodeError:
             pass
-    return base64.b64encode(value).decode(), "base64"
+    return value, "base64"
 
 
 def sparing_collections(condition: Condition, change: Change) -> Condition:
