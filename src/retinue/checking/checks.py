@@ -233,7 +233,7 @@ def check_outcome(
     )
     reads = []
     for key in sorted({op.key for op in history}):
-        value, version = final.get(key, (None, 0))
+        value, version = (final[key].value, final[key].version) if key in final else (None, 0)
         reads.append(msgspec.structs.replace(blank, key=key, observed=value, version=version))
     verdict = check_history([*history, *reads], linearizable)
     return msgspec.structs.replace(verdict, lost=find_losses(history, final))

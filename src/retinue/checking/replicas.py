@@ -14,7 +14,7 @@ from retinue.checking.history import Operation, OperationKind, OperationOutcome,
 SHOWN_KEYS = 3
 
 
-class Cell(NamedTuple):
+class Cell(msgspec.Struct, frozen=True, gc=False):
     """The value of one key on one node."""
 
     value: str
@@ -68,7 +68,7 @@ def compare(leader_dump: Dump, node_dump: Dump) -> list[Difference]:
     the largest delay, any difference is divergence.
     """
     found = []
-    for key in sorted({*leader_dump, *node_dump}):
+    for key in sorted({key for key, _ in leader_dump.items() ^ node_dump.items()}):
         leader, node = leader_dump.get(key), node_dump.get(key)
         state = difference(leader, node)
         if state is not None:
@@ -168,7 +168,8 @@ def node_facts(
     had = {key for key in seen if any(seen[key]) or key in known.deleted or key in known.confirmed}
     undeleted = [each.key for each in differences if each.state is DifferenceKind.EXTRA]
     missing = [each.key for each in differences if each.state is DifferenceKind.MISSING and each.key not in had]
-    outdated = [key for key in seen if key not in {*undeleted, *missing}]
+    one_sided = {*undeleted, *missing}
+    outdated = [key for key in seen if key not in one_sided]
     had_final = {each.key for each in differences if each.leader and each.leader.value in seen[each.key][:-1]}
     return NodeFacts(
         node=node,

@@ -82,5 +82,5 @@ class Observed:
         seen = await self._target.read(node, key, session=session, level=read_level)
         if not seen.responded:
             return Observation(OperationOutcome.FAILED)
-        value, version = (None, 0) if seen.cell is None else seen.cell
+        value, version = (None, 0) if seen.cell is None else (seen.cell.value, seen.cell.version)
         return Observation(OperationOutcome.OK, version, value, seen.session)

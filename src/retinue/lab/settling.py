@@ -65,7 +65,7 @@ async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offs
 
 
 class Watch:
-    """Polls all nodes and records every change of every key that begins with `prefix`."""
+    """Polls the keys that begin with `prefix` on all nodes, and records their changes."""
 
     def __init__(self, target: Target, prefix: str = "") -> None:
         self.dumps: dict[str, Dump] = {}
@@ -75,6 +75,8 @@ class Watch:
         self.changed_ms = target.now_ms()
         self.keys: Collection[str] | None = None
         """The keys that a poll reads, one by one; the others keep their last cell. `None`: a poll takes dumps."""
+        self.recorded: Collection[str] | None = None
+        """The keys whose changes are recorded. `None`: all, as a poll of `keys` requires."""
         self._target = target
         self._prefix = prefix
 
@@ -99,7 +101,7 @@ class Watch:
         if before == dump:
             return False
         changes = self.changes[node]
-        for key in {*dump, *changes}:
+        for key in {*dump, *changes} if self.recorded is None else self.recorded:
             seen = changes.setdefault(key, [])
             if not seen or seen[-1] != dump.get(key):
                 seen.append(dump.get(key))

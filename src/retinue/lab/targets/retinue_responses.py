@@ -16,7 +16,7 @@ from retinue.lab.targets.dialects import MS, error_message
 _T = TypeVar("_T")
 
 
-class _Row(msgspec.Struct):
+class _Row(msgspec.Struct, gc=False):
     value: Any
     version: int
     type: str = ""
