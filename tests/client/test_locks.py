@@ -89,6 +89,27 @@ def test_threads_take_turns(leader, client, shares):
     assert len(tokens) == 20
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_waiter_keeps_its_watch_while_others_win_the_lock(leader, is_async):
+    def hold():
+        with Client(leader.http.url) as own, own.lock("job", LONG_S):
+            time.sleep(0.01)
+
+    async def hold_async():
+        async with AsyncClient(leader.http.url) as own, own.lock("job", LONG_S):
+            await asyncio.sleep(0.01)
+
+    leader("PUT", "/kv/job", b"another")
+    with ThreadPoolExecutor(6) as threads:
+        waiters = [threads.submit(asyncio.run, hold_async()) if is_async else threads.submit(hold) for _ in range(6)]
+        wait_until(lambda: leader.node.watches.count == 6)
+        leader("DELETE", "/kv/job")
+        for waiter in waiters:
+            waiter.result()
+    wait_until(lambda: leader.node.watches.count == 0)
+    wait_until(lambda: 'route="/watch",status="200"} 6.0' in leader("GET", "/metrics").body.decode())
+
+
 def test_a_holder_learns_that_its_key_was_taken(client):
     told = []
     lock = client.lock("job", ttl=0.6, on_lost=told.append)

@@ -9,6 +9,8 @@ A lock is a key with a TTL, whose value names its holder.
 | renew   | a new TTL, on the last version | repeat it with the same request id, until the lease ends       |
 | release | delete, on the last version    | leave the key to expire                                        |
 
+A waiter that loses the race for a free key keeps its watch for the next deletion.
+
 The fencing token is the version of the put. Committed versions only grow, whichever node leads.
 
 A node starts a TTL after the request was sent. So a lease that is counted from before the first attempt ends before
@@ -69,7 +71,7 @@ class Pause(NamedTuple):
 
 
 class Read(NamedTuple):
-    """A step: return the next chunk of the stream that the last request opened. Any other step closes that stream."""
+    """A step: return the next chunk of the stream that was opened last. A `Pause` closes that stream."""
 
     deadline_s: float
 
@@ -106,6 +108,8 @@ class Lease:
         self._ended: dict[str, object] = {}
         """Who has ended the lease. `setdefault` tests and sets that atomically."""
         self._backoff_s = MIN_BACKOFF_S
+        self._open_watch: EventParser | None = None
+        """The parser of a watch that has shown a deletion, and that the next wait continues."""
 
     @property
     def is_inherited(self) -> bool:
@@ -204,15 +208,20 @@ class Lease:
             yield self._backoff(end_s)
 
     def _watch(self, version: object, end_s: float) -> LockSteps[bool]:
-        """Whether the key is deleted after this version, before the stream ends."""
-        path = "/watch" + query_of({"prefix": self._name, "since": version})
-        opening = self._router.send_with_retries("GET", path, headers={"Accept": EVENTS}, one_round=True)
-        response, parser = (yield from until(end_s, opening)), EventParser()
-        while response.is_stream and (chunk := (yield Read(end_s))):
+        """Whether the key is deleted before the stream ends. A new watch begins after this version."""
+        parser, self._open_watch = self._open_watch, None
+        if parser is None:
+            path = "/watch" + query_of({"prefix": self._name, "since": version})
+            opening = self._router.send_with_retries("GET", path, headers={"Accept": EVENTS}, one_round=True)
+            if not (yield from until(end_s, opening)).is_stream:
+                return False
+            parser = EventParser()
+        while chunk := (yield Read(end_s)):
             for fields in parser.feed(chunk):
                 if fields.get(b"event") == b"error":
                     self._router.read_elsewhere()
                 elif fields.get(b"event") == b"delete" and msgspec.json.decode(fields[b"data"])["key"] == self._name:
+                    self._open_watch = parser
                     return True
         return False
 
