@@ -174,7 +174,24 @@ def test_fields_with_one_place_stay_in_one_page():
     for field in fields:
         index.add(field)
     index.remove(fields.pop(7))
-    assert index.page(0) == (0, fields)
+    assert index.page(0) == PlaceIndex(fields).page(0) == (0, fields)
+
+
+@every_type
+@pytest.mark.parametrize("count", [SMALL_ELEMENTS + 1, 2 * SMALL_ELEMENTS + 1, 5000])
+def test_a_collection_that_is_built_at_once_behaves_like_one_that_has_grown(type_, count):
+    rng = random.Random(count)
+    model = dict([*applied({}, draw(rng, type_, 4 * count, 4 * count)).items()][:count])
+    whole, grown = Patch(Collection(type_), is_fresh=True), Patch(Collection(type_), is_fresh=True)
+    whole.update(model)
+    for field, value in model.items():
+        grown.put(field, value)
+    assert (whole.encode(), whole.size_bytes) == (grown.encode(), grown.size_bytes)
+    first, changes = whole.collection, draw(rng, type_, 4 * count, 4 * count)
+    whole.update(changes)
+    assert_holds(whole.collection, applied(model, changes))
+    assert_holds(Collection(type_).patched(whole.encode()), applied(model, changes))
+    assert_holds(first, model)
 
 
 def test_an_emptied_index_has_one_page():
