@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 import struct
@@ -18,7 +17,8 @@ from urllib.parse import urlsplit
 import psutil
 
 from bench.commit import floor
-from bench.systems.contract import HOST
+from bench.harness.probes import cpu_clock_s
+from bench.systems.contract import HOST, started
 from bench.systems.proxy_process import POLL_S, START_TIMEOUT_S, own_environment
 from retinue.cluster import processes
 from retinue.cluster.ports import free_ports
@@ -56,9 +56,8 @@ class Running:
         return int(self.client.getpeername()[1])
 
     def cpu_s(self) -> float:
-        """The CPU time of its processes. The counters that psutil reads are too coarse for a short round."""
-        clocks = [~pid << 3 | 2 for pid in self.pids.values()]  # The results of `clock_getcpuclockid` on Linux.
-        return sum(map(time.clock_gettime, clocks))
+        """The CPU time of its processes."""
+        return sum(map(cpu_clock_s, self.pids.values()))
 
     def check_preloaded(self, library: Path) -> None:
         """Raise `ClusterError` unless all its processes have loaded this library. The loader only warns."""
@@ -127,12 +126,11 @@ def running_valkey(folder: Path, variables: Mapping[str, str]) -> Iterator[Runni
         def launch(self, name: str, command: Sequence[str | Path | int]) -> None:
             super().launch(name, ["/usr/bin/env", *[f"{key}={value}" for key, value in variables.items()], *command])
 
-    servers = asyncio.run(Servers(2, options=SYNCED, parent=folder).__aenter__())
-    try:
-        with _connected(VALKEY, servers.ports, [each.pid for each in servers.processes.values()]) as system:
-            yield system
-    finally:
-        asyncio.run(servers.__aexit__(None, None, None))
+    with (
+        started(Servers(2, options=SYNCED, parent=folder)) as servers,
+        _connected(VALKEY, servers.ports, [each.pid for each in servers.processes.values()]) as system,
+    ):
+        yield system
 
 
 @contextmanager

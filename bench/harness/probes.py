@@ -1,4 +1,4 @@
-"""Probes of a running server: its memory, and its longest pause."""
+"""Probes of a running server: its CPU time, its memory, and its longest pause."""
 
 from __future__ import annotations
 
@@ -12,6 +12,11 @@ from pathlib import Path
 from bench.systems.contract import HOST
 
 PING_INTERVAL_S = 0.002
+
+
+def cpu_clock_s(pid: int) -> float:
+    """The CPU time of a process. The counters that psutil reads are too coarse for a short round."""
+    return time.clock_gettime(~pid << 3 | 2)  # The result of `clock_getcpuclockid` on Linux.
 
 
 def memory_bytes(pid: int, field: str = "VmRSS") -> int:

@@ -27,10 +27,10 @@ _NEEDED_BYTES = 4 << 30
 _WIDTH = 150
 
 
-def console() -> Console:
+def console(width: int = _WIDTH) -> Console:
     """A console on standard output, wide enough for the tables even if it is not a terminal."""
     default = Console()
-    return default if default.is_terminal else Console(width=max(default.width, _WIDTH))
+    return default if default.is_terminal else Console(width=max(default.width, width))
 
 
 def new_table(*columns: str, right: Collection[str]) -> Table:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import compileall
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -13,17 +13,22 @@ from retinue.errors import ClusterError
 WORKING_TREE = "this checkout"
 
 
+def _compiled(source: Path) -> Path:
+    """Compile a source, so that its programs start quickly even under `PYTHONDONTWRITEBYTECODE`."""
+    compileall.compile_dir(source, quiet=2)
+    return source
+
+
 def source_of(commit: str, folder: Path) -> Path:
     """The import path of a commit, which is unpacked and compiled in `folder`. Raises `ClusterError`."""
     if commit == WORKING_TREE:
-        return CHECKOUT / "src"
+        return _compiled(CHECKOUT / "src")
     archive = subprocess.run(["git", "archive", commit, "src"], cwd=CHECKOUT, capture_output=True, check=False)
     if archive.returncode:
         raise ClusterError(f"{commit} cannot be read ({archive.stderr.decode().strip()}): name a commit of this clone.")
     folder.mkdir(exist_ok=True)
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
-    return folder / "src"
+    return _compiled(folder / "src")
 
 
 def sources_beside(commits: Sequence[str], folder: Path) -> dict[str, Path]:

@@ -6,9 +6,10 @@ import asyncio
 import itertools
 import shutil
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 import psutil
@@ -21,6 +22,8 @@ from retinue.lab.targets.engines.servers import Servers
 HOST = "127.0.0.1"
 KEYS, STATE_BYTES = 10_000, 100_000_000  # Large values get fewer keys: a dozen processes hold them all.
 _numbers = itertools.count(1)
+
+AnyServers = TypeVar("AnyServers", bound=Servers)
 
 
 class Work(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,6 +171,16 @@ class System(ABC):
         self._filled = keys
 
 
+@contextmanager
+def started(servers: AnyServers) -> Iterator[AnyServers]:
+    """Run the laboratory's `Servers` for a block outside an event loop."""
+    asyncio.run(servers.__aenter__())
+    try:
+        yield servers
+    finally:
+        asyncio.run(servers.__aexit__(None, None, None))
+
+
 class Engine(System):
     """A system whose processes are managed by the laboratory's `Servers`."""
 
@@ -178,8 +191,7 @@ class Engine(System):
 
     def start(self) -> None:
         """Start the servers."""
-        asyncio.run(self.servers.__aenter__())
-        self._running.callback(lambda: asyncio.run(self.servers.__aexit__(None, None, None)))
+        self._running.enter_context(started(self.servers))
 
     def stop(self) -> None:
         """Stop the servers."""

@@ -1,0 +1,35 @@
+"""The side of a row that repeats one call on one client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from bench.survey.data import Operation
+from bench.survey.row import Work
+from bench.survey.trial import Trial
+
+Call = Callable[[Any, Operation], object]
+"""It gets a client and the arguments of an operation, and returns the result."""
+
+Connect = Callable[[Trial], Any]
+
+
+def redis_py(trial: Trial) -> Any:
+    """redis-py, connected to the shared server."""
+    return trial.redis
+
+
+def repeating(fill: Work, connect: Connect, call: Call, *, refills: bool = False) -> Work:
+    """The work that makes one call for each operation. With `refills`, each round begins with a fill."""
+
+    def work(trial: Trial) -> None:
+        fill(trial)
+        client = connect(trial)
+        for number, operations in enumerate(trial.rounds()):
+            if refills and number:
+                fill(trial)
+            with trial.timed() as sample:
+                sample.results = [call(client, operation) for operation in operations]
+
+    return work
