@@ -130,16 +130,6 @@ static size_t build_http_put(char *to, uint64_t key) {
     return http(to, "PUT", path, "application/json", "{\"value\":\"", value, want.value_bytes, "\"}");
 }
 
-/* With a new Idempotency-Key, as the Python client sends it. */
-static size_t build_http_put_once(char *to, uint64_t key) {
-    static unsigned long long requests;
-    char path[64], type[96];
-    next_value();
-    sprintf(path, "/kv/key:%012llu", (unsigned long long)key);
-    sprintf(type, "application/json\r\nIdempotency-Key: %08x%014llx", (unsigned)getpid(), ++requests);
-    return http(to, "PUT", path, type, "{\"value\":\"", value, want.value_bytes, "\"}");
-}
-
 static size_t build_http_put_bytes(char *to, uint64_t key) {
     char path[64];
     next_value();
@@ -300,7 +290,6 @@ static const struct mode modes[] = {
     {"resp-zincrby-waitaof", build_zincrby_waitaof, incr_waitaof_reply, 3},
     {"resp-get", build_get, resp_reply, 1},
     {"http-put", build_http_put, http_reply, 1},
-    {"http-put-once", build_http_put_once, http_reply, 1},
     {"http-put-bytes", build_http_put_bytes, http_reply, 1},
     {"http-post-set", build_http_post_set, http_reply, 1},
     {"http-get-kv", build_http_get_kv, http_reply, 1},

@@ -57,7 +57,7 @@ def test_a_built_generator_is_built_once(generator: Path) -> None:
     assert generator.stat().st_mtime_ns == written_ns
 
 
-@pytest.mark.parametrize("mode", ["http-put", "http-put-once", "http-put-bytes", "http-post-set"])
+@pytest.mark.parametrize("mode", ["http-put", "http-put-bytes", "http-post-set"])
 def test_it_writes_values_of_the_configured_size_over_http(generator: Path, cluster: LocalCluster, mode: str) -> None:
     result = run(generator, load(mode, urlsplit(cluster.url).port))
     assert result.count > 0

@@ -1,4 +1,4 @@
-"""The benchmarks of HTTP requests, the proxy and the client: beside another commit, HAProxy and redis-py."""
+"""The benchmarks of HTTP requests and of the proxy, beside another commit and HAProxy."""
 
 import re
 import shutil
@@ -10,7 +10,6 @@ import pytest
 
 from bench import http_cost
 from bench.commit.systems import running_retinue
-from bench.harness import client_rates
 from bench.harness.running import CHECKOUT
 from bench.load.generator import build
 from bench.systems.contract import HOST, Tools, Work
@@ -35,24 +34,6 @@ def test_each_load_has_a_row_for_each_source_and_a_ratio_to_the_first():
         for requests in http_cost.LOADS.values()
         for source in ("HEAD", "this checkout")
     ]
-
-
-@pytest.mark.slow
-def test_the_client_has_a_ratio_to_redis_py_and_to_another_commit():
-    command = [sys.executable, CHECKOUT / "bench/clients.py", "--rounds", "1", "--cpu", "HEAD"]
-    rows = re.findall(r"^ (put|get) +(\S.*?) +\d+\.\d (.*)$", subprocess.check_output(command, text=True), re.MULTILINE)
-    assert [(call, client, ratios.count("(")) for call, client, ratios in rows] == [
-        (call, client, ratios)
-        for call in ("put", "get")
-        for ratios, client in enumerate(("redis-py", "HEAD", "this checkout"))
-    ]
-
-
-@pytest.mark.slow
-def test_each_call_has_a_ratio_to_redis_py():
-    command = [sys.executable, CHECKOUT / "bench/clients.py", "--rounds", "1", "--seconds", "0.2", "--calls"]
-    rows = re.findall(r"^ (\w+) .* \d+\.\d\d \(.*\) *$", subprocess.check_output(command, text=True), re.MULTILINE)
-    assert rows == [workload.call for workload in client_rates.WORKLOADS]
 
 
 @pytest.mark.slow

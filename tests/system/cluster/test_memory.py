@@ -1,13 +1,13 @@
 """Node processes under a memory cap, and their memory after deletes."""
 
 import os
+import random
 import re
 import resource
 from contextlib import closing
 
 import pytest
 
-from bench.large_steps import STEPS, transaction
 from retinue.cluster.local import Cluster
 from retinue.cluster.ports import free_ports
 from retinue.settings import MIB
@@ -72,7 +72,24 @@ def test_a_full_cluster_refuses_restarts_and_resumes(tmp_path, size, step, optio
         cluster.stop()
 
 
-LARGE_STEPS = STEPS | {
+def transaction(requests):
+    return encoded("MULTI") + b"".join(requests) + encoded("EXEC")
+
+
+LARGE_STEPS = {
+    "MSET": lambda count: encoded("MSET", *(word for n in range(count) for word in (f"key:{n}", n))),
+    "LPUSH": lambda count: encoded("LPUSH", "key:list", *(f"{n:032}" for n in range(count))),
+    "ZADD": lambda count: encoded(
+        "ZADD", "key:zset", *(word for n in range(count) for word in (str(random.random()), f"{n:032}"))
+    ),
+    "transaction of SETs": lambda count: transaction(encoded("SET", f"key:{n}", n, "EX", 999) for n in range(count)),
+    "transaction of new hashes": lambda count: transaction(
+        encoded("HSET", f"key:{n}", f"{n:016}", f"{n:016}") for n in range(count)
+    ),
+    "script of SETs": lambda count: encoded(
+        "EVAL", "for n = 1, ARGV[1] do redis.call('set', 'key:' .. n, n) end", 0, count
+    ),
+    "SET of a long value": lambda count: encoded("SET", "key:large", "x" * 200 * count),
     "transaction of long values": lambda count: transaction(encoded("RPUSH", n, bytes(100 * count)) for n in range(4)),
     "script that hoards": lambda count: encoded(
         "EVAL", "local t = {} for n = 1, ARGV[1] * 20 do t[n] = {} end", 0, count
