@@ -20,6 +20,7 @@ venv=$checkout/.venv
 if [[ (-e $venv || -L $venv) && ! -f $venv/place ]]; then
     venv=$checkout/.venv-retinue
 fi
+fetched=$checkout/.venv-python
 
 # Ignore the caller's Python and pip settings, except those that configure access to the package index.
 for name in ${!PYTHON*} ${!PIP_*}; do
@@ -34,7 +35,7 @@ export PIP_USER=0 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 usage() {
     cat <<'TEXT'
-./run.sh SUBCOMMAND. Needs only Python 3.11 to 3.15. The first call sets up .venv.
+./run.sh SUBCOMMAND. Needs only Python. The first call sets up .venv, and fetches Python 3.14 if yours is 3.11 to 3.13.
 
   start [NODE]              start the local cluster, its dashboard and its Redis proxy in the background, or those
                             of their processes that are stopped
@@ -80,18 +81,25 @@ has_wheels() { # PYTHON
 }
 
 other_ways='
-With uv, which needs no root, run this and try again: uv python install 3.13
+With uv, which needs no root, run this and try again: uv python install 3.15
 With Docker, you need no Python (see README.md): docker compose up -d --build --wait'
 
+runs_retinue() { # PYTHON
+    "$1" -Pc 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null
+}
+
+# The best Python of this machine. One that is too old for retinue can still fetch another.
 find_python() {
-    local candidate old='' later='' from_uv
+    local candidate without_venv='' older='' later='' from_uv
     # uv need not put its Pythons on PATH. This request downloads none.
-    from_uv=$(uv python find --no-project --system '>=3.11,<3.16' 2>/dev/null) || true
+    from_uv=$(uv python find --no-project --system '>=3.14,<3.16' 2>/dev/null) || true
     for candidate in ${PYTHON:+"$PYTHON"} python3 python3.{15,14,13,12,11} ${from_uv:+"$from_uv"}; do
-        if ! "$candidate" -Pc 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+        if ! "$candidate" -Pc '' 2>/dev/null; then # Python has -P from 3.11 on.
             continue
         elif ! "$candidate" -Pc 'import ensurepip, venv' 2>/dev/null; then
-            old=$candidate
+            without_venv=$candidate
+        elif ! runs_retinue "$candidate"; then
+            older=$candidate
         elif [[ $candidate == "${PYTHON:-}" ]] || has_wheels "$candidate"; then
             printf '%s\n' "$candidate"
             return
@@ -99,13 +107,28 @@ find_python() {
             later=$candidate
         fi
     done
-    if [[ -n $later ]]; then
-        printf '%s\n' "$later"
-    elif [[ -n $old ]]; then
-        fail "$old has no venv module: install it (on Debian: apt install python3-venv).$other_ways" 2
+    if [[ -n $older$later ]]; then
+        printf '%s\n' "${later:-$older}"
+    elif [[ -n $without_venv ]]; then
+        fail "$without_venv has no venv module: install it (on Debian: apt install python3-venv).$other_ways" 2
     else
-        fail "Python 3.11 to 3.15 is needed: install one, or set PYTHON to its path.$other_ways" 2
+        fail "Python 3.14 or 3.15 is needed: install one, or set PYTHON to its path.$other_ways" 2
     fi
+}
+
+# Put the Python of .python-version into the checkout, unless it is there already.
+fetch_python() { # OLDER_PYTHON
+    local version tools=$fetched/tools
+    [[ ! -f $fetched/place || $(<"$fetched/place") != "$fetched" ]] || return 0
+    version=$(<"$checkout/.python-version")
+    printf 'Fetching Python %s from conda-forge into %s, because %s is too old ...\n' "$version" "${fetched##*/}" "$1" >&2
+    rm -rf "$fetched"
+    "$1" -Pm venv "$tools" >&2 &&
+        "$tools/bin/python" -Pm pip install --quiet --require-hashes -r "$checkout/requirements/python.txt" >&2 &&
+        "$tools/bin/python" -P "$checkout/requirements/fetch_python.py" "$version" "$fetched" "$tools/cache" ||
+        fail "Python $version could not be fetched: see above. Try again, or install it.$other_ways"
+    rm -rf "$tools"
+    printf '%s' "$fetched" >"$fetched/place"
 }
 
 # The stamp of an installation: the requirements file, the checkout's path and the environment's Python.
@@ -132,6 +155,10 @@ ensure_installed() { # REQUIREMENTS
     # The lock is released when its process exits, so a killed call leaves no stale lock.
     exec 9>>"$checkout/.venv.lock"
     "$python" -Pc 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' || fail 'The file .venv.lock cannot be locked.'
+    if ! runs_retinue "$python"; then
+        fetch_python "$python"
+        python=$fetched/bin/python
+    fi
     if ! is_installed "$1"; then
         install "$1" "$python"
         wanted_stamp "$checkout/$1" >"$venv/${1##*/}.stamp"
@@ -142,8 +169,8 @@ ensure_installed() { # REQUIREMENTS
 install() { # REQUIREMENTS PYTHON
     local site problems
     printf 'Setting up %s from %s ...\n' "${venv##*/}" "$1" >&2
-    # An environment is tied to its path and its Python: recreate it if either has moved.
-    if [[ ! -f $venv/place || $(<"$venv/place") != "$(wanted_stamp /dev/null)" ]]; then
+    # An environment is tied to its path and its Python: recreate it if either has moved, or that Python is too old.
+    if [[ ! -f $venv/place || $(<"$venv/place") != "$(wanted_stamp /dev/null)" ]] || ! runs_retinue "$venv/bin/python"; then
         # Create it atomically with the marker file `place`, so that it is recognised as ours even after a kill.
         rm -rf "$venv" "$venv.new"
         mkdir "$venv.new"
@@ -159,7 +186,7 @@ install() { # REQUIREMENTS PYTHON
         has_wheels "$venv/bin/python" &&
             fail 'The packages could not be installed: see above. If it was the network, try again.'
         : >"$venv/place" # so that the next attempt chooses its Python again
-        fail 'Some packages have no wheel for this Python, and could not be compiled: install Python 3.11 to 3.15.' 2
+        fail 'Some packages have no wheel for this Python, and could not be compiled: install Python 3.14 or 3.15.' 2
     }
     problems=$("$venv/bin/python" -Pm pip check) || fail "$1 is not complete for this Python: $problems"
     site=$("$venv/bin/python" -Pc 'import sysconfig; print(sysconfig.get_path("purelib"))')
