@@ -1,5 +1,5 @@
 # One node. Dependencies are pinned by hash, and installed in a separate stage to keep build files out of the image.
-FROM python:3.12-slim AS packages
+FROM python:3.14-slim AS packages
 COPY requirements/runtime.txt /build/
 # Some wheels include the sources of their compiled modules, which take over 15 MB.
 RUN python -m venv --without-pip /opt/retinue \
@@ -14,7 +14,7 @@ RUN /opt/retinue/bin/python -c 'import sysconfig; print(sysconfig.get_path("pure
     && chmod 755 /opt/retinue/bin/retinue \
     && chmod -R a+rX /opt/retinue
 
-FROM python:3.12-slim
+FROM python:3.14-slim
 # A named volume inherits the owner and mode of its mount point.
 RUN groupadd --system --gid 10001 retinue \
     && useradd --system --uid 10001 --gid retinue --no-create-home --shell /usr/sbin/nologin retinue \

@@ -1,6 +1,6 @@
 # The tools of docker-compose.yml. This image has only the packages of one lock. The code comes from the mounted
 # checkout, so an edit needs no new build.
-FROM python:3.12-slim
+FROM python:3.14-slim
 # `as-owner COMMAND` runs a command as the owner of the checkout, who can then delete the files that it has written.
 RUN printf '#!/bin/sh\nexec setpriv --reuid="$(stat -c %%u .)" --regid="$(stat -c %%g .)" --clear-groups "$@"\n' \
         >/usr/local/bin/as-owner \

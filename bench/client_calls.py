@@ -5,8 +5,6 @@
 `bench/instructions.py --client` runs this under callgrind.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

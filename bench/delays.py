@@ -15,8 +15,6 @@ With all clients writing at once the machine is saturated, and the last two are 
 makes each client pause between writes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -10,8 +10,6 @@ the range. A dash means that a commit lacks the feature. A row fails if its resu
 code is then 1. It needs Linux. To add a row, see `bench/survey/rows/`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -14,8 +14,6 @@ A job that never succeeded is stuck if it is still in the store, and otherwise l
 worker's log, and the peak is sampled. The exit code is 0 if no job or result is lost, and no job is stuck.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

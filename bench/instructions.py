@@ -11,8 +11,6 @@ their clients, about four thousand a request, and exclude the kernel, ticks and 
 clients and the other nodes, except that the shared event loop counts for the leader.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -11,8 +11,6 @@ On the tuned Valkey, Celery has one setting that is not its default: `broker_cha
 The exit code is 0 if retinue ran every acknowledged job.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.metadata
 import sys

@@ -6,8 +6,6 @@ Every round measures both, with the same client code. Each Sentinel gives up on 
 does on a leader whose link has closed; the default is 30 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import statistics

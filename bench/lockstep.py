@@ -6,8 +6,6 @@
 Clients take turns in rounds: all send a request, then all read their reply. `bench/workloads/` has the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextvars

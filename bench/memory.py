@@ -7,8 +7,6 @@ process minus that of the empty node. The leader is then restarted, and counts a
 and returns the data.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -9,8 +9,6 @@ The floor is three Python processes that only pass on a request and insert it in
 `WAIT 1 0` with each write, but not in a job. The CPU time is that of the nodes and the proxy. It needs Linux.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Mapping, Sequence

@@ -8,8 +8,6 @@ goodput stays at 90 % of the peak, no election happens, memory stays bounded, ev
 of every key, and latency is normal 5 s later.
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import sys

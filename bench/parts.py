@@ -7,8 +7,6 @@ one entry per group. The result is the best of five rounds, in microseconds per 
 longer, because six processes share the CPU caches.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

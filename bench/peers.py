@@ -8,8 +8,6 @@ listens on 127.0.0.1 and is stopped at the end. An unavailable system is reporte
 not pass. The exit code is 0 if all goals are met.
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import statistics

@@ -7,8 +7,6 @@ load on the machine. It should be constant in the number of keys, and linear in 
 reported.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

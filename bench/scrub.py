@@ -6,8 +6,6 @@ One synced node has 16-byte keys and 100-byte values, and scrubs without a pause
 as long without the scrub. At last its database is deleted, while a client sends `PING` every 2 ms.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -7,8 +7,6 @@ is the longest wait of a client that sends `PING` every 2 ms, while the server i
 and replicated to an empty follower. Memory is the resident set above that of the empty server.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import shutil

@@ -5,8 +5,6 @@
 Rounds with and without viewers are interleaved, so that other load on the machine affects both alike.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -5,8 +5,6 @@
 ./run.sh retinue put flags/new-checkout true --json-value --ttl 30    # in another terminal: on for 30 s
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

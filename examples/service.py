@@ -14,8 +14,6 @@ curl -b cookies 'localhost:5000/balances?user=ada&user=alan'
 No call has a loop for failovers: the client repeats it, and the cluster applies it once.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from contextlib import suppress

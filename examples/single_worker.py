@@ -4,8 +4,6 @@
 .venv/bin/python examples/single_worker.py    # in two terminals; then stop or kill the one that prints
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

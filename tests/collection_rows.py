@@ -1,7 +1,5 @@
 """Rows of collections, built without a node."""
 
-from __future__ import annotations
-
 from retinue.core.collection import STREAM, Changes, encode_patch
 from retinue.core.entries import CollectionRow, Row, patched_row
 from retinue.core.streams import LAST_ID, encode_words

@@ -1,7 +1,5 @@
 """Shared fixtures: nodes and a certificate. Slow tests, campaigns and Docker tests run only on request."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

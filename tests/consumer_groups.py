@@ -1,7 +1,5 @@
 """Streams with consumer groups, on any server that speaks the Redis protocol."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import redis

@@ -4,8 +4,6 @@ All timeouts of these nodes follow that clock. TTLs and the nodes of other hosts
 end a simulated delay early, because a timer of the kernel delivers delayed entries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

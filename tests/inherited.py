@@ -1,7 +1,5 @@
 """Reset what the test run inherits from its caller, so that results are the same in every shell."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Test harness: real nodes with HTTP and Redis servers in a background event loop, and a client of one node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client
@@ -12,7 +10,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 from msgspec import structs
@@ -36,7 +34,6 @@ WAIT_S = 20.0
 PEER_SECRET = "p" * 40
 NAMED_FOLLOWERS = {1: {"follower_id": "1"}, 2: {"follower_id": "2"}}
 
-T = TypeVar("T")
 Name = int | str
 Prepare = Callable[[Node], None] | None
 """Gets a node before it starts."""
@@ -178,7 +175,7 @@ class Host:
         self._served: list[Served] = []
         self.failures: list[RetinueError] = []
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(WAIT_S)
 
     def start(self, settings: Settings, prepare: Prepare = None) -> Served:

@@ -1,7 +1,5 @@
 """The shell commands of the README, the tutorial, and the guides to teaching and measuring work."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

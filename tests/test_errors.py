@@ -1,7 +1,5 @@
 """Errors: each survives the round trip through HTTP, and has all its attributes."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -168,7 +168,7 @@ def test_an_output_keeps_its_extended_attributes(tmp_path) -> None:
     (file := tmp_path / "grades").write_bytes(b"old")
     try:
         os.setxattr(file, "user.course", b"7")
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         pytest.skip("needs extended attributes")
     write_output(file, b"new")
     assert (file.read_bytes(), os.getxattr(file, "user.course")) == (b"new", b"7")

@@ -1,7 +1,5 @@
 """Project rules that no linter checks."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -1,7 +1,5 @@
 """Parsing of setting values from flags, the environment and files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """run.sh as a user calls it: from any directory, configured only by the environment."""
 
-from __future__ import annotations
-
 import hashlib
 import html
 import json
@@ -190,7 +188,7 @@ def test_a_missing_or_old_python_is_reported_clearly(tmp_path: Path) -> None:
     refused = shell("status", PATH=tools)
     assert (refused.returncode, refused.stdout) == (2, "")
     problem, with_uv, with_docker = refused.stderr.splitlines()
-    assert problem == "run.sh: Python 3.11 to 3.15 is needed: install one, or set PYTHON to its path."
+    assert problem == "run.sh: Python 3.14 or 3.15 is needed: install one, or set PYTHON to its path."
     assert "uv python install" in with_uv
     assert f"`{with_docker.rpartition(': ')[2]}`" in (ROOT / "README.md").read_text()
     without_venv = tools / "python3"
@@ -211,7 +209,7 @@ def test_a_python_without_wheels_is_the_last_resort(tmp_path: Path) -> None:
     plain.mkdir()
     for name in ("mkdir", "mv", "cp", "rm"):
         (plain / name).symlink_to(shutil.which(name))
-    for name, is_later in (("python3", 1), ("python3.12", 0)):
+    for name, is_later in (("python3", 1), ("python3.14", 0)):
         (tools / name).write_text(f"""#!/bin/bash
             [[ $2 == *'(3, 16)'* ]] && exit {is_later}
             [[ $2 == venv ]] && mkdir "$3/bin" && cp "$0" "$3/bin/python"
@@ -220,7 +218,7 @@ def test_a_python_without_wheels_is_the_last_resort(tmp_path: Path) -> None:
         (tools / name).chmod(0o755)
         refused = Shell(checkout / "run.sh", tmp_path)("status", PATH=f"{tools}:{plain}")
         assert f"no packages for {name}\n" in refused.stderr
-        assert ("install Python 3.11 to 3.15" in refused.stderr) == is_later
+        assert ("install Python 3.14 or 3.15" in refused.stderr) == is_later
 
 
 def small_checkout(place: Path) -> Path:
@@ -353,19 +351,31 @@ def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:
     assert " passed in " in done.stdout.splitlines()[-1]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", [f"requirements/{lock}.txt" for lock in ("runtime", "lab", "test", "dev")])
-def test_the_oldest_pip_of_python_3_11_installs_the_locks(tmp_path: Path, name: str) -> None:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
-    python = tmp_path / "venv" / "bin" / "python"
-    pip = [str(python), "-m", "pip", "install", "--quiet"]
-    for command in (
-        [sys.executable, "-m", "venv", str(tmp_path / "venv")],
-        [*pip, "pip==22.3"],
-        [*pip, "--dry-run", "--no-deps", "--require-hashes", "-r", str(ROOT / name)],
-    ):
-        done = subprocess.run(command, env=environment, text=True, capture_output=True, timeout=110, check=False)
-        assert done.returncode == 0, done.stderr
+@pytest.mark.timeout(300)
+def test_a_machine_with_an_older_python_fetches_a_newer_one_once(tmp_path: Path) -> None:
+    older = Path("/usr/bin/python3.11")
+    if not older.exists():
+        pytest.skip("needs the Python of Debian 12")
+    checkout, tools = small_checkout(tmp_path / "a copy"), tmp_path / "bin"
+    for name in ".python-version", "requirements/python.txt", "requirements/fetch_python.py":
+        shutil.copy(ROOT / name, checkout / name)
+    (checkout / "src/retinue/__main__.py").write_text("import shtab, sys\nprint('%d.%d' % sys.version_info[:2])\n")
+    tools.mkdir()
+    tools_without_python(tools)
+    for program in shutil.which("mkdir"), shutil.which("mv"), older:
+        (tools / Path(program).name).symlink_to(program)
+    shell = Shell(checkout / "run.sh", tmp_path, PATH=tools)
+
+    offline = shell("retinue", PIP_NO_INDEX=1)
+    assert offline.returncode == 1
+    assert "could not be fetched" in offline.stderr
+    done = shell("retinue")
+    assert done.stdout == (ROOT / ".python-version").read_text(), done.stderr
+
+    shutil.rmtree(checkout / ".venv")
+    again = shell("retinue")
+    assert again.stdout == done.stdout
+    assert "Fetching" not in again.stderr
 
 
 @pytest.mark.slow

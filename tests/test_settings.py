@@ -1,7 +1,5 @@
 """Settings: precedence, validation and error messages."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Any

@@ -1,19 +1,14 @@
 """Polling for a condition, instead of sleeps that a busy machine would miss; and a decorator for async tests."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect
 import time
 from collections.abc import Callable, Coroutine
-from typing import ParamSpec
 
 import uvloop
 
 WAIT_TIMEOUT_S = 20.0
-
-Parameters = ParamSpec("Parameters")
 
 
 def wait_until(
@@ -40,7 +35,7 @@ async def until(
         await asyncio.sleep(0.003)
 
 
-def in_loop(test: Callable[Parameters, Coroutine[object, object, None]]) -> Callable[Parameters, None]:
+def in_loop[**Parameters](test: Callable[Parameters, Coroutine[object, object, None]]) -> Callable[Parameters, None]:
     """Turn a coroutine into a test that runs on its own uvloop, as nodes do."""
 
     @functools.wraps(test)

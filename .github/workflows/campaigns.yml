@@ -17,7 +17,7 @@ jobs:
       matrix:
         share: [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16]
     container: # as in ci.yml
-      image: python:3.11-bookworm
+      image: node:26-bookworm
       options: --init --privileged --volume /dev:/dev
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

@@ -14,7 +14,8 @@ jobs:
     timeout-minutes: 45
     container:
       # As root on Debian, .ci/run installs what the tests need. Some of them mount file systems, or create namespaces.
-      image: python:3.11-bookworm
+      # run.sh fetches the Python of .python-version.
+      image: node:26-bookworm
       options: --init --privileged --volume /dev:/dev
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1

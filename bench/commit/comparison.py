@@ -1,7 +1,5 @@
 """The alternating rounds of one workload, and their table."""
 
-from __future__ import annotations
-
 import statistics
 from collections import defaultdict
 from collections.abc import Sequence

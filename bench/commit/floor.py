@@ -6,8 +6,6 @@ It serves one connection, and parses nothing. The leader passes each request on,
 follower has inserted it too. A follower acknowledges a request with one byte.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import sqlite3

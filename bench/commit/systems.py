@@ -1,7 +1,5 @@
 """The compared systems, by default with three synced nodes. `variables` are added to their processes' environment."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

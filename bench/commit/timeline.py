@@ -1,7 +1,5 @@
 """The timeline of one commit, from the system calls that `preload.c` records in all processes of a system."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 import time

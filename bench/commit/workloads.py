@@ -1,7 +1,5 @@
 """The workloads. Each runs one round, and raises `ClusterError` for a wrong reply."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import socket

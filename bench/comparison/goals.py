@@ -5,8 +5,6 @@ Every goal is a ratio of two measurements from the same run, because machines di
 five.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Interleaved rounds: two systems run side by side and are loaded alternately, so that noise affects both alike."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Benchmark plots: comparison with other systems, delay accuracy, and scaling. Requires matplotlib."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Probes of a running server: its CPU time, its memory, and its longest pause."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Result types that the benchmark scripts produce and the plots consume."""
 
-from __future__ import annotations
-
 import msgspec
 
 from bench.load.generator import LoadResult

@@ -1,7 +1,5 @@
 """Running a benchmark: a data directory on the checkout's disk, the load generator, output helpers and cleanup."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The package's source at another commit, for a comparison in the same run."""
 
-from __future__ import annotations
-
 import compileall
 import subprocess
 from collections.abc import Sequence

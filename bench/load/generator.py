@@ -3,8 +3,6 @@
 Python is too slow to saturate a Redis-protocol server: it would be the bottleneck.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

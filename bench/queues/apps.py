@@ -1,7 +1,5 @@
 """An application of a job queue: a producer and a supervised worker."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

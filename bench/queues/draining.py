@@ -1,7 +1,5 @@
 """One run of `bench/full_store.py`: the worker of one library drains a full store."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

@@ -1,7 +1,5 @@
 """The faults of the job benchmark: their kinds, their schedule, and what a system provides for them."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Mapping

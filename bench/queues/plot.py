@@ -1,7 +1,5 @@
 """The plot of the job benchmark. Requires matplotlib."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any

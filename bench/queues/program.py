@@ -4,8 +4,6 @@ It has one job, and a producer. The job's argument is its name, whose beginning 
 beside this file.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import importlib
 import random

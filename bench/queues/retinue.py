@@ -1,7 +1,5 @@
 """Retinue in the job benchmark: three homes made by `init` and `join`, with TLS and tokens, behind a proxy."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

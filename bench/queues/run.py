@@ -1,7 +1,5 @@
 """One run of the job benchmark: the applications of some libraries through a schedule of faults on one system."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

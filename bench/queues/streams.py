@@ -1,7 +1,5 @@
 """The libraries whose queues are streams with consumer groups. Only the job benchmarks and their tests install them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Valkey in the job benchmark: a primary, two replicas and three Sentinels. No fault hits a Sentinel."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import threading

@@ -7,8 +7,6 @@ the failovers, and `growth.py` the definition of growth. The exit status is 0 on
 over the second half, and the load has kept its pace without an error.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -4,8 +4,6 @@ Each client is a generator that performs one operation per step, and checks its 
 keys with values of a fixed size, so the data does not grow.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -4,8 +4,6 @@ No process is ever restarted, because a restart would hide what it has leaked. A
 leadership, or a pause of the leader until the others have elected a new one.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ compares the means of two whole *rotations*, in each of which every node leads f
 ends at the middle of the run, and the rotation that ends the run. They are half the run apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import fmean
 

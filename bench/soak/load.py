@@ -1,7 +1,5 @@
 """The load of a soak: a paced thread for each client in `clients.py`, and an RQ worker."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

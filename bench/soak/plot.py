@@ -1,7 +1,5 @@
 """The plot of a soak: a panel for each resource, with a line for each process. Requires matplotlib."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The side of a row that repeats one call on one client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The CPU time of a client, which is this process, and of its servers, which are its living descendants."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Iterator

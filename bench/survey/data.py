@@ -1,7 +1,5 @@
 """The keys and values of a row, which its seed determines."""
 
-from __future__ import annotations
-
 import random
 from functools import cached_property
 from typing import Any

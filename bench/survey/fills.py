@@ -1,23 +1,17 @@
 """The data that a row begins with. A collection or a single value has the key `k`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
-from typing import Any, TypeVar
+from itertools import batched
+from typing import Any
 
 from bench.survey.trial import Trial
-
-T = TypeVar("T")
 
 CHUNK, CONSUMERS = 1000, 10
 
 
-def chunks(items: Iterable[T], size: int = CHUNK) -> Iterator[list[T]]:
-    """The items in lists of at most this size."""
-    remaining = iter(items)
-    while chunk := list(islice(remaining, size)):
-        yield chunk
+def chunks[T](items: Iterable[T], size: int = CHUNK) -> Iterator[tuple[T, ...]]:
+    """The items in tuples of at most this size."""
+    return batched(items, size, strict=False)
 
 
 def pipelined(client: Any, commands: Iterable[Sequence[object]]) -> list[Any]:

@@ -5,8 +5,6 @@ The benchmark sends a `Case`, then the number of operations of each round, and t
 case.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

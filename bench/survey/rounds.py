@@ -1,7 +1,5 @@
 """The workers of all sides, and the alternating rounds of one case."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import subprocess
@@ -41,7 +39,7 @@ class Side:
         try:
             self._connection.send(message)
             response = self._connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise ClusterError(f"The process of {self.name} has ended: see above.") from None
         if not isinstance(response, Failure):
             self.has_case = message != 0

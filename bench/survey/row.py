@@ -1,7 +1,5 @@
 """A row, which is one feature beside its peer, and the sizes at which it runs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The servers of one side: those that its rows share, and those that a row starts for itself."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence

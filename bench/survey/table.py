@@ -1,7 +1,5 @@
 """The results as lines, each with one figure of one case, and their table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 

@@ -1,7 +1,5 @@
 """What one side of a row works with: its data, its server, and the rounds that the benchmark requests."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """The process of one side. It imports retinue from that side's source, so the rows run on other commits too."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import traceback

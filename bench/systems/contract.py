@@ -1,7 +1,5 @@
 """The interface of a system under test, with shared helpers for its directory, servers and the load generator."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil
@@ -9,7 +7,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import psutil
@@ -22,8 +19,6 @@ from retinue.lab.targets.engines.servers import Servers
 HOST = "127.0.0.1"
 KEYS, STATE_BYTES = 10_000, 100_000_000  # Large values get fewer keys: a dozen processes hold them all.
 _numbers = itertools.count(1)
-
-AnyServers = TypeVar("AnyServers", bound=Servers)
 
 
 class Work(msgspec.Struct, frozen=True, kw_only=True):
@@ -172,7 +167,7 @@ class System(ABC):
 
 
 @contextmanager
-def started(servers: AnyServers) -> Iterator[AnyServers]:
+def started[AnyServers: Servers](servers: AnyServers) -> Iterator[AnyServers]:
     """Run the laboratory's `Servers` for a block outside an event loop."""
     asyncio.run(servers.__aenter__())
     try:

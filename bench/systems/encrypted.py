@@ -1,7 +1,5 @@
 """Retinue and Redis with synced writes and TLS everywhere: to clients, and mutual between the servers."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 A put succeeds once a majority of the five, the leader included, has synced it: three replicas, against our four.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from bench.load.generator import LoadResult

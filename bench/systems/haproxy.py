@@ -3,8 +3,6 @@
 HAProxy only relays bytes: it neither finds a new leader nor hides a failover. So it shows what one more hop must cost.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 

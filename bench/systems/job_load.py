@@ -4,8 +4,6 @@ The producer enqueues a burst of jobs that add two numbers, waits for their resu
 starts both as processes of this module.
 """
 
-from __future__ import annotations
-
 import importlib
 import operator
 import os

@@ -4,8 +4,6 @@ Each transaction is one prepared upsert by key. The table has free space on its 
 page and touches no index.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

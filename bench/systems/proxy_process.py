@@ -1,7 +1,5 @@
 """`retinue proxy` as a child process."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ connections. "PySyncObj server" adds a minimal Redis-protocol server to that pro
 as the others.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -6,8 +6,6 @@ prints one line of JSON with `taken_us` (each latency after the warm-up), `all` 
 other nodes run until they are stopped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

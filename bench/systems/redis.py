@@ -6,8 +6,6 @@ not guaranteed. `WAITAOF 1 3`, which Valkey has and Debian's Redis 7.0 lacks, gu
 three replicas. In both cases writes are safe only as long as the primary is not replaced.
 """
 
-from __future__ import annotations
-
 from bench.load.generator import LoadResult
 from bench.systems.contract import Engine, Tools, Work
 from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers

@@ -1,7 +1,5 @@
 """Retinue: a leader and five followers with write quorum 3, as `retinue start` creates it."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from bench.load.generator import LoadResult

@@ -1,7 +1,5 @@
 """Retinue and Valkey as a job queue would use them: three synced nodes each."""
 
-from __future__ import annotations
-
 from bench.load.generator import LoadResult
 from bench.systems import job_load
 from bench.systems.contract import HOST, Engine, Tools, Work

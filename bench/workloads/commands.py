@@ -1,7 +1,5 @@
 """Single commands and pipelines as workloads, and the types that describe a workload."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

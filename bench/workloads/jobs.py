@@ -5,8 +5,6 @@ one job at a time that adds two numbers. Ids and timestamps are made from the jo
 the real length.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import uuid

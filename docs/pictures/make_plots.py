@@ -7,8 +7,6 @@ The other experiments run in the simulator, so the same code draws the same plot
 are used instead.
 """
 
-from __future__ import annotations
-
 import io
 import sys
 import tempfile

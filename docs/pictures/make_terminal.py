@@ -3,8 +3,6 @@
 Run .venv/bin/python docs/pictures/make_terminal.py, after any ./run.sh command has created .venv.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import re

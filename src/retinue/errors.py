@@ -6,8 +6,6 @@ that the write may have been applied, or may still be. `None` means that the err
 The docstrings of the classes are published in docs/reference/errors.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

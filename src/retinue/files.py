@@ -3,8 +3,6 @@
 `replacing` is the atomic write: a file has its old content or all of its new one, also after a kill or a power cut.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os
@@ -138,7 +136,7 @@ def directory_id(directory: Path) -> str:
     """A directory's device and inode, which a rename keeps and a copy does not. Empty if there is no such directory."""
     try:
         found = directory.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ""
     return f"{found.st_dev:x}-{found.st_ino:x}"
 

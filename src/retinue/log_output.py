@@ -1,7 +1,5 @@
 """The log of a long-running process, on a terminal or in the journal of systemd."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

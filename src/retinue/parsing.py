@@ -3,8 +3,6 @@
 An ambiguous value is refused, never guessed.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

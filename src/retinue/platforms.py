@@ -1,7 +1,5 @@
 """What differs between operating systems. Nodes run on Linux and macOS; on Windows only their clients do."""
 
-from __future__ import annotations
-
 import codecs
 import ctypes
 import json
@@ -118,7 +116,7 @@ def file_system_type(path: Path) -> str | None:
     """The type of the file system under a path, such as "ext4"; `None` if it is unknown."""
     try:
         place, mounts = path.resolve(), psutil.disk_partitions(all=True)
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return None
     types = {Path(mount.mountpoint): mount.fstype.removeprefix("fuse.") for mount in mounts}
     return next((types[folder] for folder in (place, *place.parents) if folder in types), None)

@@ -3,7 +3,7 @@
 pytest imports this module in every run of every project that has retinue installed, so it imports nothing else of it.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # `inspect.signature` would fail on the names that are imported only for typing.
 
 import sys
 from collections.abc import Callable, Generator, Iterator
@@ -59,7 +59,8 @@ class ClusterPool:
         if key in self._clusters and self._clusters[key][0] != marked:
             self._clusters.pop(key)[1].stop()
         if key not in self._clusters:
-            self._clusters[key] = (marked, LocalCluster(**{"nodes": nodes} | marked))
+            options: dict[str, Any] = {"nodes": nodes, **marked}
+            self._clusters[key] = (marked, LocalCluster(**options))
         return self._clusters[key][1]
 
     def _reset(self, cluster: LocalCluster) -> None:
@@ -122,7 +123,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)  # the older kind of wrapper, which every pytest accepts
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the logs of the nodes and the proxy to the report of a failed test."""
     report = (yield).get_result()
     used = (getattr(item, "funcargs", None) or {}) if report.failed else {}

@@ -5,8 +5,6 @@ of a password such as "postgres" would garble the text and reveal the password. 
 a malformed URL, more is hidden rather than less. In a URL, our own tokens are also recognised by their form.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

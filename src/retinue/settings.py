@@ -8,8 +8,6 @@ To add a setting, add a field to `Settings` and regenerate docs/reference/settin
 `python -m docs.tools.generate`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import ipaddress

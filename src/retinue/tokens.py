@@ -4,8 +4,6 @@ The token file has a line for each token, with its role and SHA-256; the tokens 
 secret, with which nodes authenticate each other, has its own file.
 """
 
-from __future__ import annotations
-
 import enum
 import errno
 import hashlib

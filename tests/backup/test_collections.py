@@ -1,7 +1,5 @@
 """Backups with collections: format 2."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

@@ -1,7 +1,5 @@
 """`retinue backup` and `retinue restore`, with real processes."""
 
-from __future__ import annotations
-
 import gzip
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Where a backup goes: into a pipe, over an earlier file, or nowhere when it is interrupted."""
 
-from __future__ import annotations
-
 import fcntl
 import gzip
 import io

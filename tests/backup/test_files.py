@@ -1,7 +1,5 @@
 """Backup files: the promised format, the ways in which people save them, damage, and restoring into a directory."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """A `restore` that is interrupted and repeated, with real processes."""
 
-from __future__ import annotations
-
 import json
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Import rules of `bench/`: no cycles, and matplotlib is optional."""
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import subprocess

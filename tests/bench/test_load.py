@@ -1,7 +1,5 @@
 """The load generator of `bench/`, built here and run against a cluster of ours."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

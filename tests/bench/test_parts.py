@@ -1,7 +1,5 @@
 """The write path microbenchmarks, run with few writes."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench import parts

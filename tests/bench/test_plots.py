@@ -1,7 +1,5 @@
 """Benchmark results and plots: line fitting, plot contents, argument validation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Fixtures that open the live page in the installed browser. Nothing is downloaded."""
 
-from __future__ import annotations
-
 import functools
 import http.server
 import os

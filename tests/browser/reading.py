@@ -1,7 +1,5 @@
 """Page object for the live page: reads the guide's text and presses its buttons."""
 
-from __future__ import annotations
-
 import re
 
 from playwright.sync_api import Page, expect

@@ -1,7 +1,5 @@
 """The page's JavaScript models against their Python counterparts: latency theory and the event schemas."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

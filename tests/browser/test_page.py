@@ -1,7 +1,5 @@
 """The page's layout, keyboard use, reduced motion, accessibility and drawing logic."""
 
-from __future__ import annotations
-
 import re
 from importlib import resources
 from typing import Any

@@ -16,7 +16,7 @@ def run(*command):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.skipif(not shutil.which("npm"), reason="needs npm (on Debian: apt install nodejs npm)")
+@pytest.mark.skipif(not shutil.which("npm"), reason="needs Node.js 26 with npm")
 def test_the_linter_and_the_type_check_find_nothing():
     stamp = ROOT / "node_modules" / "installed.json"
     if not stamp.exists() or stamp.read_text(encoding="utf-8") != LOCK:

@@ -1,7 +1,5 @@
 """History checkers: small correct and incorrect histories for each rule."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replica comparison: how followers diverge from the leader, and why."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """`retinue bench`, on its own cluster and on a running one."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The command against a scripted node: its requests, its output and its exit codes."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """Subcommands that need no node: tokens, invalid settings, completion, terminal output."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

@@ -1,7 +1,5 @@
 """A wrong value of an option is refused by the option's name, before any node is asked."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.cli import main

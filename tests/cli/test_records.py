@@ -1,7 +1,5 @@
 """`retinue export` and `retinue load` against real nodes."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

@@ -1,7 +1,5 @@
 """`retinue up` with and without a terminal: its output, and that it leaves no process behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

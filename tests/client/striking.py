@@ -1,7 +1,5 @@
 """Runs an action at each line of an operation in turn, as a signal handler may."""
 
-from __future__ import annotations
-
 import gc
 import inspect
 import sys

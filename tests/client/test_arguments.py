@@ -1,7 +1,5 @@
 """Client arguments of a similar type are converted, or refused before anything is sent."""
 
-from __future__ import annotations
-
 import enum
 import math
 import uuid

@@ -1,7 +1,5 @@
 """The asyncio transport: keep-alive, response framing, and transport errors."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor

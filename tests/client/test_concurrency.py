@@ -1,7 +1,5 @@
 """One client under threads, forks, many tasks and several event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

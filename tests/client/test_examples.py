@@ -1,7 +1,5 @@
 """The recipes in examples/ that use the Python client, run as their users run them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The lock protocol when responses are lost or late: its steps go to a real node, through a faulty transport."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """`Lock` and `AsyncLock` against a real node. tests/system/cluster/test_locks.py adds failovers and pauses."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

@@ -1,7 +1,5 @@
 """Locks and watches that move between threads and event loops, or that the program drops."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The clients behind nginx."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """A client that outlives its cluster: same address, new data, and versions that start over."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

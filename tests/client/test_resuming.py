@@ -1,7 +1,5 @@
 """A program stops after any change of a watch, and resumes from that change's version."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import closing

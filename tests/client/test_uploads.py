@@ -1,7 +1,5 @@
 """Large requests: a node refuses them before it has read them, and then closes the connection."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor

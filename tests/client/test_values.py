@@ -126,7 +126,7 @@ class Named(TypedDict):
 @dataclass(frozen=True)
 class Tag:
     name: str
-    parent: "Tag | None" = None
+    parent: Tag | None = None
 
 
 @dataclass

@@ -1,7 +1,5 @@
 """Watches of both clients on real nodes: current keys, changes, and resuming after a disconnect."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
@@ -18,19 +16,17 @@ from retinue.errors import Compacted, Conflict, Unreachable
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader
 from tests.waiting import wait_until
 
-Watch = Callable[..., Generator[KeyChange, None, None]]
+Watch = Callable[..., Generator[KeyChange]]
 
 
-def watch(
-    nodes: str, prefix: str = "", *, since: int | None = None, timeout_s: float = 10
-) -> Generator[KeyChange, None, None]:
+def watch(nodes: str, prefix: str = "", *, since: int | None = None, timeout_s: float = 10) -> Generator[KeyChange]:
     with Client(nodes, timeout_s=timeout_s) as client:
         yield from client.watch(prefix, since=since)
 
 
 def watch_in_loop(
     nodes: str, prefix: str = "", *, since: int | None = None, timeout_s: float = 10
-) -> Generator[KeyChange, None, None]:
+) -> Generator[KeyChange]:
     """Like `watch` with `AsyncClient`, whose loop runs only while the next change is awaited."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         client = AsyncClient(nodes, timeout_s=timeout_s)

@@ -1,7 +1,5 @@
 """The local cluster: starting, stopping, killing and pausing processes, without leaving any behind."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """Port allocation: no two processes get the same ports, even before anything listens on them."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Spawning processes and detecting their exit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

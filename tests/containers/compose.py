@@ -1,7 +1,5 @@
 """The Compose file as a test project, with its own name, image and ports, and a timeout on each command."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

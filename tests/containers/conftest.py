@@ -1,7 +1,5 @@
 """One Compose project for all tests of a module, healed before each test."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 Test processes take turns: six nodes at a time are enough for a small machine.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess
@@ -46,7 +44,7 @@ def engine() -> Iterator[None]:
 def _is_running() -> bool:
     try:
         info = subprocess.run(["docker", "info"], capture_output=True, timeout=30, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return info.returncode == 0
 

@@ -1,7 +1,5 @@
 """The Compose file on a real engine: normal use and faults."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

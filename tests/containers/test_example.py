@@ -1,7 +1,5 @@
 """examples/compose on a real engine, run by a user other than root: its start, its secrets, and jobs through faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -5,8 +5,6 @@ Nothing is random or spontaneous: `run` delivers all messages in flight in the o
 nodes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import get_args

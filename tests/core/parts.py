@@ -1,9 +1,7 @@
 """Building blocks for tests of the core: names, entries, single nodes, and filters for effects."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -30,8 +28,6 @@ FOREVER = float("inf")
 
 # Epochs: of the bootstrap node, and when it resumes; of follower1 after a promotion; of follower2 as a candidate.
 OWN, RESUMED, PROMOTED, EPOCH = 1, 7, 8, 9
-
-T = TypeVar("T")
 
 
 def names(followers: int) -> tuple[str, ...]:
@@ -185,17 +181,17 @@ def promoted(
 # --- effects of a step ---
 
 
-def only(effects: Iterable[Effect], kind: type[T]) -> list[T]:
+def only[T](effects: Iterable[Effect], kind: type[T]) -> list[T]:
     """The effects of one kind."""
     return [effect for effect in effects if isinstance(effect, kind)]
 
 
-def sent(effects: Iterable[Effect], kind: type[T]) -> list[tuple[str, T]]:
+def sent[T](effects: Iterable[Effect], kind: type[T]) -> list[tuple[str, T]]:
     """The messages of one kind that were sent, with their receivers."""
     return [(e.to, e.message) for e in effects if isinstance(e, Send) and isinstance(e.message, kind)]
 
 
-def receivers(effects: Iterable[Effect], kind: type[T]) -> list[str]:
+def receivers[T](effects: Iterable[Effect], kind: type[T]) -> list[str]:
     return [to for to, _ in sent(effects, kind)]
 
 

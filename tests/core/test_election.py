@@ -1,7 +1,5 @@
 """Leader election: failure detection, pre-vote, turns, and eligibility."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

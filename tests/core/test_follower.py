@@ -1,7 +1,5 @@
 """Follower role: promises, cluster membership, accepting entries, the trusted prefix, quarantine."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.entries import Change, Configuration, HardState, Image, Kind, Row, Slice

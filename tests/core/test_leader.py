@@ -1,7 +1,5 @@
 """Leader role: assigning versions, counting acknowledgements, refusing writes, replication, stepping down."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

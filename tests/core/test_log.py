@@ -1,7 +1,5 @@
 """The log and its compaction, against a naive model that keeps every entry and recomputes everything from scratch."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st

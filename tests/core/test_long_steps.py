@@ -1,7 +1,5 @@
 """Long steps: which timeouts wait for an announced step, and when it ends."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.events import (

@@ -1,7 +1,5 @@
 """Round trips of values in entries, alone and in a batch."""
 
-from __future__ import annotations
-
 import zlib
 
 import msgspec

@@ -1,7 +1,5 @@
 """`Progress`, against a model that is a set of versions."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Quorum sizes, against an enumeration of all sets of nodes."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

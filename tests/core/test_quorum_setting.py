@@ -1,7 +1,5 @@
 """A node that starts with a changed write quorum in its settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.events import Reason

@@ -1,7 +1,5 @@
 """Readiness: when a node has caught up enough to be offered for reads."""
 
-from __future__ import annotations
-
 from retinue.core.events import SnapshotArriving
 from retinue.core.messages import Ack, Append, Heartbeat
 from retinue.core.replica import Limits

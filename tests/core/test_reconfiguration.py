@@ -1,7 +1,5 @@
 """Reconfiguration: changing the write quorum, and which disk votes for a member."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

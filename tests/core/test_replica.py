@@ -1,7 +1,5 @@
 """`Replica` in every role: what it saves, what a read may return, and how it learns its identity."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.entries import Kind, Row

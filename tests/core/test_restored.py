@@ -1,7 +1,5 @@
 """The core in a restored cluster: one node begins with the data, at a version of some 10^15."""
 
-from __future__ import annotations
-
 import uuid
 
 import msgspec

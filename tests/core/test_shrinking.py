@@ -1,7 +1,5 @@
 """Compaction after the state has shrunk or the log has aged, and the size of its steps."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.compaction import FALLING_TICKS, KEPT_FRACTION, MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction

@@ -1,7 +1,5 @@
 """The ordered index, against sorting all keys, under arbitrary inserts and deletes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

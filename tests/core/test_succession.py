@@ -1,7 +1,5 @@
 """A stopping leader offers the leadership to a follower."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.events import DiskLow, LinkUp, Reason, Stopping

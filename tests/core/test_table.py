@@ -1,7 +1,5 @@
 """The table: the same rows however it keeps them, snapshots, scans, and bounded work per step."""
 
-from __future__ import annotations
-
 import gc
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """Leadership transfer: what the leader finishes, what it holds back, and when it aborts."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

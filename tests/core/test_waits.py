@@ -1,7 +1,5 @@
 """Requests in flight on a leader: writes that wait for acknowledgements, reads that wait for confirmation."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.entries import Change, Kind, merge_changes

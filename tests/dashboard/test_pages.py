@@ -1,7 +1,5 @@
 """The dashboard's viewer limit, and viewers that stop reading."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, closing
 

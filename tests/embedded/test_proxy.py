@@ -106,7 +106,7 @@ def test_the_proxy_follows_a_new_peer_secret():
             try:
                 with redis.from_url(cluster.proxy_url, socket_timeout=5) as connection:
                     return connection.get("count") == b"1"
-            except (redis.ConnectionError, redis.TimeoutError):
+            except redis.ConnectionError, redis.TimeoutError:
                 return False
 
         wait_until(reads, "the proxy finds the next leader")

@@ -24,7 +24,7 @@ def seeds():
 def check(data):
     try:
         expected = value_of(tokens_of(msgspec.json.decode(data), b"ouserdata: (nil)"))
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         expected = None
     try:
         tokens = run("return tokens(cjson.decode(ARGV[1]))", data)

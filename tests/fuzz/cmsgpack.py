@@ -31,7 +31,7 @@ def check(data):
     try:
         decoded = msgspec.msgpack.decode(data)
         expected = value_of(tokens_of(decoded, b"onil")) if is_like_json(decoded) else None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, TypeError):  # The last: a map as a key.
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError, TypeError:  # The last: a map as a key.
         expected = None
     try:
         tokens = run("return tokens((cmsgpack.unpack(ARGV[1])))", data)

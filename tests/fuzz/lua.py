@@ -79,7 +79,8 @@ def value_of(tokens, digits=17):
             open_tables.append([])
         elif token == b"}":
             items = open_tables.pop()
-            open_tables[-1].append(f"{{{', '.join(sorted(map('{}: {}'.format, items[::2], items[1::2])))}}}")
+            fields = sorted(map("{}: {}".format, items[::2], items[1::2], strict=True))
+            open_tables[-1].append(f"{{{', '.join(fields)}}}")
         else:
             open_tables[-1].append(f"{float(token[1:]) + 0.0:.{digits}g}" if token[:1] == b"n" else repr(token))
     return open_tables[0][0]

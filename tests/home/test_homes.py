@@ -1,7 +1,5 @@
 """`init`, `join`, `invite` and the home, with real node processes on loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The commands of docs/operate.md on hosts in network namespaces, as an ordinary user, from an installed wheel."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -55,11 +53,11 @@ def switch_off(host: str) -> None:
 def install(folder: Path) -> None:
     """Build the wheel, and install it for an interpreter that an ordinary user may run."""
     pythons = (os.path.realpath(sys.executable), "/usr/bin/python3")
-    check = "import sys, venv; assert sys.version_info >= (3, 11)"
+    check = "import sys, venv; assert sys.version_info >= (3, 14)"
     trial = [[*AS_NOBODY, "env", each, "-Ic", check] for each in pythons]
     usable = [words[-3] for words in trial if not subprocess.run(words, capture_output=True, check=False).returncode]
     if not usable:
-        pytest.skip("needs a Python 3.11 that the user nobody may run")
+        pytest.skip("needs a Python 3.14 that the user nobody may run")
     pip = (sys.executable, "-Im", "pip", "--quiet")
     run(*pip, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, ROOT)
     run(usable[0], "-Im", "venv", "--without-pip", folder / "venv")

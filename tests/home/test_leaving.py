@@ -1,7 +1,5 @@
 """`leave` and `resync`, with real node processes on loopback."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A home among the other things on its machine: local clusters, supervisors, and addresses that change."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """`start` in a home whose node does not get ready, with real processes."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import signal

@@ -3,8 +3,6 @@
 The containers' files come from debootstrap, or from the tree that `NSPAWN_TREE` names, which saves minutes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import platform
@@ -97,7 +95,7 @@ class Containers(Network):
         if host in self.booted:
             try:
                 self.init_of(host).kill()
-            except (StopIteration, psutil.NoSuchProcess):
+            except StopIteration, psutil.NoSuchProcess:
                 self.booted[host].terminate()
             self.booted.pop(host).wait(WAIT_S)
             for group in control_groups(host):

@@ -1,7 +1,5 @@
 """`token create` that does not get to print its token, and is repeated."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

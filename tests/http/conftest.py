@@ -1,7 +1,5 @@
 """Fixtures of the HTTP tests. The session's cluster is shared, so each test uses its own keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

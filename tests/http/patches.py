@@ -1,7 +1,5 @@
 """Writes patches of collections, also those that no Redis command would."""
 
-from __future__ import annotations
-
 from retinue.core.collection import Changes, encode_patch
 from retinue.core.entries import Change, Kind
 from retinue.node.node import Node

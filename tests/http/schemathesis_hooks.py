@@ -5,8 +5,6 @@ tested like all other routes, but their effects would make later requests return
 file; the environment names the node that should lead.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

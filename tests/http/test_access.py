@@ -1,7 +1,5 @@
 """Access control: tokens and roles, the Host check, and cross-origin requests."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

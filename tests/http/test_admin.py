@@ -1,7 +1,5 @@
 """Admin routes: health, status, settings, probes, metrics, promotion."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

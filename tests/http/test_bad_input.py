@@ -1,7 +1,5 @@
 """Bad input: a 4xx with an error message, never a 500, and no change of state."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Third-party clients and proxies: replays of the exact bytes that each sends by default, and some real ones."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Collections over HTTP, in both clients, in the subcommands and on the live page. No view fails or shows a patch."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """Compatibility routes: the APIs that the five lab systems documented."""
 
-from __future__ import annotations
-
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 

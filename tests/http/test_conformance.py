@@ -1,7 +1,5 @@
 """Every JSON response has a schema in `/openapi.json`, and real responses have exactly the fields that it lists."""
 
-from __future__ import annotations
-
 import json
 import socket
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Connection handling: timeouts, size and connection limits, pipelining, backpressure, disconnects."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

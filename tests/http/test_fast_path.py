@@ -1,7 +1,5 @@
 """The HTTP fast path: which requests take it, its rule that handlers have no task, and parity with uvicorn."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

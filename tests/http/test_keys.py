@@ -1,7 +1,5 @@
 """Keys over HTTP: receipts, reads, conditions, lists, batches."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """The OpenAPI document: valid, complete, and generated from the route table."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Write outcomes when followers are slow, stopped or partitioned."""
 
-from __future__ import annotations
-
 import socket
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Request parsing: paths, parameters and headers are validated strictly and decoded exactly once."""
 
-from __future__ import annotations
-
 import contextlib
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """Errors as problem+json."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -13,8 +13,6 @@ Schemathesis loads the OpenAPI document once. Removing a member lowers the large
 outdated. So at the leader of a cluster, the removal of a member has a run of its own.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Listening sockets: port 0, a port in use, an invalid host."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """TTLs over HTTP: they are kept or refused, shown wherever a value is, and renewed."""
 
-from __future__ import annotations
-
 import base64
 import json
 

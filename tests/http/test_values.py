@@ -1,7 +1,5 @@
 """Strict JSON parsing, and conversion between JSON values and stored bytes."""
 
-from __future__ import annotations
-
 import json
 import math
 

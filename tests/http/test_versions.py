@@ -1,7 +1,5 @@
 """A version names one value of one cluster: entity tags, session tokens and the cluster id."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

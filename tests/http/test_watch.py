@@ -1,7 +1,5 @@
 """Watches: every committed change once and in order, on any node, or else a clear error."""
 
-from __future__ import annotations
-
 import json
 import socket
 import sqlite3

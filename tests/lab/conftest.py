@@ -1,7 +1,5 @@
 """Fixtures: the cluster shared by the tests of a module."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,22 +1,17 @@
 """Servers of other engines for tests, with replicas at chosen distances."""
 
-from __future__ import annotations
-
 import math
 import socket
 import statistics
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import TypeVar
 
 import pytest
 
 from retinue.lab.advice.quorums import advise
 from retinue.lab.targets.engines.programs import ProgramMissing
 from retinue.links.network import LinkPatch, Network, NetworkPatch
-
-T = TypeVar("T")
 
 FEWEST_TURNS, IN_A_TURN, TIMEOUT_S = 3, 3, 40
 
@@ -25,7 +20,7 @@ NOISE_MS = 15
 
 
 @asynccontextmanager
-async def started(engine: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
+async def started[T](engine: AbstractAsyncContextManager[T]) -> AsyncIterator[T]:
     """Start these servers or this target. Skips the test if the engine is unavailable."""
     async with AsyncExitStack() as stack:
         try:

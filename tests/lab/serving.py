@@ -1,7 +1,5 @@
 """Stub servers: stores that speak a lab dialect, and servers that misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -150,7 +148,7 @@ async def rude_server(*responses: bytes | None, close: bool = False) -> AsyncIte
                 writer.write(response)
                 if close:
                     break
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

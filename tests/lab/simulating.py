@@ -1,10 +1,8 @@
 """Helpers that run scenarios and experiments on a simulated cluster."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -19,10 +17,8 @@ from retinue.simulator.virtual_time import run_virtually
 FOLLOWERS = 5
 NO_DELAYS = NetworkConditions()
 
-T = TypeVar("T")
 
-
-def on_target(
+def on_target[T](
     scenario: Callable[[SimulatedTarget], Awaitable[T]],
     network: NetworkConditions = NO_DELAYS,
     *,

@@ -1,7 +1,5 @@
 """`retinue lab` as a user calls it: options, presets, folders, errors, and runs that end early."""
 
-from __future__ import annotations
-
 import base64
 import html
 import json

@@ -3,8 +3,6 @@
 These are black-box tests: the command line, `results.json`, and faulty servers and proxies.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """Closed and open loops, on a simulated cluster: on virtual time every start and every wait is exact."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import pairwise

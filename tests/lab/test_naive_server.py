@@ -1,7 +1,5 @@
 """The example server: the lab and the check name each of its defects, and each switch cures one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from retinue.lab.schedules import HEALED_AT, NAMED, REPAIRS, Schedule, draw_quorum, draw_schedule, named_schedule

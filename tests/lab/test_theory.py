@@ -1,7 +1,5 @@
 """The formulas against the simulated network, closed forms and random samples; and the statistical tests."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

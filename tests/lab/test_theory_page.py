@@ -1,7 +1,5 @@
 """Recompute every table of docs/internals/theory.md, so that the page cannot disagree with the code."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`retinue verify` on nodes that agree, differ or do not respond, and on recorded histories."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test helpers: real links between nodes in one event loop, with their events recorded."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

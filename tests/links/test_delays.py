@@ -1,7 +1,5 @@
 """Entries and messages under a simulated network: delays, loss, cuts."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Wire framing: splitting, decoding, malformed input, snapshot chunks."""
 
-from __future__ import annotations
-
 import os
 import random
 import tracemalloc

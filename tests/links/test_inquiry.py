@@ -1,7 +1,5 @@
 """Inquiries over real connections: only a node with the secret gives or gets a standing."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.standing import Standing

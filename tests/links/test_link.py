@@ -1,7 +1,5 @@
 """The send queue of one link, tested against a recording transport."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The simulated network: delay distributions, loss, cuts, and changes at run time."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from typing import get_args

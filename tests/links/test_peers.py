@@ -1,7 +1,5 @@
 """Peer connections without a simulated network: connecting, refusing, reconnecting, routing."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.events import InboundLinkDown, LinkDown, LinkFull, LinkUp

@@ -1,7 +1,5 @@
 """Snapshot chunks on a link: interleaving with other messages, and aborted streams."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """`GET /events`: the leader publishes ticks and traced writes, and followers refer to the leader."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket
@@ -9,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import pytest
@@ -26,7 +24,6 @@ from retinue.live.traces import MINE_PER_TICK
 from tests.serving import PEER_SECRET, WAIT_S, Cluster, EventReader, Host, Secured, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 
-Event = TypeVar("Event", HelloEvent, TickEvent, WriteEvent, NoteEvent)
 decode: Callable[[str], LiveEvent] = msgspec.json.Decoder(LiveEvent).decode
 
 
@@ -36,7 +33,9 @@ class Viewer:
     def __init__(self, reader: EventReader) -> None:
         self.block = reader.block
 
-    def next(self, kind: type[Event], when: Callable[[Event], bool] = lambda _: True) -> Event:
+    def next[Event: (HelloEvent, TickEvent, WriteEvent, NoteEvent)](
+        self, kind: type[Event], when: Callable[[Event], bool] = lambda _: True
+    ) -> Event:
         """Return the next event of this kind that satisfies `when`, skipping others."""
         while True:
             block = self.block()

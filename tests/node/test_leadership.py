@@ -1,7 +1,5 @@
 """Health and refusals of real nodes: after a quorum change, beside another cluster, and with lagging followers."""
 
-from __future__ import annotations
-
 import pytest
 import redis
 

@@ -1,7 +1,5 @@
 """What an operator of several machines relies on: quorum rules, warnings, and the advertised address."""
 
-from __future__ import annotations
-
 import dataclasses
 import socket
 import subprocess

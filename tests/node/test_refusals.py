@@ -1,7 +1,5 @@
 """Error messages name the cause and the remedy."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.events import Outcome, Reason, Result

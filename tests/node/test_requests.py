@@ -1,7 +1,5 @@
 """Requests in flight in the core."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.events import Outcome, Reason, Result

@@ -1,7 +1,5 @@
 """Real processes on Linux that see another operating system; `sitecustomize.py` in its directory says how."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

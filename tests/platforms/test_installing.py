@@ -1,7 +1,5 @@
 """Getting the project onto macOS and Windows: the checkout, run.sh and the wheels."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -125,7 +123,7 @@ def test_the_locks_of_run_sh_are_complete_and_have_wheels(platform: str, name: s
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("python", ["3.11", "3.15"])
+@pytest.mark.parametrize("python", ["3.14", "3.15"])
 def test_the_oldest_and_the_newest_python_need_no_compiler(python: str, tmp_path: Path) -> None:
     """The lock of the tests has the pins of all others."""
     pins = map(Requirement, re.findall(r"(?m)^(\w.*) \\$", (ROOT / "requirements/dev.txt").read_text()))

@@ -1,7 +1,5 @@
 """Nodes, the local cluster and the laboratory without what only Linux has."""
 
-from __future__ import annotations
-
 import json
 import resource
 import sqlite3

@@ -1,7 +1,5 @@
 """The clients and the command without what Windows lacks, and the token file in WSL."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,6 @@
 """The comparison of a documented signature with a later one."""
 
 import inspect
-import re
 import typing
 from inspect import Parameter
 
@@ -19,8 +18,8 @@ def parameters_of(function):
     """The parameters of a function without `self`. The keys of `**options: Unpack[...]` count as keywords."""
     parameters = []
     for parameter in inspect.signature(function).parameters.values():
-        if unpacked := re.fullmatch(r"Unpack\[(\w+)\]", str(parameter.annotation)):
-            keys = typing.get_type_hints(inspect.unwrap(function).__globals__[unpacked[1]])
+        if typing.get_origin(parameter.annotation) is typing.Unpack:
+            keys = typing.get_type_hints(*typing.get_args(parameter.annotation))
             parameters += [Parameter(key, Parameter.KEYWORD_ONLY, default=...) for key in keys]
         elif parameter.name != "self":
             parameters.append(parameter)

@@ -15,6 +15,7 @@ from http.client import HTTPConnection
 import pytest
 import yaml
 
+import retinue
 from retinue import errors
 from retinue.cli import LABORATORY, build_parser
 from retinue.dashboard import process
@@ -52,7 +53,7 @@ def python_problem(name):
     """How a Python name differs from its entry, or an empty text."""
     try:
         owner = pkgutil.resolve_name(name.owner)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return "is gone"
     if not name.word:
         return ""
@@ -221,3 +222,11 @@ def test_dashboard(dashboard):
 
 def test_each_kind_in_the_list_has_a_test():
     assert {name.kind for name in NAMES if f"test_{name.kind.replace(' ', '_')}" not in globals()} == set()
+
+
+@pytest.mark.parametrize("name", [name for name in retinue.__all__ if name != "__version__"])
+def test_each_public_signature_can_be_inspected(name):
+    """Frameworks and `unittest.mock` read signatures, which evaluates their annotations."""
+    public = getattr(retinue, name)
+    methods = [each for word, each in vars(public).items() if inspect.isfunction(each) and not word.startswith("_")]
+    assert all(isinstance(inspect.signature(each), inspect.Signature) for each in (public, *methods))

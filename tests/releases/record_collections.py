@@ -4,8 +4,6 @@ It writes `tests/releases/COMMIT/collections.tar.xz`: the data of a single node 
 checkpoint and in its log, and `expected.json`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

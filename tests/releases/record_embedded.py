@@ -4,8 +4,6 @@ It writes `embedded1.tar.xz` and `embedded3.tar.xz` into `tests/releases/COMMIT`
 the directory that a program has left at its end, with the keys of `record_databases.py`, and `expected.json`.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@ It writes `tests/releases/COMMIT/flush.tar.xz`: the data of a single node that w
 checkpoint has many keys, and the log has the flush that deleted them while the proxy had a client.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

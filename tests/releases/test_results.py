@@ -1,7 +1,5 @@
 """Results of the laboratory, saved by each release, are reported, listed and compared by today's code."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from pathlib import Path

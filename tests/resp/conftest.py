@@ -1,7 +1,5 @@
 """Fixtures of the Redis server's tests. Session-scoped nodes are shared, so each test uses its own keys on them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 

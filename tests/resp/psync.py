@@ -1,7 +1,5 @@
 """Temporary Redis and Valkey servers, and their contents."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

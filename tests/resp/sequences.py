@@ -3,8 +3,6 @@
 No reply may depend on timing, except that of a command in `CLOCK_READS`: TTLs are long, and far from one another.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

@@ -1,7 +1,5 @@
 """A raw Redis client that sends exactly the given bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """Unmodified Redis clients: redis-py in both protocols, sync and asyncio, redis-cli, redis-benchmark."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 `sequences.py` generates them. A failure names its seed; `Sequence(seed).rounds(STEPS)` has the requests.
 """
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Durability of what the Redis server returns, also with a write quorum of 0; and the cost of waiting."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Glob patterns, checked against a reference matcher, and KEYS and SCAN."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import time

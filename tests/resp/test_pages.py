@@ -1,7 +1,5 @@
 """The docs on migrating to Valkey and on backups: their commands are run verbatim on real servers."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Messages: Valkey's replies, delivery only after the commit and on the leader, and the limits."""
 
-from __future__ import annotations
-
 import shlex
 import socket
 from collections.abc import Iterator

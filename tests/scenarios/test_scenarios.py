@@ -25,8 +25,6 @@ the nodes elect a leader when theirs has been silent for so long.
     expect converged
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

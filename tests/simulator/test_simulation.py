@@ -1,7 +1,5 @@
 """Deterministic simulation: many seeds without a violation, and every mutant of the protocol caught."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

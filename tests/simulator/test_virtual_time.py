@@ -1,7 +1,5 @@
 """The event loop on virtual time: it never sleeps, never hangs, and runs a world in the right order."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Callable, Coroutine

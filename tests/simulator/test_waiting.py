@@ -1,7 +1,5 @@
 """Blocking pops in a schedule that seeds reach too rarely."""
 
-from __future__ import annotations
-
 import math
 
 from retinue.core.collection import LIST

@@ -1,7 +1,5 @@
 """Sample entries, and helpers to write, load and corrupt a store."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

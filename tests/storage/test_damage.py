@@ -1,7 +1,5 @@
 """Corruption detection: all damage is reported, and a damaged row is never treated as absent."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """The data directory and its database: locking, identification, pragmas, size limits, SQL views."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Lost commits in the write-ahead log: either the store has every commit, or its node loses its vote."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import sqlite3

@@ -4,8 +4,6 @@ The disk is an in-memory SQLite VFS (through apsw). At a power cut each unsynced
 seed decides. The store under test is the real one; only its connection is replaced.
 """
 
-from __future__ import annotations
-
 import random
 import sqlite3
 import uuid

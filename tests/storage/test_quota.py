@@ -1,7 +1,5 @@
 """SQLite reports an exceeded quota like a disk failure. The store distinguishes them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

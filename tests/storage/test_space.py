@@ -1,7 +1,5 @@
 """A start holds one row at a time, and the files shrink in bounded steps after the state has."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

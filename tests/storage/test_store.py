@@ -1,7 +1,5 @@
 """The store: round trips on disk and in memory, also across restarts."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import tempfile

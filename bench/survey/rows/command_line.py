@@ -1,7 +1,5 @@
 """Subcommands beside valkey-cli and etcdctl, and the import of the client. A program's start counts."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The store of a small application, beside SQLite in the application's process. Both sync each write."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Routes of the HTTP API, beside the commands that do their work on Valkey. Neither side has a pipeline."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from http.client import HTTPConnection

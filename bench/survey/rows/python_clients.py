@@ -1,12 +1,11 @@
 """The calls of `Client` and `AsyncClient` on retinue, beside the same work with redis-py on Valkey."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -47,7 +46,7 @@ def _contending(name: str, ours: Call, theirs: Call) -> Row:
             trial.callback(threads.shutdown, wait=False)
             for operations in trial.rounds():
                 with trial.timed(len(clients)) as sample:
-                    calls = [threads.submit(list, map(call, [each] * len(operations), operations)) for each in clients]
+                    calls = [threads.submit(list, map(partial(call, each), operations)) for each in clients]
                     results: list[Any] = [result for each in calls for result in each.result()]
                 sample.results = sorted(results)
 

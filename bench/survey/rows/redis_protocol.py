@@ -1,7 +1,5 @@
 """Commands of the Redis protocol, directly and through the proxy, beside the same commands on Valkey."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import closing

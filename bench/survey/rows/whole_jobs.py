@@ -1,7 +1,5 @@
 """An operator's jobs, beside the same jobs on Valkey. A job that starts a server ends when that serves all keys."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-FROM python:3.12-slim
+FROM python:3.14-slim
 RUN pip install --no-cache-dir 'celery[redis]==5.6.3'
 WORKDIR /app
 COPY --chown=nobody tasks.py .

@@ -1,7 +1,5 @@
 """A collection in a backup: successive records, each with a chunk of its elements as readable JSON."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 docs/reference/backup.md specifies it. Every later release must read what an earlier one wrote.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 from itertools import chain

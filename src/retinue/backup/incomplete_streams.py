@@ -1,7 +1,5 @@
 """Making a stream consistent that may have lost a patch or a chunk, so that the commands can use it and skip no job."""
 
-from __future__ import annotations
-
 import msgspec
 
 from retinue.core.collection import STREAM, Changes

@@ -4,8 +4,6 @@ Compression and text encoding are detected by content. A shell or an editor may 
 blank lines, or saved it as UTF-16: the checksum is of the lines, and so proves that nothing else changed.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

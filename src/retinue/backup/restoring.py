@@ -1,7 +1,5 @@
 """Restoring a backup into an empty data directory, as the first node of a new cluster."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

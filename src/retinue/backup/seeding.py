@@ -4,8 +4,6 @@ The database is built in a subdirectory, and moved into place once it is complet
 the keys, even if the command is killed.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress

@@ -3,8 +3,6 @@
 Counts are text, because they may be too large for the numbers of other tools.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec
@@ -162,7 +160,7 @@ def _id(name: str, text: str) -> bytes:
     try:
         ms, sequence = text.split("-")
         return int(ms).to_bytes(8) + int(sequence).to_bytes(8)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"{name} needs an id such as '17-0', not {text!r}") from None
 
 

@@ -1,7 +1,5 @@
 """What a recovery and a salvage make of the entries above a node's trusted prefix, which may have been acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from retinue.core.entries import Entry, HardState

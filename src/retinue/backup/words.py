@@ -1,7 +1,5 @@
 """Bytes in a backup: text if they are UTF-8, and otherwise base64."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -13,8 +13,6 @@ for such an operation, and the linearizability search alone decides.
 Keys on which the search gave up count as undecided, never as correct.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from bisect import bisect_left, bisect_right

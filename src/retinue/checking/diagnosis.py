@@ -4,8 +4,6 @@ The causes are the usual ones of single-leader stores with a write quorum. An ob
 wrong, and its pattern suggests why.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec

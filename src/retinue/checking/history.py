@@ -7,8 +7,6 @@ one operation per key, all with the same request id, version and timestamps.
 The file format is JSON lines: one operation per line, without the fields that have their default.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import defaultdict
 from collections.abc import Iterable

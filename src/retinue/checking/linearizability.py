@@ -13,8 +13,6 @@ attempt. Reads that match the state are taken immediately, because they do not c
 with an unknown outcome that no read has seen, only the first is tried.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 

@@ -8,8 +8,6 @@ A `SystemUnderTest` sends the requests, to real nodes over HTTP or to a laborato
 workload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Sequence

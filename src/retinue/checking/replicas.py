@@ -1,7 +1,5 @@
 """Replica comparison: how each follower diverges from the leader, and counts that distinguish the causes."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType

@@ -6,8 +6,6 @@ reads match the state, and its writes are the next ones of their keys. A value w
 from its expiry on, but never reappears.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections import Counter, defaultdict

@@ -4,8 +4,6 @@ An error is one line on standard error, and with `--json` also JSON on standard 
 kind (see `retinue.errors`). Users never see a traceback.
 """
 
-from __future__ import annotations
-
 import argparse
 import errno
 import functools

@@ -1,7 +1,5 @@
 """`retinue token create | list | revoke | operator`, `retinue secrets` and `retinue rotate`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

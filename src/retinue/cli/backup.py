@@ -1,7 +1,5 @@
 """Subcommands `backup` and `restore`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -3,8 +3,6 @@
 The laboratory is imported when the subcommand runs, because its dependencies are optional.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Sending a change of the cluster to its leader. No wait is silent or endless, and a failure says how to go on."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Which cluster a subcommand means: one at a URL, that of a home, or the local cluster."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Subcommands for a node on a machine of its own: `init`, `join` and `invite`, and the start that `restore` shares."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

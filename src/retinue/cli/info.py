@@ -1,7 +1,5 @@
 """Subcommands that need no node: `settings` and `version`. Also the generator of docs/reference/settings.md."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

@@ -1,7 +1,5 @@
 """Subcommands that send HTTP requests to a running node: keys and values, status, configuration, promotion."""
 
-from __future__ import annotations
-
 import argparse
 import errno
 import json

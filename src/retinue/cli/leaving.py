@@ -1,7 +1,5 @@
 """Subcommands that set this machine's data aside: `leave` for good, `resync` to fetch it again."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The two passes of `retinue load`: check all lines, then send them in batches, of which several are in flight."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Subcommands for local nodes: one in the foreground, a whole cluster in the background, or a home's node."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess
@@ -12,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from retinue.cli import output, precedence
 from retinue.cli.changes import stop_node
@@ -62,9 +59,6 @@ from retinue.settings import (
 
 LOG_LINES = 100
 _FOLLOW_POLL_S = 0.2
-
-
-T = TypeVar("T")
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -404,7 +398,7 @@ def _start_sidecars(cluster: Cluster) -> Sidecars:
         return Sidecars(page, _or_warn(proxy.result) if proxy else None)
 
 
-def _or_warn(start: Callable[[], T]) -> T | None:
+def _or_warn[T](start: Callable[[], T]) -> T | None:
     """The nodes run without a sidecar, so its failure is only reported."""
     try:
         return start()

@@ -1,7 +1,5 @@
 """The options of a local cluster: from flags and the environment, and from what its directory has kept."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """What `start`, `restart` and `nodes` print: the local processes, and the cluster's own summary of its state."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 from collections.abc import Mapping, Sequence

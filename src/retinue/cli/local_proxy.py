@@ -4,8 +4,6 @@ It differs from `retinue proxy` in that it writes a record, and ends by itself. 
 cluster's directory, so they are on no command line.
 """
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`retinue member list | add | remove | replace`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Mapping

@@ -1,11 +1,9 @@
 """Options shared by several subcommands."""
 
-from __future__ import annotations
-
 import argparse
 import difflib
 from collections.abc import Callable, Container, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from retinue.cli import output
 from retinue.cluster.lookup import DEFAULT_URL
@@ -16,7 +14,6 @@ from retinue.settings import DEFINITIONS, unknown_variables
 
 Subparsers = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]
-T = TypeVar("T")
 
 _SYNONYMS = {
     "put": ("set",),
@@ -114,7 +111,7 @@ def add_setting_options(parser: argparse.ArgumentParser, exclude: Container[str]
             group.add_argument(definition.flag, default=None, metavar=metavar, help=help_text)
 
 
-def option_value(flag: str, text: str, parse: Callable[[object], T]) -> T:
+def option_value[T](flag: str, text: str, parse: Callable[[object], T]) -> T:
     """Parse the value of an option. Raises `SettingsError`."""
     try:
         return parse(text)

@@ -1,7 +1,5 @@
 """Output of the command. Control characters in keys, values and responses never reach a terminal."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Whether the local cluster or the default home is meant, if a machine has both and neither is named."""
 
-from __future__ import annotations
-
 import argparse
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Progress of slow subcommands. It is shown on standard error, and only if that is a terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

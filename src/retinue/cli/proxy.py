@@ -1,7 +1,5 @@
 """`retinue proxy`: a Redis address at which a failover is only a pause."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

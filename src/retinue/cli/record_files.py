@@ -1,7 +1,5 @@
 """The input of `retinue load`: JSON Lines in a file or a pipe, which are read twice, to check them and to send them."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

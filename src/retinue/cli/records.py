@@ -1,7 +1,5 @@
 """`retinue export` and `retinue load`: keys as JSON Lines, out of and into a running cluster."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

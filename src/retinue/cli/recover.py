@@ -1,7 +1,5 @@
 """`retinue recover`: after the loss of a majority, go on with this machine's node as a cluster of one."""
 
-from __future__ import annotations
-
 import argparse
 import time
 

@@ -4,8 +4,6 @@ The exercise gives its followers only a `follower_id`. Earlier releases made suc
 data as a leader stays one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Subcommand `salvage`: which store it means, its report, and the steps from its backup to a running node."""
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import os

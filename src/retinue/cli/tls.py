@@ -1,7 +1,5 @@
 """`retinue ca`: print the CA of a cluster."""
 
-from __future__ import annotations
-
 import argparse
 
 from retinue.cli import destination, output

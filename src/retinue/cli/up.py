@@ -1,7 +1,5 @@
 """`retinue up`: run a local cluster in the foreground, with a live table of its nodes."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import select

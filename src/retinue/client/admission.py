@@ -1,16 +1,11 @@
 """Backpressure for `AsyncClient`: a limit on the operations in flight, and so on its connections."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from retinue.clock import now_s
 from retinue.errors import RetinueError, Unreachable
-
-T = TypeVar("T")
 
 
 class Admission:
@@ -29,7 +24,7 @@ class Admission:
         self._progress_s = 0.0
         self._failure = ""
 
-    async def run(self, operation: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def run[T](self, operation: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Run an operation when it is its turn."""
         ticket = object()
         try:
@@ -55,7 +50,7 @@ class Admission:
                 f"error was: {self._failure}"
             )
 
-    async def _observe(self, operation: Awaitable[T]) -> T:
+    async def _observe[T](self, operation: Awaitable[T]) -> T:
         try:
             result = await operation
         except RetinueError as error:

@@ -3,8 +3,6 @@
 Nothing falls back to `str()`: that would turn `b"a"` into the key `b'a'`, and `None` into the key `None`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import uuid

@@ -1,7 +1,5 @@
 """One HTTP/1.1 connection on a blocking socket."""
 
-from __future__ import annotations
-
 import math
 import select
 import socket

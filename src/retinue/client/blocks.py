@@ -5,8 +5,6 @@ run. But the statement keeps the bound `__exit__` on its stack for exactly as lo
 shows its end, even if the program or a traceback still refers to the lock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dis
 import inspect
@@ -16,19 +14,17 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from types import FrameType, MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-Method = TypeVar("Method", bound=Callable[..., Any])
-
-_WITH_OPCODES = {dis.opmap.get(name) for name in ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")}
+_LOAD_SPECIAL = dis.opmap["LOAD_SPECIAL"]  # Only a `with` statement has this instruction.
 _AWAIT_ENTER = bytes([dis.opmap["GET_AWAITABLE"], 1])
 
 
 def _is_beginning_with(frame: FrameType) -> bool:
-    """Whether a statement is calling `__enter__`, or awaiting `__aenter__`. From 3.14, the call follows the lookup."""
+    """Whether a statement is calling `__enter__`, or awaiting `__aenter__`. The call follows the lookup."""
     code, at = frame.f_code.co_code, frame.f_lasti
-    is_awaiting = _AWAIT_ENTER in (code[at - 4 : at - 2], code[at - 6 : at - 4])  # the latter on 3.12
-    return is_awaiting or not _WITH_OPCODES.isdisjoint(code[max(at - 2, 0) : at + 1 : 2])
+    is_awaiting = _AWAIT_ENTER in (code[at - 4 : at - 2], code[at - 6 : at - 4])  # the latter from Python 3.15 on
+    return is_awaiting or code[at - 2] == _LOAD_SPECIAL
 
 
 def _is_bound_to_caller(frame: FrameType) -> bool:
@@ -80,13 +76,13 @@ class _TrackedExit:
         if manager is None:
             return self._method
         bound, frame = MethodType(self._method, manager), sys._getframe(1)
-        if frame.f_code.co_code[frame.f_lasti] not in _WITH_OPCODES:
+        if frame.f_code.co_code[frame.f_lasti] != _LOAD_SPECIAL:
             return bound
         _beginning.set(statement := _Statement(manager, frame))
         return statement.track(bound)
 
 
-def tracked_exit(method: Method) -> Method:
+def tracked_exit[Method: Callable[..., Any]](method: Method) -> Method:
     """Decorates `__exit__` or `__aexit__`, so that a `Block` knows its statement."""
     return cast(Method, _TrackedExit(method))
 

@@ -7,8 +7,6 @@ A queue is no mutex, which an exception at the wrong line would leave locked. It
 that is over; leaving a queue only wakes the next one sooner.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The one-line address of a cluster, `retinue://TOKEN@host1,host2:8001?ca=HASH`, and the clients' defaults."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -1,10 +1,7 @@
 """Deadlines of locks and watches, and cutting an operation of the router short."""
 
-from __future__ import annotations
-
 import math
 from contextlib import closing
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -14,8 +11,6 @@ from retinue.clock import now_s
 
 MIN_REQUEST_S = 0.005
 """No request is sent with less time left."""
-
-T = TypeVar("T")
 
 
 class DeadlinePassed(Exception):
@@ -27,7 +22,7 @@ def deadline_after(timeout_s: float | None) -> float:
     return math.inf if timeout_s is None else now_s() + timeout_s
 
 
-def until(deadline_s: float, steps: Steps[T]) -> Steps[T]:
+def until[T](deadline_s: float, steps: Steps[T]) -> Steps[T]:
     """Run an operation with its backoffs and request timeouts shortened to the deadline. Raises `DeadlinePassed`."""
     with closing(steps):
         try:

@@ -1,7 +1,5 @@
 """From the address of a server to a TCP connection: the host to connect to, its early lookup, and the socket."""
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

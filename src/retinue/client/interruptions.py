@@ -5,8 +5,6 @@ a `TimeoutError`, it is no failure of the node: it must not be retried, converte
 that does not raise again calls `reraise_interruption`, and `suppress_own` replaces `contextlib.suppress`.
 """
 
-from __future__ import annotations
-
 import inspect
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Response heads that proxies send and `http.client` accepts, but httptools refuses."""
 
-from __future__ import annotations
-
 import re
 
 _INTERIM_RESPONSES = re.compile(rb"([\r\n]|HTTP/\S+\s+1\d\d.*?\n\r?\n)*", re.DOTALL)

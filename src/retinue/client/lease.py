@@ -17,15 +17,13 @@ A node starts a TTL after the request was sent. So a lease that is counted from 
 the key expires, however long the response took.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random
 import secrets
 import socket
 from collections.abc import Callable, Generator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -61,8 +59,6 @@ MAX_LATE_GRANTS = 3
 
 _TAKEN_AWAY = "its key has expired, or another client has deleted or overwritten it"
 
-T = TypeVar("T")
-
 
 class Pause(NamedTuple):
     """A step: wait this long, or until a wakeup."""
@@ -77,7 +73,7 @@ class Read(NamedTuple):
 
 
 LockStep = Request | Pause | Read
-LockSteps = Generator[LockStep, Any, T]
+type LockSteps[T] = Generator[LockStep, Any, T]
 
 
 class Lease:
@@ -316,7 +312,7 @@ def _request_id() -> str:
     return secrets.token_urlsafe(16)
 
 
-def _conditional(write: Steps[T]) -> Steps[T]:
+def _conditional[T](write: Steps[T]) -> Steps[T]:
     """Raise `ConditionFailed` after an unknown outcome even if it is not final, as on a leader of release 0.26.
 
     Had that attempt been applied, the retry would have got its receipt. If a put is applied later, the next one gets

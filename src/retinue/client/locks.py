@@ -4,8 +4,6 @@
 blocks. The renewal keeps the lock object alive, so a lock stays held although the program has no variable for it.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import inspect
@@ -17,7 +15,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from types import MappingProxyType, TracebackType
-from typing import Any, NoReturn, Protocol, Self, TypeVar
+from typing import Any, NoReturn, Protocol, Self
 
 from retinue.client import arguments
 from retinue.client.arguments import Duration
@@ -33,15 +31,13 @@ from retinue.errors import BadRequest, LockError, LockLost, LockTimeout
 
 DEFAULT_TTL_S = 10.0
 
-T = TypeVar("T")
-
 
 class _Run(Protocol):
-    def __call__(self, steps: LockSteps[T], wakeup: Wakeup) -> T: ...
+    def __call__[T](self, steps: LockSteps[T], wakeup: Wakeup) -> T: ...
 
 
 class _AsyncRun(Protocol):
-    def __call__(self, steps: LockSteps[T], wakeup: Wakeup) -> Awaitable[T]: ...
+    def __call__[T](self, steps: LockSteps[T], wakeup: Wakeup) -> Awaitable[T]: ...
 
 
 _tasks: dict[asyncio.Task[None], Router | None] = {}

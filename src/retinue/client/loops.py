@@ -1,11 +1,9 @@
 """Per-event-loop resources: a connection works only in the loop and the process that opened it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from retinue.client.interruptions import suppress_own
 
@@ -14,10 +12,7 @@ class _Closable(Protocol):
     def close(self) -> None: ...
 
 
-Resource = TypeVar("Resource", bound=_Closable)
-
-
-class PerLoop(Generic[Resource]):
+class PerLoop[Resource: _Closable]:
     """Creates a resource for each event loop on first use, and closes it when that loop shuts down.
 
     A forked child never closes what it inherits: it shares the loop's epoll instance with the parent, so closing a
@@ -27,7 +22,7 @@ class PerLoop(Generic[Resource]):
     def __init__(self, create: Callable[[], Resource]) -> None:
         self._create = create
         self.closed = False
-        self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Resource, AsyncGenerator[None, None]]] = {}
+        self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Resource, AsyncGenerator[None]]] = {}
 
     def __reduce__(self) -> tuple[object, ...]:
         """A pickled copy is open, and has no resources yet."""
@@ -63,7 +58,7 @@ class PerLoop(Generic[Resource]):
                     loop.call_soon_threadsafe(resource.close)
 
 
-async def _close_at_shutdown(resource: _Closable) -> AsyncGenerator[None, None]:
+async def _close_at_shutdown(resource: _Closable) -> AsyncGenerator[None]:
     """A loop has no shutdown callbacks, but `asyncio.run` closes suspended generators while the loop still runs."""
     pid = os.getpid()
     try:

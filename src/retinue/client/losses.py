@@ -1,7 +1,5 @@
 """What a conversion between JSON and a typed value would lose. Each function returns the path of the first loss."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Iterable, Set

@@ -1,10 +1,7 @@
 """The requests of `retinue export` and `retinue load`. Records stay encoded, so that numbers keep their digits."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -13,8 +10,6 @@ from retinue.client.exchange import JSON, query_of
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.session import cluster_header
 from retinue.errors import RetinueError
-
-T = TypeVar("T")
 
 TIMEOUT_S = 30.0
 """How long a request is retried. A failure costs all the work so far, so this is longer than usual."""
@@ -59,7 +54,7 @@ class RecordsClient:
         headers = {"Content-Type": JSON, "Idempotency-Key": os.urandom(12).hex()}
         return self._send("POST", "/records", b'{"records":[%b]}' % b",".join(records), headers, Loaded)
 
-    def _send(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], schema: type[T]) -> T:
+    def _send[T](self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], schema: type[T]) -> T:
         router, headers = self._client._router, {**headers, **cluster_header(self._cluster)}
         if len(router.named) > 1:  # A single address may be a load balancer, so it may forward.
             headers["Retinue-Forward"] = "no"

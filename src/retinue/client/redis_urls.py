@@ -1,7 +1,5 @@
 """`database_url`: the Redis URL of one database."""
 
-from __future__ import annotations
-
 import re
 
 from retinue.client.databases import database_number

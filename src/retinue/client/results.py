@@ -1,29 +1,20 @@
 """Result types of the clients, and how they are taken from a response."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from retinue.client.exchange import Response
 from retinue.errors import RetinueError, Unreachable
 
-if TYPE_CHECKING:  # Python 3.11 lacks defaults of type variables. Type checkers know this module without installing it.
-    import typing_extensions
-
-    V = typing_extensions.TypeVar("V", default=Any)
-else:
-    V = TypeVar("V")
-
 MAX_PROVISIONAL_TAGS = 10_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class KeyValue(Generic[V]):
+class KeyValue[V = Any]:
     """A key with its value and version. After a read with `type=Session`, it is a `KeyValue[Session]`."""
 
     key: str

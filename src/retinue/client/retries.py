@@ -21,14 +21,12 @@ After an attempt with an unknown outcome, the caller gets `QuorumTimeout` in pla
 failed condition, which the leader makes final (`node/writes/failures.py`).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import random
 import re
 from collections.abc import Generator, Iterable, Mapping
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import msgspec
 
@@ -103,8 +101,7 @@ _TRY_ANOTHER_NODE = (NotLeader, Unreachable, NoLeader, NotServing, NoQuorum, Quo
 """Errors after which another node may succeed."""
 
 
-T = TypeVar("T")
-Steps = Generator[Request, Response, T]
+type Steps[T] = Generator[Request, Response, T]
 
 
 class _Round(msgspec.Struct):

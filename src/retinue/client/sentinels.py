@@ -1,7 +1,5 @@
 """What a Redis client needs to reach the cluster that a URL names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Client session (read-your-writes, monotonic reads): the cluster id and the newest session token."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Parser of server-sent events, as nodes write them: lines end with LF, and no field repeats within an event."""
 
-from __future__ import annotations
-
 
 class EventParser:
     """Splits the chunks of one stream into events."""

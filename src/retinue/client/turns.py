@@ -4,8 +4,6 @@ Turns only save work, because each write has its condition. So no mutex guards t
 for the client's timeout is abandoned. That covers an update within an update, a signal handler, and a failed cluster.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The protocol of `update`, without I/O: read, let the caller compute a value, write it if the key is unchanged."""
 
-from __future__ import annotations
-
 import inspect
 from contextlib import AbstractContextManager
 from typing import Any

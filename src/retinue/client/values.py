@@ -1,7 +1,5 @@
 """Values between Python and JSON. msgspec converts the types that JSON lacks, and a pydantic model converts itself."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Waiting with a timeout, in ways that an exception or a signal handler cannot leave half done."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """HTTP/1.1 for the blocking and the asyncio transport, without I/O: encoding a request, and parsing its response."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from functools import partial
@@ -114,7 +112,7 @@ class ResponseParser:
         log, is_valid = self._log, True
         try:
             self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             is_valid = False
             if log[-2:] == [_ENDED, _IN_HEAD] and b"HTTP/" not in data[1:]:
                 log.pop()  # Bytes beyond a wrong `Content-Length` do not spoil the response.

@@ -1,7 +1,5 @@
 """The writes of `Client` and `AsyncClient`, without I/O. They are generators, like all operations in `router.py`."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Fault injection in a local cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path

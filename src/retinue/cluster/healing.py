@@ -1,7 +1,5 @@
 """Telling a node that heals its damaged files after a start from one that needs an operator."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Asking the nodes of a local cluster how they are, and waiting for them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A local cluster whose directory this program holds. `lifetime.py` has the rule by which it ends."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -4,8 +4,6 @@ Each locks a file of its own. The system releases that lock however the program 
 The hold on a temporary directory also ends with the process that has taken it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The Python that runs the processes of a local cluster, and the code that they import."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

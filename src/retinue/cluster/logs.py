@@ -1,7 +1,5 @@
 """Reading the log of a process."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

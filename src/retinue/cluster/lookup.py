@@ -1,7 +1,5 @@
 """Finding the local cluster that runs, and the addresses that a subcommand uses."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping
@@ -122,7 +120,7 @@ def _node_in(directory: Path) -> str:
 def _http_address(process: psutil.Process) -> str:
     """The address at which a node's process serves plain HTTP; empty if there is none."""
     try:
-        sockets = process.net_connections() if psutil.version_info >= (6,) else process.connections()
+        sockets = process.net_connections()
         hosts = {each.laddr[1]: each.laddr[0] for each in sockets if each.status == "LISTEN"}
     except psutil.Error:
         return ""

@@ -1,7 +1,5 @@
 """Keeping the processes of a local cluster in step with its members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any

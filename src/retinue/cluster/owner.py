@@ -1,7 +1,5 @@
 """What root does in another user's directory: it leaves the files and the processes of the cluster to that owner."""
 
-from __future__ import annotations
-
 import os
 import stat
 import subprocess

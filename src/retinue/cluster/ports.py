@@ -1,7 +1,5 @@
 """Port allocation: find free TCP ports, reserve them for this process, and claim them for a directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

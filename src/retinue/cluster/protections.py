@@ -1,7 +1,5 @@
 """The rules by which the directory of a local cluster does not lose its tokens or TLS unnoticed."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The proxy of a local cluster, as a sidecar. `cli/local_proxy.py` is its program."""
 
-from __future__ import annotations
-
 import msgspec
 
 from retinue.cluster.interpreter import PYTHON

@@ -1,7 +1,5 @@
 """Whether the directory of a local cluster has served data, so that it does not open empty once that is lost."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reading `GET /status` from several nodes, and choosing the node whose summary speaks for the cluster."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

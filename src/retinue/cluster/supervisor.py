@@ -1,7 +1,5 @@
 """The nodes of a local cluster: their names, ports and settings, and the start and stop of their processes."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping, Sequence

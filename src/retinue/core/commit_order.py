@@ -21,8 +21,6 @@ No commit passes over all pending versions, which would make a burst quadratic. 
 key, and a deferred version is examined again only when the last version that holds it back commits or becomes trusted.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Mapping
 

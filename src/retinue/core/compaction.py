@@ -21,8 +21,6 @@ A restart loads the slices in the order in which they were written, then replays
 harmless, because the log still has everything since the previous one.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Iterator

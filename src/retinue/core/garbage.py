@@ -1,7 +1,5 @@
 """Freeing large lists and dictionaries in steps: a million elements at once would block for a tenth of a second."""
 
-from __future__ import annotations
-
 import weakref
 from collections import deque
 from collections.abc import Generator, Iterable
@@ -31,7 +29,7 @@ class Garbage:
     def _inherit(self, owner: weakref.ref[object]) -> None:
         self.add(self._in_use.pop(owner))
 
-    def free(self) -> Generator[None, None, None]:
+    def free(self) -> Generator[None]:
         """A task that empties the unused parts."""
         while self.unused:
             for part in self.unused.popleft():

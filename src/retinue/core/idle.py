@@ -1,7 +1,5 @@
 """When a replica needs few ticks: nothing is in flight, so no timeout runs but those of failure detection."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

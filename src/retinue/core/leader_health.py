@@ -5,8 +5,6 @@ But it stalls again and again, and each write needs several of its steps. So the
 off the time between them. Only its own run time counts as a stall, so if all disks are slow, no leader is replaced.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -16,8 +16,6 @@ This is the only rule of the core whose safety depends on time: the leader's clo
 of two nodes must not differ in their rates by a tenth.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable
 from typing import TYPE_CHECKING

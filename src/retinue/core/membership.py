@@ -7,8 +7,6 @@ removed for good.
 The simulator's mutants override methods of `Membership`, to show that the tests notice when a rule is missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ that flag, it has a provisional mark, under which nothing is written, and which 
 (docs/internals/decisions/0018-databases-are-marked-names.md).
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections import Counter

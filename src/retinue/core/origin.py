@@ -8,8 +8,6 @@ A cluster that `retinue recover` made has such an id too. It ends with the same 
 that it replaces, so any node or client can tell from two ids which cluster is the later one.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

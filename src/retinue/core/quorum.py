@@ -5,8 +5,6 @@ candidate's, so that every promise quorum intersects every write quorum: `P + W 
 Spiegelman 2016).
 """
 
-from __future__ import annotations
-
 import re
 
 MAX_MEMBERS = 1000

@@ -5,8 +5,6 @@ absent. So load balancers and Sentinel clients are kept away until it has everyt
 connected. The replication lag of a live follower does not matter here.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

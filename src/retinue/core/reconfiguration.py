@@ -27,8 +27,6 @@ The simulator's mutants override `force_admit` and `survivors_hold_log`, to show
 missing.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -5,8 +5,6 @@ a key costs one binary search. Chunks are dictionaries because the garbage colle
 lists, one collection would touch every key.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ behind by a recovery hears nothing, and would serve its old state for good. Such
 standings outside any link (`links/inquiry.py`), and each applies the rules below to itself.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Reading a whole stream, for as long as that takes. `streams.py` has its layout."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import starmap
 from typing import Any

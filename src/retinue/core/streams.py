@@ -9,8 +9,6 @@ Only a stream whose head has counters can have groups, and only a cluster with t
 A stream from an earlier release may lack counters, and gets them with its next entry or group.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

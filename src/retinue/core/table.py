@@ -12,15 +12,13 @@ Under load a follower spends about a third of its time replacing rows, mostly wa
 without a TTL is *packed* into one object instead of two: version, epoch and value in one `bytes`. A read unpacks it.
 """
 
-from __future__ import annotations
-
 import struct
 import weakref
 from abc import abstractmethod
 from bisect import bisect_left, bisect_right
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from itertools import chain, filterfalse, islice, takewhile
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from zlib_ng.zlib_ng import crc32
@@ -68,7 +66,6 @@ _PACKED_BYTES = 256  # Each read copies a packed value, even to check that it ex
 _OVERWRITE_MIN_KEYS = 6  # With fewer keys, `_overwrite` gains less than its exception may cost.
 
 _Stored = Row | bytes
-_S = TypeVar("_S", bound=_Stored)
 
 
 def place_of(key: str) -> int:
@@ -82,7 +79,7 @@ def _stored(version: int, epoch: int, value: bytes, encoding: int, expires_ms: i
     return _HEAD.pack(version, epoch) + value
 
 
-def _detached(stored: _S) -> _S:
+def _detached[S: _Stored](stored: S) -> S:
     """A row that may be kept for long."""
     if isinstance(stored, CollectionRow):
         return msgspec.structs.replace(stored, collection=stored.collection.detached())
@@ -239,7 +236,7 @@ class Table(_Rows):
         """Whether the ordered index is complete."""
         return self._order is not None and self._unsorted is None
 
-    def sort(self) -> Generator[None, None, None]:
+    def sort(self) -> Generator[None]:
         """Build the ordered index, a shard a step; no step if it is complete. From then on writes maintain it."""
         if self._order is None:
             self._order, self._unsorted = SortedKeys(), self.key_pages()
@@ -316,7 +313,7 @@ class Table(_Rows):
                     if len(content) > _PACKED_BYTES:
                         return key, content
                     self.size_bytes += len(packed) - len(rows[key])
-            except (AttributeError, KeyError, TypeError):  # Not text, a new key, or an old row that is not packed.
+            except AttributeError, KeyError, TypeError:  # Not text, a new key, or an old row that is not packed.
                 return key, content
             rows[key] = packed
         return None
@@ -452,7 +449,7 @@ class Table(_Rows):
             for key, content in contents.items():
                 snapshot.preserve(key, is_deleted=content is None)
 
-    def release(self) -> Generator[None, None, None]:
+    def release(self) -> Generator[None]:
         """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on.
 
         The internal strings stay: a flush may have spared them, and a checkpoint in progress still reads this table.

@@ -11,8 +11,6 @@ followers are bound.
 A leader that is about to stop starts the same procedure, by offering the leadership to a follower (`Succession`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ if all timestamps are equal. A chunk is a dictionary from key to timestamp: it s
 the garbage collector does not visit it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Generator
 
@@ -63,7 +61,7 @@ class TtlIndex:
             del chunk[key]
         return taken
 
-    def release(self) -> Generator[None, None, None]:
+    def release(self) -> Generator[None]:
         """Free the keys, a chunk a step. The index is unusable afterwards."""
         while self._chunks:
             del self._chunks[-1], self._starts[-1]

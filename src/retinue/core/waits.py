@@ -21,8 +21,6 @@ latest. The round must begin after the read has arrived. One round serves all re
 clock is involved.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Container, Iterable

@@ -3,8 +3,6 @@
 Actions take member names. `Cluster` finds the process, and checks its start time before it sends a signal.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any

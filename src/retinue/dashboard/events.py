@@ -3,8 +3,6 @@
 While there is no leader, or the leader hangs, the dashboard generates the ticks itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import suppress
@@ -211,7 +209,7 @@ class _Stream(StreamResponse):
             del self._viewer, self._sending  # Both refer back to this response.
 
     @staticmethod
-    async def _chunks(first: bytes, viewer: Viewer) -> AsyncGenerator[bytes, None]:
+    async def _chunks(first: bytes, viewer: Viewer) -> AsyncGenerator[bytes]:
         if first:
             yield first
         async for chunk in viewer.chunks():

@@ -3,8 +3,6 @@
 The writes paint one picture after another, so that a lagging replica shows spots of the previous one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

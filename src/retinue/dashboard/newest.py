@@ -4,8 +4,6 @@ It compares logs, and not the versions of one key: a key that was deleted has no
 saved may have the highest. docs/internals/protocol.md has the terms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 

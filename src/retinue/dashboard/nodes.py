@@ -1,7 +1,5 @@
 """Node polling: the URL, process state, status and settings of each node that the dashboard shows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -146,7 +144,7 @@ class PolledNodes:
         try:
             status = (await pool.request("GET", "/status", timeout_s=POLL_TIMEOUT_S)).checked().json_object
             config = (await pool.request("GET", "/config", timeout_s=POLL_TIMEOUT_S)).checked().json_object
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             node.status, node.config, node.refusal = {}, {}, ""
         except RetinueError as error:
             node.status, node.config, node.refusal = {}, {}, error.detail

@@ -1,7 +1,5 @@
 """The list of keys: the page of the node with the newest log and, while nobody leads, the writes in that log's gaps."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A cluster that the dashboard shows, the user's or the practice cluster: its parts and their background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

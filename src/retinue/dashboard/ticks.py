@@ -3,8 +3,6 @@
 The leader sees acknowledgements. The dashboard sees processes, its own load, and writes that were lost with a leader.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from typing import TYPE_CHECKING

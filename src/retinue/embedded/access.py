@@ -1,11 +1,9 @@
 """What a program gets of its `LocalCluster`: clients, addresses and logs."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet
 
 from retinue.client.blocking import Client
@@ -15,15 +13,13 @@ from retinue.cluster.logs import read_end
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.errors import ClusterError
 
-T = TypeVar("T")
-
 
 class _ClusterClient(Client):
     """A client that ends with its cluster, and leaves no connection open after `node.client().get(key)`."""
 
     has_ended = False
 
-    def _run(self, steps: Generator[Any, Any, T], send: Callable[[Any], object] | None = None) -> T:
+    def _run[T](self, steps: Generator[Any, Any, T], send: Callable[[Any], object] | None = None) -> T:
         return super()._run(steps, send or self._send)
 
     def _send(self, request: Request) -> Response:

@@ -1,7 +1,5 @@
 """The ports of the store in a directory: it keeps its own while they are free, and never takes those of another."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from pathlib import Path

@@ -1,6 +1,6 @@
 """`LocalCluster`: the public interface to nodes that a program starts for itself."""
 
-from __future__ import annotations
+from __future__ import annotations  # `inspect.signature` would fail on the names that are imported only for typing.
 
 import asyncio
 import os
@@ -240,7 +240,8 @@ class LocalCluster:
 
         health = self._running().nodes.health
         self._directories |= health.directories
-        return AsyncClient(self.urls, read=read, **health.credentials | {"_directories": self._directories} | options)
+        defaults: dict[str, Any] = {**health.credentials, "_directories": self._directories}
+        return AsyncClient(self.urls, read=read, **defaults | options)
 
     # --- faults and waits ---
 

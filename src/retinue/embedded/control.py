@@ -1,7 +1,5 @@
 """The faults of a `LocalCluster`, and waits that end when a fault or its cure has taken effect."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Running a function after all exit handlers of the program, which may still write to the store."""
 
-from __future__ import annotations
-
 import atexit
 from collections.abc import Callable
 

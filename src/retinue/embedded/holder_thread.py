@@ -4,8 +4,6 @@ A forked child relies on the thread of its parent, and stays free to do what nee
 But a daemon outlives that parent. It is recognised by its steps: it leaves the session, and forks again.
 """
 
-from __future__ import annotations
-
 import _thread
 import os
 import signal

@@ -1,7 +1,5 @@
 """The simulated network of a `LocalCluster`. It is in the directory, where a node reads it before it opens a link."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -37,7 +35,7 @@ def read(data_dir: Path) -> SimulatedNetwork:
     """The network that the directory records."""
     try:
         return msgspec.json.decode((data_dir / _FILE).read_bytes(), type=SimulatedNetwork)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return SimulatedNetwork()
 
 

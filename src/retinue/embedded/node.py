@@ -1,6 +1,6 @@
 """`LocalNode`: one node of a `LocalCluster`."""
 
-from __future__ import annotations
+from __future__ import annotations  # `inspect.signature` would fail on the names that are imported only for typing.
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ its ports and files, and the process stops itself. Its parent removes the data a
 node, which keeps only the idle Redis connections of the old.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

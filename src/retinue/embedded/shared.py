@@ -3,8 +3,6 @@
 The first holder starts the nodes, and the last one stops them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from contextlib import nullcontext

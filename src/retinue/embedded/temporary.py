@@ -1,7 +1,5 @@
 """A cluster without a directory: its nodes are children of this program, end with it, and can be reset."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Checking projects one after another. Each result is on disk as soon as it is known, so a run may end at any time."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Sequence

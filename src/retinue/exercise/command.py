@@ -4,8 +4,6 @@ Exit code 7: a solution violates the exercise. Otherwise 1 or 2 if one could not
 is undecided under `--strict`, and else 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

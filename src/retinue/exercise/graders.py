@@ -1,7 +1,5 @@
 """The results as JSON, JUnit XML and CSV."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Which findings count against a solution. It is applied to finished measurements, and never changes them."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Sequence

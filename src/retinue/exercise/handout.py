@@ -1,7 +1,5 @@
 """A project's own folder of results, which can be handed to its author: its name, and what it may not reveal."""
 
-from __future__ import annotations
-
 import os
 import re
 import unicodedata

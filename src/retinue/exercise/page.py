@@ -1,7 +1,5 @@
 """The HTML report of a check: one file without scripts, in which a server's text stays text."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import math

@@ -1,7 +1,5 @@
 """`--plot`: the exercise's own analysis, by the `quorum` experiment with its classic load."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finished measurements. A run keeps them in its folder, where later runs find them by a fingerprint of their input."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json
@@ -29,15 +27,12 @@ _NOT_MEASURED = ("name", "grading", "report", "folder", "is_reused")
 
 
 def fingerprint(project: Path, options: object, runs: Path) -> str:
-    """A hash of the project's path and files, these options, and the code that checks it; empty if there is none.
+    """A hash of the project's path and files, these options, and the code that checks it.
 
     The folder `runs` is left out, in case it is inside the project.
     """
     root = project.parent if os.path.isfile(project) else project  # noqa: PTH113 - never raises
-    try:
-        return _hash([absolute(project), options, _own_code(), *_files(root, runs)])
-    except RecursionError:  # of os.walk, before Python 3.12
-        return ""
+    return _hash([absolute(project), options, _own_code(), *_files(root, runs)])
 
 
 def _hash(parts: object) -> str:

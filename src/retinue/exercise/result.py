@@ -1,7 +1,5 @@
 """The result of checking one solution."""
 
-from __future__ import annotations
-
 import msgspec
 
 from retinue.errors import EXIT_DONE, EXIT_UNDECIDED, EXIT_VIOLATION

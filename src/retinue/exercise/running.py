@@ -1,7 +1,5 @@
 """Checking one solution from beginning to end. Whatever goes wrong with it ends up in its own result."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -1,7 +1,5 @@
 """The terminal output: progress, one screen for a solution, and a table for several."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import textwrap

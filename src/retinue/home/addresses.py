@@ -1,7 +1,5 @@
 """The name, address and ports of a new node."""
 
-from __future__ import annotations
-
 import errno
 import re
 import socket

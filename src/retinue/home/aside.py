@@ -1,7 +1,5 @@
 """Setting a directory aside: its contents get a new name, and nothing is deleted."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from datetime import UTC, datetime

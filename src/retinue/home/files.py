@@ -1,7 +1,5 @@
 """The home: the directory with all files of one node."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex
@@ -132,7 +130,7 @@ class Home:
         """Read the node's identity. Raises `SettingsError`."""
         try:
             return msgspec.json.decode(self.identity_file.read_bytes(), type=Identity)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             if self.is_unfinished():
                 raise SettingsError(
                     f"{self.path} is not complete: wait for the `retinue init`, `join` or `restore` that makes it, or "

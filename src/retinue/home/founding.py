@@ -1,12 +1,9 @@
 """The home of a cluster's first node. Its data is created here, once: a running node never bootstraps."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from typing import TypeVar
 
 import msgspec
 import uvloop
@@ -23,12 +20,11 @@ from retinue.tls.certificates import Authority
 
 _POLL_S = 0.005
 
-T = TypeVar("T")
 Meta = Mapping[str, str]
 """What the new store must have beside the data: its node starts as a follower, whose settings name no members."""
 
 
-def create_home(
+def create_home[T](
     home: Home,
     identity: Identity,
     fill: Callable[[Settings, Meta], T],

@@ -4,8 +4,6 @@ A container mounts single files, which keep their owner and mode. So any user ma
 directory that keeps the other users of the host out.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

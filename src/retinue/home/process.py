@@ -1,7 +1,5 @@
 """The process of a home's node: find it, start it in the background or under systemd, and stop it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import time
@@ -101,7 +99,7 @@ def check_owner(home: Home) -> None:
         owner = home.identity_file.stat().st_uid if process is None else process.uids().effective
     except PermissionError:
         owner = None
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return
     if owner != os.geteuid():
         raise SettingsError(

@@ -4,8 +4,6 @@ The new cluster is made as by a restore, from all that this node holds. It keeps
 tokens. Its id supersedes the old one (`core/origin.py`), by which old members and clients recognise it.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`serve --home`: run the node of a home, and keep the files current that the command line reads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Whether a home's node is a member, according to itself and to the leader."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass

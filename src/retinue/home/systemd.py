@@ -1,7 +1,5 @@
 """A home's node as a systemd service: of the system for root, else of the user."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shlex

@@ -4,8 +4,6 @@ The route table is the policy: every `HttpRoute` must name its role, and a path 
 checks deny by default.
 """
 
-from __future__ import annotations
-
 import hmac
 from contextlib import suppress
 from functools import lru_cache

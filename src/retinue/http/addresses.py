@@ -1,7 +1,5 @@
 """The route by which a node learns the new addresses of members; see `node/driver/moves.py`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

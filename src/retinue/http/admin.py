@@ -1,7 +1,5 @@
 """Admin routes: health, status, settings, load balancer probes, metrics, promotion."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 
@@ -177,7 +175,7 @@ async def description(request: NodeRequest) -> Response:
         # The document is public, but member names need the read role.
         app.guard.check_role(Role.READ, request)
         peers = tuple(member.name for member in app.node.members if member.name != app.node.name)
-    except (Unauthorized, Forbidden):
+    except Unauthorized, Forbidden:
         pass
     document = await asyncio.to_thread(describe, app.routes, peers, app.settings.batch_limit)
     return Response(document, media_type="application/json")

@@ -1,7 +1,5 @@
 """Backup route: the whole state at one version, streamed in the format of `retinue.backup.format`."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator, Generator, Iterator
 from typing import TYPE_CHECKING
@@ -38,7 +36,7 @@ async def backup(request: NodeRequest) -> Response:
     return await streamed(request, _chunks(request, state), JSON_LINES)
 
 
-async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[bytes, None]:
+async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[bytes]:
     node, connection, encoder = request.node, request.connection, Encoder(request.node.names)
     parts, label = _parts(encoder, state), node.label_of(node.name)
     yield encoder.header(

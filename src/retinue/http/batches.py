@@ -1,7 +1,5 @@
 """The batch route: atomic writes of several keys, under conditions on any keys."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 Class names and docstrings are published in `/openapi.json`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct

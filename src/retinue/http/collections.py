@@ -10,8 +10,6 @@
 A string that is not UTF-8 is `{"base64": ...}`.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from collections.abc import Generator

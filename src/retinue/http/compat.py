@@ -5,8 +5,6 @@ unknown fields and the `Content-Type` of a JSON body, and return 400 for a body 
 handlers of one key run without a task: see the rules in `fast_path.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
 from typing import TYPE_CHECKING
@@ -93,7 +91,7 @@ async def _all_rows(request: NodeRequest, opening: bytes, closing: bytes) -> Res
 
 async def _chunks(
     node: Node, opening: bytes, pages: Iterator[list[tuple[str, Row]]], closing: bytes
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Encode the rows in chunks, as they were when the response began."""
     separator = opening
     for items in pages:

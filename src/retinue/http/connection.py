@@ -19,8 +19,6 @@ response. Requests on the fast path bypass uvicorn (`fast_path.py`).
 The application enforces the timeouts of bodies and responses.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, cast
@@ -151,7 +149,7 @@ class HttpConnection(UvicornConnection):
             timeout_s = limits.header_timeout_s if self.in_reserve else limits.idle_timeout_s
             self._set_deadline(timeout_s, transport.close)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Buffer what arrives, and feed uvicorn what it may parse now."""
         if self._refused:
             return

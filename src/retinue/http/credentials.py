@@ -1,7 +1,5 @@
 """Routes for the cluster's credentials: its tokens, and the rotation of its peer secret."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Annotated, Literal
 

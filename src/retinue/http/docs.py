@@ -1,7 +1,5 @@
 """Routes of `/docs`, the page that shows the OpenAPI document in Swagger UI. Its own files are `live/page/docs.*`."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 from functools import cache

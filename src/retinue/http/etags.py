@@ -4,8 +4,6 @@ A committed version is final, and its tag is `"42"`. An uncommitted write can be
 leader then assigns its version again. Its tag `"42-3"` adds the epoch, in which each version is proposed only once.
 """
 
-from __future__ import annotations
-
 import re
 
 _TAG = re.compile(rb'"([^"]*)"|([0-9]{1,19})')

@@ -4,8 +4,6 @@ The examples work when they are sent from top to bottom. One that would change t
 instead, which a node refuses.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -4,8 +4,6 @@ Until `stamped`, the `expires_ms` of a change is the TTL in milliseconds. A retr
 gets another timestamp.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

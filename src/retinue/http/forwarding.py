@@ -4,8 +4,6 @@ The request keeps the caller's token and idempotency key, so the leader decides 
 never retried, and never forwarded a second time. A write is `not_written` only if no byte of it was sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial

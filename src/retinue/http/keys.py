@@ -4,8 +4,6 @@ The compatibility routes use `write_one`, `delete_one` and `read_one` too. The h
 see the rules in `fast_path.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal

@@ -1,7 +1,5 @@
 """The list route: keys and values in key order, as one page or as a stream of lines."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from typing import TYPE_CHECKING, Any
@@ -77,7 +75,7 @@ async def _page_of_stream(request: NodeRequest, query: dict[str, Any]) -> PageAn
 
 async def _lines(
     request: NodeRequest, page: PageAnswer | _ForwardedPage, query: dict[str, Any]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Stream one item per line, from `page` on. Each page is consistent; writes may happen between pages."""
     limit = query.get("limit")
     while True:

@@ -1,7 +1,5 @@
 """Routes of the live page: static files and the event stream. `retinue.live.events` has the event schemas."""
 
-from __future__ import annotations
-
 import mimetypes
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
@@ -37,7 +35,7 @@ async def events(request: NodeRequest) -> Response:
     return EventStreamResponse(request, _events(request, viewer, can), feed.subscribe(viewer, is_admin=is_admin))
 
 
-async def _events(request: NodeRequest, viewer: Viewer, can: list[Ability]) -> AsyncGenerator[bytes, None]:
+async def _events(request: NodeRequest, viewer: Viewer, can: list[Ability]) -> AsyncGenerator[bytes]:
     """Stream events until this node stops or loses leadership, or the token is revoked."""
     yield encoded(request.app.feed.hello(can))
     try:
@@ -57,6 +55,6 @@ def _abilities(request: NodeRequest) -> list[Ability]:
         can.append("write")
         guard.check_role(Role.ADMIN, request)
         can.append("config")
-    except (Unauthorized, Forbidden):
+    except Unauthorized, Forbidden:
         pass
     return can

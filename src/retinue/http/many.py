@@ -1,7 +1,5 @@
 """The routes for many keys: read some at one version, and count or delete those with a prefix."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator
@@ -90,7 +88,7 @@ async def delete_prefix(request: NodeRequest) -> Response:
     return JsonResponse(body)
 
 
-async def _pages(request: NodeRequest, prefix: str) -> AsyncGenerator[list[str], None]:
+async def _pages(request: NodeRequest, prefix: str) -> AsyncGenerator[list[str]]:
     """Yield the names of the keys with a prefix, page by page. Other requests run between the pages."""
     node, after = request.node, None
     while True:

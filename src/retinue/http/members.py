@@ -1,7 +1,5 @@
 """Member routes: list, add, remove and replace."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import msgspec

@@ -4,8 +4,6 @@ Rules that a schema cannot express are in the text: a key's length counts UTF-8 
 `If-None-Match` and `Idempotency-Key`, and a failed condition is 412.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 Sent at once, each response would wake its client while the other requests of the iteration wait.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """What all write routes share: submitting changes with the options of their request, and building the receipt."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@
 names and docstrings are published in `/openapi.json`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -3,8 +3,6 @@
 Class names and docstrings are published in `/openapi.json`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from typing import TYPE_CHECKING, Annotated, Any

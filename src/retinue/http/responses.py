@@ -4,8 +4,6 @@ An error's message appears twice, as `detail` (RFC 9457) and as `error` (which t
 a failed write always reports whether anything was written: `outcome`, `version`, `acks`, `required_quorum`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import AbstractContextManager
@@ -78,7 +76,7 @@ class EventStreamResponse(StreamResponse):
     """
 
     def __init__(
-        self, request: NodeRequest, events: AsyncGenerator[bytes, None], during: AbstractContextManager[None]
+        self, request: NodeRequest, events: AsyncGenerator[bytes], during: AbstractContextManager[None]
     ) -> None:
         if request.scope["http_version"] == "1.0":
             raise BadRequest("Events need HTTP/1.1: for nginx, set proxy_http_version 1.1.")

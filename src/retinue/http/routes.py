@@ -3,8 +3,6 @@
 It drives routing, access control, the fast path and the OpenAPI document. `{key}` matches the rest of the path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any

@@ -1,7 +1,5 @@
 """HTTP server of a node: listening sockets, accept loop and uvicorn."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Ticket routes: invite a machine, and let it fetch what it needs to become a member."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 

@@ -1,7 +1,5 @@
 """TLS on the HTTP port: `GET /ca.pem`, the response to plain text, and the certificate's metric."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Their handlers run without a task: see the rules in `fast_path.py`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

@@ -4,8 +4,6 @@ Rejected: text that is not UTF-8, JSON that two parsers may read differently (du
 double, lone surrogates, a byte order mark), and nesting deeper than `DEPTH_LIMIT`.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from typing import Any, Literal, NoReturn

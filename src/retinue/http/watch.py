@@ -5,8 +5,6 @@ has an `id`. So a client that reconnects with `Last-Event-ID` resumes after a wh
 a bookmark: nothing else has happened up to that version.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
 
@@ -52,7 +50,7 @@ def _last_event(request: NodeRequest, since: int | None) -> int | None:
         raise BadRequest("Last-Event-ID must be the id of an event, which is a version such as 42.") from None
 
 
-async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -> AsyncGenerator[bytes, None]:
+async def _events(request: NodeRequest, prefix: str, since: int, cluster: str) -> AsyncGenerator[bytes]:
     """Stream changes until the node stops, the watch fails, or the token is revoked.
 
     A partitioned node would send bookmarks for ever, so it ends a watch that has become idle. `cluster` is the id in

@@ -4,8 +4,6 @@ An experiment's options are built from its settings only when it is named on the
 `retinue lab list` do not import the packages needed for measuring.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

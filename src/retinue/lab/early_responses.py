@@ -11,8 +11,6 @@ not have listed every follower. So a proof needs one of two patterns that neithe
   because they include the time that a follower takes to show a write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from statistics import mean
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Statistical tests: whether measured latencies match theory, in their mean and in their distribution."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -4,21 +4,16 @@ Times come from the target's clock, so both work on virtual time. Neither leaves
 or is cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import TypeVar
 
 from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks
 
 IN_FLIGHT_LIMIT = 800
-
-T = TypeVar("T")
 
 
 def new_key_prefix(target: Target) -> str:
@@ -26,7 +21,7 @@ def new_key_prefix(target: Target) -> str:
     return f"{target.key_prefix}lab-{'simulated' if target.virtual else uuid.uuid4().hex[:8]}-"
 
 
-async def closed_loop(requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:
+async def closed_loop[T](requests: Iterable[T], clients: int, send: Callable[[T], Awaitable[object]]) -> None:
     """`send` the requests from this many clients, each with one request in flight."""
     waiting = iter(requests)
 
@@ -39,7 +34,7 @@ async def closed_loop(requests: Iterable[T], clients: int, send: Callable[[T], A
             group.create_task(client())
 
 
-async def open_loop(
+async def open_loop[T](
     target: Target,
     requests: Iterable[T],
     rate_per_s: float,

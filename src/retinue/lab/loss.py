@@ -4,8 +4,6 @@ One of three replicas has the write when it is acknowledged: it is near the prim
 primary is then killed, along with its entries in flight. Whether the write survives depends on the next primary.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import importlib

@@ -1,7 +1,5 @@
 """Recording clients on a target: their history for the checkers, and each write request."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from retinue.checking.history import Level, Operation, OperationOutcome

@@ -4,8 +4,6 @@ msgspec converts and validates an option's text. An option that was not given is
 preset.
 """
 
-from __future__ import annotations
-
 import argparse
 import enum
 import math

@@ -7,8 +7,6 @@
 * Keys deleted long after their put: they show whether deletes are sent at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import itertools

@@ -6,18 +6,15 @@ experiment, add an entry to its rows: the report, `--details` and `lab compare` 
 numpy and matplotlib are imported lazily here, so that `retinue lab list` works without them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-T = TypeVar("T")
 
 YES, NO, UNDECIDED = "yes", "no", "undecided"
 
@@ -28,7 +25,7 @@ Row = dict[str, Any]
 """One row of a table: a cell for each column."""
 
 
-def grouped(samples: Iterable[T], *fields: str) -> dict[Any, list[T]]:
+def grouped[T](samples: Iterable[T], *fields: str) -> dict[Any, list[T]]:
     """Group samples by one field's value, or by a tuple of several, in ascending order."""
     groups: dict[Any, list[T]] = {}
     for sample in samples:

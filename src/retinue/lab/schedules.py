@@ -6,8 +6,6 @@ under load. It assumes that every promotion succeeds, so check which node leads 
 The `faults` experiment and the cluster tests' campaigns play the same schedules, with `SchedulePlayer`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
@@ -257,7 +255,7 @@ class SchedulePlayer:
         self._broken: dict[str, Action] = {}
         self._now_ms = target.now_ms
 
-    async def play(self) -> AsyncGenerator[ActionRecord, None]:
+    async def play(self) -> AsyncGenerator[ActionRecord]:
         """Perform each action at its time and yield its record. Ends with the schedule, with all faults healed."""
         for event in self._schedule.events:
             await self._wait_until(event.at_ms)

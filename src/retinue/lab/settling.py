@@ -1,7 +1,5 @@
 """Replica snapshots after a load: at chosen times, or once the nodes have settled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from contextlib import suppress

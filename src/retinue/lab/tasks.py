@@ -1,22 +1,18 @@
 """Running coroutines so that none is left behind by an error or a signal."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 from retinue.cluster import processes
 from retinue.lab.windows_loop import new_proactor_loop, new_selector_loop
 from retinue.platforms import IS_WINDOWS
 
-T = TypeVar("T")
 
-
-def run_here(experiment: Coroutine[Any, Any, T]) -> T:
+def run_here[T](experiment: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that starts or changes servers.
 
     Each termination signal cancels it, so that it cleans up. Then this raises `KeyboardInterrupt`.
@@ -31,7 +27,7 @@ def run_here(experiment: Coroutine[Any, Any, T]) -> T:
             return loop.run_until_complete(task)
 
 
-def run_client(client: Coroutine[Any, Any, T]) -> T:
+def run_client[T](client: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that opens only a few connections, and has nothing to clean up."""
     with asyncio.Runner(loop_factory=new_selector_loop if IS_WINDOWS else None) as runner:
         return runner.run(client)

@@ -8,8 +8,6 @@ the delays alone, without nodes.
 Distributions have the scipy.stats methods `mean()`, `standard_deviation()`, `cdf(t)`, `icdf(p)`. Times are in ms.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from typing import Any, NamedTuple

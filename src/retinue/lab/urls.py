@@ -1,7 +1,5 @@
 """Parsing of user-supplied URLs. Credentials are split off here, so that none are mistaken for a host or path."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import SplitResult, urlsplit
 

@@ -1,10 +1,7 @@
 """Event loops for Windows, where uvloop does not run, and asyncio's own loops would distort what is measured."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
-import time
 from typing import Any
 
 from retinue import resolver
@@ -14,14 +11,6 @@ _TIMER_PERIOD_MS = 1
 
 class _Corrected(asyncio.BaseEventLoop):
     """The corrections that both kinds of loop need."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._clock_resolution = time.get_clock_info("perf_counter").resolution  # Timers may be this early.
-
-    def time(self) -> float:
-        """Before Python 3.13, `time.monotonic` advances in steps of 15.6 ms."""
-        return time.perf_counter()
 
     async def getaddrinfo(self, host: bytes | str | None, *arguments: Any, **options: Any) -> Any:
         """Order the addresses for libraries that look up names themselves, such as psycopg."""

@@ -1,21 +1,14 @@
 """Alarms: wake the event loop at a deadline, as precisely as the system allows."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
-import ctypes
 import math
 import os
-import struct
 import time
 from collections.abc import Callable
 from typing import Protocol
 
 from retinue import clock
-from retinue.platforms import LIBC
-
-_TIMER_SPEC = struct.Struct("4l")  # struct itimerspec: interval and value, each in seconds and nanoseconds
 
 
 class Alarm(Protocol):
@@ -30,24 +23,21 @@ class Alarm(Protocol):
 
 def new_alarm(loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> Alarm:
     """The most precise alarm that this system has."""
-    return _TimerfdAlarm(loop, wake) if hasattr(LIBC, "timerfd_create") else _LoopAlarm(loop, wake)
+    return _TimerfdAlarm(loop, wake) if hasattr(os, "timerfd_create") else _LoopAlarm(loop, wake)
 
 
 class _TimerfdAlarm:
-    """A Linux timerfd, which is about 0.1 ms late. Python exposes it only from 3.13 on, hence the C library."""
+    """A Linux timerfd, which is about 0.1 ms late."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
         self._loop = loop
         self._wake = wake
-        self._fd: int = LIBC.timerfd_create(time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._fd < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        self._fd = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK)
         loop.add_reader(self._fd, self._expired)
 
     def set(self, at_s: float) -> None:
         # The delay is rounded up to a nanosecond, because a delay of 0 would disarm the timer.
-        seconds, nanoseconds = divmod(max(0, int((at_s - clock.node_s()) * 1e9)) + 1, 10**9)
-        LIBC.timerfd_settime(self._fd, 0, _TIMER_SPEC.pack(0, 0, seconds, nanoseconds), None)
+        os.timerfd_settime_ns(self._fd, initial=max(0, int((at_s - clock.node_s()) * 1e9)) + 1)
 
     def close(self) -> None:
         self._loop.remove_reader(self._fd)

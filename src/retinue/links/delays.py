@@ -8,13 +8,11 @@ An entry keeps its delay however it is sent: a follower that was disconnected wh
 it, gets it no sooner.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -30,10 +28,7 @@ from retinue.links.network import LinkConditions, Network
 WAITING_ENTRY_BYTES = 300
 
 
-Item = TypeVar("Item")
-
-
-class DeadlineTimer(Generic[Item]):
+class DeadlineTimer[Item]:
     """A precise timer that fires each item at its deadline (seconds of `clock.node_s`), never earlier.
 
     `on_due` receives all items that are due at a wake-up in one call, ordered by deadline.

@@ -19,8 +19,6 @@ Bandwidth, duplication and correlated delays are not simulated. With a seed, the
 seed and the peer's name, never on the traffic of other links.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """The callers that a node refuses on its peer port, for its log and for `GET /links`."""
 
-from __future__ import annotations
-
 import logging
 
 from retinue import clock

@@ -1,7 +1,5 @@
 """Receiving a snapshot. Its chunks wait in a temporary file, so that a follower never holds its data twice."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

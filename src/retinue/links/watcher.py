@@ -1,7 +1,5 @@
 """A node's end of its watcher (`watcher_program.py`): it starts the process, and keeps it informed."""
 
-from __future__ import annotations
-
 import logging
 import marshal
 import os

@@ -6,8 +6,6 @@ The node (`watcher.py`) runs this file as a script, and writes to its standard i
 It imports nothing of retinue, and most other modules only in the first long step, so it starts fast and stays small.
 """
 
-from __future__ import annotations
-
 import _thread
 import marshal
 import os

@@ -5,8 +5,6 @@ recently written other keys: a new key takes the cell of the least recently writ
 less than a row, they take cells from its end. A deleted key gives its cell back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain, islice
 

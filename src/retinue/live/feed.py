@@ -7,8 +7,6 @@ Each event is encoded once for all viewers. The traffic does not grow with the l
 and only a few writes are traced (`Traces`). A viewer that does not read is dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -88,7 +86,7 @@ class Viewer:
         self._ended, self._error = True, error
         self._ready.set()
 
-    async def chunks(self) -> AsyncGenerator[bytes, None]:
+    async def chunks(self) -> AsyncGenerator[bytes]:
         """Yield the queued chunks until the stream ends. Raises the error that ended it, if any."""
         while not self._ended:
             await self._ready.wait()

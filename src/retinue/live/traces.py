@@ -4,8 +4,6 @@
 acknowledges them, and their outcome. A traced write is an entry of its own; it is never batched with others.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The gate of a port: it gives the connections of admitted users to the server, and refuses the others."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

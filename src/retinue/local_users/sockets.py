@@ -7,8 +7,6 @@ which takes 40 ms. Older kernels report every orphan as root's.
 thread, each release may cost 5 ms, so the first few clients of a burst could use up the time of the others.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

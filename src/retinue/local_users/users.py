@@ -1,7 +1,5 @@
 """The users who may use a directory: root, those who may write to it, and those whose processes hold its store."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

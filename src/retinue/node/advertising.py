@@ -4,8 +4,6 @@ A host name often resolves only on its own machine, or to loopback. The address 
 followers is one that they can reach too. A follower needs none: the leader's settings have its address.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import os

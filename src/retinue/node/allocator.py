@@ -1,7 +1,5 @@
 """The C allocator: its options, and returning freed memory to the system. Only glibc needs either."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import resource

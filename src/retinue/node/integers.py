@@ -1,7 +1,5 @@
 """The integers of counters and of Redis commands: signed, of 64 bits, and written without a leading zero."""
 
-from __future__ import annotations
-
 import re
 
 INTEGER_MIN, INTEGER_MAX = -(1 << 63), (1 << 63) - 1

@@ -1,7 +1,5 @@
 """Notifies readers that wait outside the executor, as on a follower, when a key may have changed on this node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from retinue.core.entries import Entry

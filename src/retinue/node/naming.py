@@ -1,7 +1,5 @@
 """How messages address the operator: by the labels of the members, and with the commands that the setup has."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

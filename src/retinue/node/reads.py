@@ -1,7 +1,5 @@
 """What a read may have to wait for: the core, the lease, a confirmation of the leadership, a version, or a snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

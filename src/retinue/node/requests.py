@@ -1,7 +1,5 @@
 """Requests in flight in the core, by call id, and their timeout while the core is stalled."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -8,8 +8,6 @@ If no intact member can help, damaged ones offer each other the state before the
 The node also checks its files again after growing pauses, because the damage may have been a passing read error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -5,19 +5,15 @@ each iteration of the event loop, in turn, so requests and heartbeats are served
 yields a future, and gets its next step when that is done.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from retinue import clock
 
 SLICE_S = 0.002
-
-_T = TypeVar("_T")
 
 
 class _Ticket:
@@ -36,7 +32,7 @@ Pause = asyncio.Future[None] | _Ticket | None
 class TaskQueue(deque[_Ticket]):
     """Runs tasks, or parts of tasks, one at a time. It is empty while none runs."""
 
-    def in_order(self, task: Generator[Pause, None, _T]) -> Generator[Pause, None, _T]:
+    def in_order[T](self, task: Generator[Pause, None, T]) -> Generator[Pause, None, T]:
         """Wrap a task so that it waits for all in this queue that had their first step before it."""
         self.append(ticket := _Ticket())
         try:
@@ -59,9 +55,9 @@ class SlicedTasks:
         self._queue: deque[tuple[Iterator[Pause], asyncio.Future[Any]]] = deque()
         self._handle: asyncio.Handle | None = None
 
-    def run(self, task: Generator[Pause, None, _T]) -> asyncio.Future[_T]:
+    def run[T](self, task: Generator[Pause, None, T]) -> asyncio.Future[T]:
         """Start a task. The future gets what it returns or raises; cancelling the future ends the task."""
-        future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._queue.append((task, future))
         self._schedule()
         return future

@@ -8,8 +8,6 @@ may be after the timestamp. Readers must not see the value expire before that, o
 value is *pinned* until that entry is trusted.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

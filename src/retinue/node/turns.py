@@ -4,8 +4,6 @@ This is for work that must stay in its own asyncio task, because it ends in a wr
 sliced task (`tasks.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 

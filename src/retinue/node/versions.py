@@ -1,7 +1,5 @@
 """Validation of client-supplied versions, which may be from another cluster or from a lost history."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Protocol

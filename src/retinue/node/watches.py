@@ -9,8 +9,6 @@ chunk by chunk, as fast as its client consumes them. If it falls below the floor
 are gone, and it ends with `Compacted`. So it does at a flush that does not list its keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Container, Iterator
 from contextlib import contextmanager, suppress
@@ -168,7 +166,7 @@ class Watches:
             if self.count == 0:
                 self._end_reading()
 
-    async def follow(self, prefix: str, since: int, db: int | None = 0) -> AsyncGenerator[WatchUpdate, None]:
+    async def follow(self, prefix: str, since: int, db: int | None = 0) -> AsyncGenerator[WatchUpdate]:
         """Yield an empty update at `since`, then the later changes of keys with `prefix`, until the node stops.
 
         They are text keys of `db`, and a collection's row has an empty value. If `db` is `None`, all keys come by
@@ -219,7 +217,7 @@ class Watches:
                     return True
                 after = chunk[-1].version
                 await asyncio.sleep(0)
-        except (Compacted, NotServing, StorageError):
+        except Compacted, NotServing, StorageError:
             return True
         return after != upto
 

@@ -4,8 +4,6 @@ A TLS handshake takes milliseconds. If a thousand clients dialed a former leader
 no time left to find the next one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The listener of the proxy, its limits across all clients, and its process."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """All that a command may use of its client. `connections/` adds the buffers, the order of replies and backpressure."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Replies to INFO, ROLE and CONFIG GET, with the fields that Redis tools read."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

@@ -1,7 +1,5 @@
 """The keyspace as Redis clients see it, glob patterns, and the tasks of KEYS and SCAN."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets
@@ -9,7 +7,7 @@ import time
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from itertools import islice, repeat, takewhile
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from retinue.core.collection import HASH, TYPE_NAMES
 from retinue.core.datatypes import Datatype
@@ -41,7 +39,6 @@ if TYPE_CHECKING:
 ReplyTask = Generator[Pause, None, bytes]
 """A long-running command: yields where other clients may run, and returns the reply."""
 
-_D = TypeVar("_D", bound=Datatype)
 
 KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
@@ -118,7 +115,7 @@ class View:
             raise CommandError(WRONG_TYPE)
         return row
 
-    def collection(self, raw_key: bytes, datatype: type[_D]) -> _D:
+    def collection[D: Datatype](self, raw_key: bytes, datatype: type[D]) -> D:
         """The collection of a key; an empty one if it has no value. Raises `CommandError` for another type."""
         row = self.find(self.name_of(raw_key))
         if row is None:
@@ -190,9 +187,7 @@ class View:
         self._node.when_synced(partial(synced.set_result, None))
         return takewhile(lambda each: not each.done(), repeat(synced))
 
-    def read_many(
-        self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]
-    ) -> Generator[Pause, None, None]:
+    def read_many(self, raw_keys: list[bytes], take: Callable[[list[Row | None]], None]) -> Generator[Pause]:
         """Pass the rows of these keys to `take` in slices, all as of one instant."""
         try:
             self._untrusted()  # Raises on a leader that does not know what is committed.
@@ -204,7 +199,7 @@ class View:
                 ]
                 take([row if row is not None and is_alive(key, row) else None for key, row in found])
                 yield None
-        except (NotServing, TableReplaced):
+        except NotServing, TableReplaced:
             raise CommandError(LOADING_SNAPSHOT) from None
 
     def count(self) -> int:
@@ -241,7 +236,7 @@ class View:
             has_wrapped = has_wrapped or not cursor
         return None
 
-    def pages(self, prefix: bytes) -> Generator[list[str], None, None]:
+    def pages(self, prefix: bytes) -> Generator[list[str]]:
         """Each key with `prefix` once, and some others, in pages. They are empty while the ordered index is built."""
         untrusted = dict.fromkeys(filter(self._exists, self._untrusted()))
         yield list(untrusted)

@@ -1,7 +1,5 @@
 """When consumers last asked for entries. This is not replicated, so that a worker that finds nothing writes nothing."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from retinue.core.streams import Consumer

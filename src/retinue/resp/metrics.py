@@ -1,7 +1,5 @@
 """Prometheus metrics of the Redis server. Every label has a fixed set of values, whatever clients send."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 

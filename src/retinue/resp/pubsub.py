@@ -8,8 +8,6 @@ key misses neither the write nor its message. The publisher gets its reply after
 Deliveries and changes of subscriptions can be long. They run one after the other, as sliced tasks.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable, Container, Generator, Iterable, Sequence
@@ -52,7 +50,7 @@ EARLIER_WRITE_FAILED = (
 )
 _FOLLOWER = "Only the leader delivers messages: on other nodes, subscribe only to Sentinel's events."
 
-Task = Generator[Pause, None, None]
+Task = Generator[Pause]
 
 
 class Subscriptions:

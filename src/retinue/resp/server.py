@@ -1,7 +1,5 @@
 """The Redis protocol server: listener, connection limits, and one flush per loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

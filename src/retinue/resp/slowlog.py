@@ -4,8 +4,6 @@
 `Slot.work_s`. So waiting does not count, and the clients that wait behind a long step do not push it out of the log.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Records unknown and refused commands for the log and `GET /status`, because libraries often hide the error."""
 
-from __future__ import annotations
-
 import logging
 import re
 

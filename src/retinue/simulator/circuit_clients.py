@@ -5,8 +5,6 @@ model knows every reply. It also pushes numbered jobs and publishes numbered mes
 and in order. No client may see an error, except for a full disk, and only forgetful leaders may close a circuit.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@
 commands of `circuit_clients.py`, and each of its replies is one line.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Mutants of circuits: the rules of rounds, of records and of the leader's end of a link. See `mutants.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from retinue.core.entries import Content

@@ -1,7 +1,5 @@
 """The plans of runs with clients of proxies (`circuit_clients.py`)."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -14,8 +14,6 @@ history.
 An operation is a generator. It yields a `_Request` and receives the response, or yields a pause in milliseconds.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Generator
 from functools import partial
@@ -58,7 +56,7 @@ class _Request(NamedTuple):
     request_id: str = ""
 
 
-_Steps = Generator[_Request | float, Any, None]
+_Steps = Generator[_Request | float, Any]
 
 
 class SimulatedClient:

@@ -3,11 +3,8 @@
 `simulation` injects faults by the plan of a seed. The laboratory injects only the faults that an experiment specifies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -28,8 +25,6 @@ from retinue.simulator.virtual_time import VirtualTime
 
 LOCAL_MS = (0.1, 0.3)
 """Bounds of message and commit latency, roughly those of a small cluster on one machine."""
-
-_Part = TypeVar("_Part")
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,7 +67,7 @@ class SimulatedCluster:
         for name in self.names:
             self.nodes[name] = self.part(SimulatedNode)(name, self)
 
-    def part(self, correct: type[_Part]) -> type[_Part]:
+    def part[Part](self, correct: type[Part]) -> type[Part]:
         """The class to use for a part of the simulation: the mutant if it is a subclass of the correct class."""
         return self._mutant if issubclass(self._mutant, correct) else correct
 

@@ -6,8 +6,6 @@
 * No patch comes before the collections flag.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, defaultdict
 from collections.abc import Sequence

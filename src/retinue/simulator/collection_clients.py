@@ -3,8 +3,6 @@
 The rules of waiting are checked here, when they are broken; everything else in `collection_checks.py`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial

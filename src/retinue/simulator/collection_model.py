@@ -1,7 +1,5 @@
 """A model of collections that shares no code with them: plain tuples, changed by commands or by the log."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection, Iterable
 from operator import itemgetter

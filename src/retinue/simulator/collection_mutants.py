@@ -1,7 +1,5 @@
 """Mutants of collections, blocking pops and their pop receipts. See `mutants.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import msgspec

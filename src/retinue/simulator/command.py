@@ -5,8 +5,6 @@ Exit code 0: no violation; 2: unknown mutant; 7: a violation was found.
 The simulator is imported only when the subcommand runs, because its nodes cannot be imported on Windows.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

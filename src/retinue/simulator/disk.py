@@ -4,8 +4,6 @@
 crash loses it: it calls `commit` at the time when the transaction becomes durable.
 """
 
-from __future__ import annotations
-
 import copy
 
 import msgspec

@@ -1,7 +1,5 @@
 """Mutants of the executor: one or more for each rule in `node/writes/executor.py`. See `mutants.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from retinue.core.commit_order import CommitOrder

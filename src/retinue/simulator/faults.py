@@ -7,8 +7,6 @@ No single mix finds everything: mild faults hide what frequent take-overs expose
 own plan before the run begins (swarm testing).
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping, Sequence
 

@@ -4,8 +4,6 @@ Each function yields the invariants that its part has broken. They read the log'
 commit out of order: reading fills the index, which could hide a bug that needs it to be incomplete.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from retinue.core.entries import FLUSH_KINDS, Kind

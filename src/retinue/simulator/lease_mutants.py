@@ -1,7 +1,5 @@
 """Mutants of the read lease: one for each rule in `core/lease.py`. See `mutants.py`."""
 
-from __future__ import annotations
-
 from retinue.core.events import ReadResult, Reason, StrongRead
 from retinue.core.follower import Follower
 from retinue.core.lease import LEASE_MS, Lease

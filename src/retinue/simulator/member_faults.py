@@ -1,7 +1,5 @@
 """Runs in which members are added, removed and replaced, beside the usual faults."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import TYPE_CHECKING

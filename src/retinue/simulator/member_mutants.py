@@ -3,8 +3,6 @@
 Seeds catch few of them. tests/core/test_members.py has a schedule for each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from retinue.core.entries import Configuration

@@ -1,11 +1,8 @@
 """The mutant registry and its decorator. `mutants.py` fills it: import `MUTANTS` from there."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 
@@ -86,13 +83,11 @@ _OWNERS: dict[type, tuple[type, str]] = {
 }
 """The parts of a replica, an executor and a proxy: the class that uses each part, and under which name."""
 
-_Part = TypeVar("_Part", bound=type)
 
-
-def mutant(breaks: str, draw: Callable[[random.Random], SeedPlan] = draw_plan) -> Callable[[_Part], _Part]:
+def mutant[Part: type](breaks: str, draw: Callable[[random.Random], SeedPlan] = draw_plan) -> Callable[[Part], Part]:
     """Register a class as a mutant."""
 
-    def register(part: _Part) -> _Part:
+    def register(part: Part) -> Part:
         name = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", part.__name__.lstrip("_")).lower()
         MUTANTS[name] = Mutant(breaks, _whole(part), draw)
         return part

@@ -6,8 +6,6 @@ client. The decorator's text is the rule that it breaks. Its name on the command
 checks do not test that rule.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from retinue.core.election import Election

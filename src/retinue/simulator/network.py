@@ -7,8 +7,6 @@ the other side after a new link is up. In a partition a message is lost, or dela
 take long.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, NamedTuple

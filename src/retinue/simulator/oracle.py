@@ -10,8 +10,6 @@ Violations are collected, not raised, so that the run continues and the history 
 if an assertion in the core fails, or a node's memory breaks one of the `invariants`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ An operation is timed at the node, from its arrival to its result, which is stri
 leader may return stale state, as the guarantees allow; it gets no committed reads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 

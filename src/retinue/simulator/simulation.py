@@ -4,8 +4,6 @@ report = Simulation(seed=17).run()
 assert not report.violations
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

@@ -9,15 +9,13 @@ advances, one action at a time, until an action wakes a task or an asyncio timer
 `asyncio.sleep` and `loop.time` runs beside simulated nodes as it would beside real ones, but never waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import random
 import selectors
 from collections.abc import Callable, Coroutine
 from contextvars import Context
-from typing import Any, TypeVar, TypeVarTuple, Unpack
+from typing import Any, TypeVarTuple, Unpack
 
 IDLE_TIMEOUT_MS = 3_600_000.0
 """If no asyncio timer is set and a world wakes no task in this time, it never will: its nodes only tick."""
@@ -25,7 +23,6 @@ IDLE_TIMEOUT_MS = 3_600_000.0
 LIMIT_S = 1e7
 """A run fails after this much virtual time: asyncio adds a nanosecond to its clock, which larger floats lose."""
 
-_T = TypeVar("_T")
 _Ts = TypeVarTuple("_Ts")
 
 
@@ -152,7 +149,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
             raise RuntimeError("Every task waits, and the world has woken none of them for an hour of virtual time.")
 
 
-def run_virtually(main: Coroutine[Any, Any, _T]) -> _T:
+def run_virtually[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on a new `VirtualLoop`, as `asyncio.run` does on a normal loop.
 
     Ctrl-C cancels `main` and raises `KeyboardInterrupt`. Tasks that are left at the end are cancelled.

@@ -1,7 +1,5 @@
 """The one copy of damaged files that a data directory keeps, and how often it was made. Functions raise `OSError`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

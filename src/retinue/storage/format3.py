@@ -5,8 +5,6 @@ batch, with the primary key `version * 1024 + part`. The table `runs` has consec
 array, with a 0 in place of each compacted one. At and below the floor only rows that no later one superseded remain.
 """
 
-from __future__ import annotations
-
 import heapq
 import struct
 from collections.abc import Iterable, Iterator
@@ -87,7 +85,7 @@ def _read_row(row: Any) -> _Row:
         head = struct.pack("<8q", slot, epoch, kind, encoding, expires_ms, parts, len(key), len(request_id))
         if crc32(value, crc32(head + key + request_id)) != checksum:
             raise ValueError
-    except (TypeError, ValueError, struct.error):
+    except TypeError, ValueError, struct.error:
         raise DamagedRow(f"version {slot // _PARTS}", "its checksum is wrong") from None
     entry = Entry(slot // _PARTS, epoch, kind, key.decode(), value, encoding, request_id.decode(), expires_ms)
     return _Row(entry, parts)
@@ -97,7 +95,7 @@ def _read_run(first: int, count: int, kept: int, epoch: int, text: bytes, checks
     try:
         if crc32(text, crc32(struct.pack("<4q", first, count, kept, epoch))) != checksum:
             raise ValueError
-    except (TypeError, ValueError, struct.error):
+    except TypeError, ValueError, struct.error:
         raise DamagedRow(f"version {first}", "the checksum of the run that begins with it is wrong") from None
     for version, item in enumerate(_decode_run(text), first):
         if isinstance(item, _RunItem):

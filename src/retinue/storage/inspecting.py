@@ -1,7 +1,5 @@
 """Reading whose data a directory has, before a node opens it."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 
@@ -23,7 +21,7 @@ def stored_state(data_dir: Path) -> HardState | None:
         if not any((data_dir / name).exists() for name in STORE_FILES):
             return None
         directory = DataDirectory(data_dir)
-    except (OSError, DataDirError):
+    except OSError, DataDirError:
         return None
     hard, mark = None, read_watermark(data_dir)
     try:

@@ -1,7 +1,5 @@
 """Whether a store has forgotten something, by the evidence of all files in its directory. Nothing here writes."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from pathlib import Path

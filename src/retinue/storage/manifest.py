@@ -10,8 +10,6 @@ The manifest is a field in the row of the hard state. An earlier release ignores
 that row, so it is never out of date.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass

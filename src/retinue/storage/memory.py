@@ -3,8 +3,6 @@
 Such a node restarts empty, so checkpoints are not kept: the state is in the core.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Sequence
 from typing import NoReturn

@@ -4,8 +4,6 @@ Each function runs inside one transaction of the store. A crash or a full disk t
 and the next start retries.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from retinue.core.entries import HardState, Row, Slice

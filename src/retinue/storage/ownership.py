@@ -1,7 +1,5 @@
 """The cure for a data directory that is mounted into the image's container, and belongs to another user."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

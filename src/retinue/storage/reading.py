@@ -1,7 +1,5 @@
 """Reading a store's tables at a start, a row at a time. Functions raise `DamagedRow` and `sqlite3.Error`."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

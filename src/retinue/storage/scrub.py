@@ -1,7 +1,5 @@
 """One pass of the scrub: all that a start would check of the rows, in short steps, while the store is in use."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
@@ -24,7 +22,7 @@ class Scrub:
         self._weight = 0
         self._read_bytes = 0
 
-    def steps(self) -> Generator[int, None, None]:
+    def steps(self) -> Generator[int]:
         """Yield the bytes that each step has read. Take none during a commit. Raises `StorageError`."""
         store = self._store
         with store.reading(), closing(store.connect_uncached()) as db:

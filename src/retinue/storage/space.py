@@ -12,8 +12,6 @@ A database of an earlier release lacks the pointer map that this needs. It gets 
 and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and steps would be slow.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

@@ -4,8 +4,6 @@ SQLite silently ends the WAL at its first bad frame. That is right after a power
 transaction. Functions raise `OSError`.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import stat

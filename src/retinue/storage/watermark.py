@@ -7,8 +7,6 @@ The first line describes the last manifest (`manifest.py`), and the second the e
 into one sector, and each has a checksum.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

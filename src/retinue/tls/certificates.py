@@ -4,8 +4,6 @@ Every byte of the CA certificate follows from the secret, so all nodes have the 
 pin its hash: never change how it is built. `cryptography` is slow to import, so import this module only with TLS on.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
@@ -72,7 +70,7 @@ class Authority:
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-            # Strict verification, the default from Python 3.13, requires this one.
+            # Strict verification, which is the default in Python, requires this one.
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .sign(self._key, hashes.SHA256())
         )

@@ -3,8 +3,6 @@
 A context is never changed: a failed `load_cert_chain` would ruin it, and trust cannot be taken out of one.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """The secrets and certificates of one node: the only source for its three ports, `/ca.pem` and the link handshake."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 import time

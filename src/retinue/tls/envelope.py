@@ -5,8 +5,6 @@ one message. The link's secret is mixed into the key, so that without TLS a man 
 `cryptography` is slow to import, so import this module late.
 """
 
-from __future__ import annotations
-
 import secrets
 
 from cryptography.exceptions import InvalidTag

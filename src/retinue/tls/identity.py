@@ -1,7 +1,5 @@
 """How a cluster is recognised: the hash of its CA, and the names in its certificates."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 import ssl

@@ -8,8 +8,6 @@ The servers' limits and backpressure rely on how a plain transport behaves. Unli
 * `close` delivers everything that was written, and does not wait for the other side's `close_notify`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Callable

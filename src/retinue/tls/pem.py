@@ -1,7 +1,5 @@
 """PEM files as people save and join them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

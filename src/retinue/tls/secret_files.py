@@ -3,8 +3,6 @@
 Several nodes may share these files. Each is replaced atomically, in an order that a crash may interrupt anywhere.
 """
 
-from __future__ import annotations
-
 import errno
 import ssl
 import stat
@@ -76,7 +74,7 @@ def has_only_cluster_cas(file: Path) -> bool:
     try:
         text = file.read_text("latin-1")
         present = [ssl.PEM_cert_to_DER_cert(pem) for pem in split_certificates(text)]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     if not present:
         return not text.strip()

@@ -1,7 +1,5 @@
 """`retinue restore redis://HOST`, from real servers."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

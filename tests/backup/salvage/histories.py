@@ -1,7 +1,5 @@
 """Seeded histories for the salvage: the commits of one node, and the keys that they leave."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

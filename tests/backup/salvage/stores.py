@@ -1,7 +1,5 @@
 """Real stores as bytes, and their salvage."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`retinue salvage` on the data of real nodes, and the steps that it prints."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """What a salvage saves and doubts after each kind of damage."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """Random damage to real stores: no value is altered, and a key that is not in doubt is right."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

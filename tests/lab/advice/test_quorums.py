@@ -1,7 +1,5 @@
 """Quorum advice from given probe results, and invalid addresses. The engines have their own tests."""
 
-from __future__ import annotations
-
 import functools
 import http.server
 import socket

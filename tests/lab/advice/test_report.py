@@ -1,7 +1,5 @@
 """The report of quorum advice: its answer and its plot."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

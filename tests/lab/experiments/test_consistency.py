@@ -1,7 +1,5 @@
 """The `consistency` experiment: lag and divergence, on the simulated target and on given samples."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Theory matches the target's delivery order: independent, in order, or unknown."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Near and far followers: experiments with a fixed delay for each."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

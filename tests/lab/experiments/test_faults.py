@@ -1,7 +1,5 @@
 """The `faults` experiment on simulated clusters, and on servers without fault injection."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from pathlib import Path

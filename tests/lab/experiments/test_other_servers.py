@@ -1,7 +1,5 @@
 """Verdicts on servers other than retinue: unknown delays, restarts, and sends that take long."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

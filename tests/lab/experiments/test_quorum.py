@@ -1,7 +1,5 @@
 """The `quorum` experiment on the simulated target, and its report of given samples."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The `throughput` experiment: on virtual time, on a real cluster over both protocols, and on given samples."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The run folder: files that round-trip, and a self-contained page."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

@@ -1,7 +1,5 @@
 """Dialects as the user names them, and the responses of retinue's own nodes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

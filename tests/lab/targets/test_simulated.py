@@ -1,7 +1,5 @@
 """The simulated target: quorum latency on virtual time, reads, faults, and errors."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 from typing import get_args

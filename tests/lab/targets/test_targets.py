@@ -1,7 +1,5 @@
 """HTTP targets: a running cluster, a cluster started for the experiment, and third-party servers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Member names and addresses."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue.core.entries import HardState

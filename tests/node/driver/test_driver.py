@@ -1,7 +1,5 @@
 """The driver: how events reach the core, write batching, request timeouts, and fatal errors."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

@@ -59,7 +59,7 @@ def sysctlbyname(name, value, size, new_value, new_size):
 
 class Library(ctypes.CDLL):
     def __getitem__(self, name):
-        if name in ("timerfd_create", "timerfd_settime", "malloc_trim", "mallopt", "prctl"):
+        if name in ("malloc_trim", "mallopt", "prctl"):
             raise AttributeError(name)
         return sysctlbyname if name == "sysctlbyname" else super().__getitem__(name)
 

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 
 import psutil  # noqa: F401 - its code for Linux needs what is removed below
 
-TICK_S = 1 / 64  # the step of `time.monotonic` before Python 3.13
 REFUSAL_S = 2  # Windows retries a refused connection for so long.
 
 os.environ["NUMPY_MADVISE_HUGEPAGE"] = "0"  # Otherwise numpy for Linux calls `os.uname`.
@@ -46,10 +45,6 @@ def not_implemented(*arguments, **options):
 class Loop(asyncio.SelectorEventLoop):
     add_signal_handler = remove_signal_handler = not_implemented
 
-    def __init__(self, *arguments):
-        super().__init__(*arguments)
-        self._clock_resolution = TICK_S
-
     async def sock_connect(self, sock, address):
         try:
             await super().sock_connect(sock, address)
@@ -68,7 +63,6 @@ class SelectorEventLoop(Loop):
 
 asyncio.SelectorEventLoop = SelectorEventLoop
 asyncio.ProactorEventLoop = asyncio.new_event_loop = asyncio.events.new_event_loop = ProactorEventLoop
-time.monotonic = lambda: time.perf_counter() // TICK_S * TICK_S
 resolve = socket.getaddrinfo
 
 

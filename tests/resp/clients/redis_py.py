@@ -12,8 +12,6 @@ A standalone program, so that any interpreter with any redis-py can run it: it i
 Prints one line with the redis-py version for each mode. Ends with a traceback if a reply is wrong.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -3,8 +3,6 @@
 python tests/resp/clients/sentinel_redis_py.py PORT...     # the Redis ports of all nodes; keys followed:1 and up
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

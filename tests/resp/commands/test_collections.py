@@ -1,7 +1,5 @@
 """Collections beyond what `test_differential.py` can compare: large ones, limits, chance, scans and followers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Every command: its replies in both protocols, and its errors in Redis's wording."""
 
-from __future__ import annotations
-
 import struct
 import time
 from pathlib import Path

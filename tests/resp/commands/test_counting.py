@@ -1,7 +1,5 @@
 """Read-modify-write commands from many clients, racing with other writers of the same keys."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

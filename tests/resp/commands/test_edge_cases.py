@@ -1,7 +1,5 @@
 """Repeated and unknown options, boundary numbers, subscriber mode and introspection: the replies of Valkey."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """TTL expiry: what HTTP and Redis reads return, what the leader deletes, and what it tracks."""
 
-from __future__ import annotations
-
 import time
 
 from tests.resp.serving import Connect, Raw, encoded

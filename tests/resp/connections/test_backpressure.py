@@ -1,7 +1,5 @@
 """Backpressure across connections: the write window, the budget of a loop iteration, and the replies of writes."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

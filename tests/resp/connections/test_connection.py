@@ -1,7 +1,5 @@
 """Connections: partial requests, pipelines, bad input, backpressure, fast paths, limits, shutdown and tokens."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

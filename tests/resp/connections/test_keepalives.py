@@ -1,7 +1,5 @@
 """Clients with redis-py's default settings wait for a long step, and their requests run once."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import time

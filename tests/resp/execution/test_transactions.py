@@ -1,7 +1,5 @@
 """MULTI, EXEC and WATCH: all or nothing, alone and among other writers of the same keys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Running a script in the sandbox alone."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 

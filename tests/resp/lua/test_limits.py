@@ -1,7 +1,5 @@
 """Scripts that run away, catch the caps' errors, look for a way out or leave something behind."""
 
-from __future__ import annotations
-
 import logging
 import random
 

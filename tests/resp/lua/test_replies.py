@@ -1,7 +1,5 @@
 """The sandbox replies as Redis and Valkey do, and its pattern matcher finds what Lua's own does."""
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import closing

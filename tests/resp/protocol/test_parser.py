@@ -1,7 +1,5 @@
 """The RESP parser: requests split at any byte, Redis's errors for malformed input, and the fast paths."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

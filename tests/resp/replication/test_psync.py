@@ -1,7 +1,5 @@
 """PSYNC: the replication stream, and what real Redis and Valkey replicas hold afterwards."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import closing

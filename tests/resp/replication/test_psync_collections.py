@@ -1,7 +1,5 @@
 """PSYNC with collections: real Redis and Valkey servers load the RDB file, and follow the commands."""
 
-from __future__ import annotations
-
 import math
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """PSYNC with consumer groups: real Redis and Valkey servers get the same cursors, owners and delivery counts."""
 
-from __future__ import annotations
-
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """SENTINEL on every node: leader and replica discovery, and failover notifications."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

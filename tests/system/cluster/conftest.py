@@ -1,7 +1,5 @@
 """Six node processes that the tests break and heal in turn."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker process of test_locks.py: under the lock, it increments a counter that checks fencing tokens."""
 
-from __future__ import annotations
-
 import logging
 import os
 import random

@@ -1,7 +1,5 @@
 """Random fault schedules: nodes are killed, paused, partitioned and promoted while clients read and write."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Catch-up of absent followers, by log ranges or a snapshot, with bounded memory on the leader."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

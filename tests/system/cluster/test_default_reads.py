@@ -148,7 +148,7 @@ class Register:
                     put("k", fields["value"])
                 else:
                     fields |= {"kind": OperationKind.READ, "level": Level.COMMITTED, "observed": get("k")}
-            except (RetinueError, redis.RedisError):
+            except RetinueError, redis.RedisError:
                 if writes:
                     self.history.append(Operation(outcome=OperationOutcome.UNKNOWN, **fields))
             else:

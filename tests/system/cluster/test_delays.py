@@ -1,7 +1,5 @@
 """Simulated delays between real nodes: write latency, delivery to all followers, and convergence."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

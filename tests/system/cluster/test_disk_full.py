@@ -1,7 +1,5 @@
 """A full disk: writes are refused before they get a version, reads continue, and freeing space is enough to recover."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

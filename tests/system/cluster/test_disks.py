@@ -1,7 +1,5 @@
 """Wiped, damaged, swapped and foreign data directories: unsafe starts are refused, and nothing is lost."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

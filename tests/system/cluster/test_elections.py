@@ -1,7 +1,5 @@
 """Failover: the leader dies, hangs or is partitioned, the others elect a new one, and no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The web service of examples/service.py: each of its routes, and its counters and balances through leader faults."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Nodes are killed, paused, partitioned, promoted and stopped: the outcomes that clients get, and that they hold."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Five worker processes contend for one lock, while leaders are killed and holders are paused."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal
@@ -36,7 +34,7 @@ class FencedCounter:
             for pipe in wait(list(pids)):
                 try:
                     self._handle(pipe, pids[pipe], *pipe.recv())
-                except (EOFError, OSError):
+                except EOFError, OSError:
                     del pids[pipe]
 
     def _handle(self, pipe, pid, kind, token, value=None):

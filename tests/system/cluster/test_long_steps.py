@@ -1,7 +1,5 @@
 """Large steps on three synced nodes with TLS: no election, no error for other clients, and all or nothing."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress

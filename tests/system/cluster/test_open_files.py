@@ -1,7 +1,5 @@
 """Many idle clients must not use up the file descriptors that the leader needs for the other nodes."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The peer port, contacted by a local program that is not a node."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing, suppress

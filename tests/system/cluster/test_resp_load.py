@@ -1,7 +1,5 @@
 """Full load over the Redis protocol while nodes pause or die: no acknowledged write is lost, no refused one appears."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys
@@ -88,7 +86,7 @@ class RespLoad(Load):
         ]
         # Some write a few keys in turn, the others each key once.
         keys = itertools.cycle([16, *[sys.maxsize] * 4])
-        await asyncio.gather(*map(self._write, clients, keys))
+        await asyncio.gather(*map(self._write, clients, keys, strict=False))
         for endpoint in endpoints:
             (await endpoint.connection).close()
 

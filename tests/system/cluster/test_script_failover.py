@@ -1,7 +1,5 @@
 """Libraries that run Lua scripts follow the leader through Sentinel, which has their scripts."""
 
-from __future__ import annotations
-
 import limits
 import redis
 from redis.backoff import NoBackoff

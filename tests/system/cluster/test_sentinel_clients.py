@@ -1,7 +1,5 @@
 """Redis clients with Sentinel support, and our own client, follow the leader and lose no acknowledged write."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """SIGTERM on a leader under load, and what the others then report."""
 
-from __future__ import annotations
-
 import pytest
 
 from retinue import cli

@@ -1,7 +1,5 @@
 """Watchers of real nodes under load receive exactly the committed writes, even if the watched nodes fail."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

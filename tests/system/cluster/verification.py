@@ -1,7 +1,5 @@
 """Query a cluster's nodes, and check the invariants after faults: convergence and a linearizable history."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Recording clients of real nodes, and a background load of them."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
@@ -93,7 +91,7 @@ class HttpEndpoint:
         """Read from this node with this session token."""
         try:
             response = await self.request(node, "GET", f"/kv/{quoted(key)}?timeout_ms=4000&min_version={session}")
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             return Observation(OperationOutcome.FAILED)
         assert response.status in (200, 404, *REFUSED_STATUSES), response.body
         fate = OperationOutcome.FAILED if response.status in REFUSED_STATUSES else OperationOutcome.OK

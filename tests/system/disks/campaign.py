@@ -11,8 +11,6 @@ losses that docs/reference/guarantees.md calls undetectable are counted.
 A seed determines the writes and the damage, but not the timing, on which the files depend.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """What a failing disk does to a file. Each damage but `missing` is made in place, so that a running node meets it."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

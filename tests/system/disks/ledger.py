@@ -1,7 +1,5 @@
 """Writes of strings and collections, one at a time, and every value that each key has had."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import random

@@ -1,7 +1,5 @@
 """Nodes and subcommands as forks of this process, because imports would take most of a run's time."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

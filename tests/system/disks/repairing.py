@@ -1,7 +1,5 @@
 """An operator who does only what `retinue doctor` prints, or what a node prints when it refuses to start."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """One run: write, damage one node's file while another node lags, start the nodes in any order, and check the keys."""
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

@@ -8,8 +8,6 @@ A seed determines the faults, but not the timing, and so not which node wins an 
 its folder, with the home of each node and the reports of each client.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -6,8 +6,6 @@ Each argument starts a client whose URL begins with that node. All of them write
 the same release as the nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

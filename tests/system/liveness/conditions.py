@@ -15,8 +15,6 @@ others' writes within 10 s.
 Nothing is asked of the other nodes, and one of them may be the leader.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

@@ -1,7 +1,5 @@
 """The faults of a schedule. Each lasts until a later round ends it, so they overlap."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

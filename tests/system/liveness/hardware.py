@@ -1,7 +1,5 @@
 """Links that are slow or lose packets, and disks that are slow."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 from collections.abc import Mapping

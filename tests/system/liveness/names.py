@@ -1,7 +1,5 @@
 """Two name servers at the switch, which know each machine as NAME.test. The system's resolver keeps its defaults."""
 
-from __future__ import annotations
-
 import math
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The applications of a schedule: how long each of their clients waits while the rule applies, and their history."""
 
-from __future__ import annotations
-
 import math
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """An application that keeps its token and its session through a schedule, and the checks of what it has seen."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

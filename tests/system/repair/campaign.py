@@ -7,8 +7,6 @@
 A seed determines the faults, but not the timing. Each schedule has its own user, network and process namespaces.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -4,8 +4,6 @@ Two assumptions of docs/reference/guarantees.md limit the draw: one machine with
 back only while the others work.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Running the schedules of a campaign, each in user, network and process namespaces of its own."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

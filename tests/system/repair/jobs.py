@@ -1,7 +1,5 @@
 """A job queue on the Redis port that runs through a schedule, and the check that it loses no acknowledged job."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Machines with an address, a host name and a home each, on one switch, in the namespaces of a schedule."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

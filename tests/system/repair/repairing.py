@@ -1,7 +1,5 @@
 """An operator who does only what `retinue doctor` prints, and knows only what has happened to the machines."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

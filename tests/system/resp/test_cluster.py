@@ -1,7 +1,5 @@
 """The Redis server of a real cluster of processes: followers, quorums, kills."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Unmodified lock, cache, session and rate-limit libraries, and the recipes that use them, on three nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.metadata
 import os

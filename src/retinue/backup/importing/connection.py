@@ -1,7 +1,5 @@
 """A blocking RESP2 client with pipelines. That of the laboratory needs hiredis, which a plain installation lacks."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterable, Iterator, Sequence

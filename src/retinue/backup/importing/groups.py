@@ -7,8 +7,6 @@ An entry that `XNACK` of Redis 8.8 has *released* is pending without an owner or
 entry has an owner, so it goes to the group's first consumer. It is idle since 1970, so that any claim gets it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ The size of a string is read first. That of a collection is estimated from the p
 because `SCAN` returns the keys in the order of their hashes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """What an application has used on the source, and will miss on the new cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence, Set
 

@@ -3,8 +3,6 @@
 The source may be in use, and it is the way back. So no message of the import advises a change to it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reading the collections of the source in pages. The size of each request follows from the reply before it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What kind of server the source is, and which databases it uses. A read-only user may lack `INFO`."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from binascii import crc_hqx

@@ -1,7 +1,5 @@
 """The URL of the source. No error quotes any of it: in a malformed URL, every part may belong to the password."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -3,8 +3,6 @@
 A follower deletes them before it stores the start of the new epoch, so the table of epochs does not always show them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

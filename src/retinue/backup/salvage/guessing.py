@@ -1,7 +1,5 @@
 """Guessing what a row with one wrong byte was, from the difference between its stored and its computed CRC-32."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from contextlib import suppress

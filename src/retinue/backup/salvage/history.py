@@ -4,8 +4,6 @@ A right checksum shows that a row was written, but not that it is the last copy 
 replaced it, on a page that is gone. A version counts as lost if that may have happened.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Every page and every WAL frame is read on its own, so no header, schema or inter
 obsolete and damaged records. "Database File Format" on sqlite.org has the layout.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from bisect import bisect_left

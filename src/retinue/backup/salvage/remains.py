@@ -1,7 +1,5 @@
 """The rows that are left in a store's files. The number of its columns tells the table of a record."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -69,7 +67,7 @@ class Remains:
                 try:
                     if self._add(record):
                         break
-                except (DamagedRow, ValueError, msgspec.DecodeError):
+                except DamagedRow, ValueError, msgspec.DecodeError:
                     continue
         floor = max([hard.floor for hard in self.states], default=0)
         for parts in self._parts.values():

@@ -4,8 +4,6 @@ A lost version may have written any key. So a key is certain only if a later ent
 checkpoint has all of it. A patch leaves the doubt as it is.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from itertools import groupby

@@ -1,7 +1,5 @@
 """`retinue doctor`: the command and its output. `gathering.py` asks the nodes, `diagnosis.py` judges their reports."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shlex

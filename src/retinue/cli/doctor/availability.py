@@ -1,7 +1,5 @@
 """The checks of whether each member takes part, and whether the cluster has a leader that can write."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from typing import Literal

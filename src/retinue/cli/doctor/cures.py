@@ -1,7 +1,5 @@
 """Findings and their cures: the commands that end a problem, each with the machine to run it on."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Literal
 from urllib.parse import urlsplit

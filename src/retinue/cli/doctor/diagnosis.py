@@ -1,7 +1,5 @@
 """Judging the reports of the nodes: each check names a problem and its cure. No I/O."""
 
-from __future__ import annotations
-
 from retinue import __version__
 from retinue.cli.doctor.availability import check_availability
 from retinue.cli.doctor.checks import Check

@@ -1,7 +1,5 @@
 """Asking the nodes: first the given addresses, then the members that they list."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter
@@ -9,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -31,7 +29,6 @@ MAX_ROUNDS = 4
 """A listed member may know a newer list."""
 
 _PATHS = ("/status", "/config", "/links")
-_T = TypeVar("_T")
 _Timed = tuple[Response, float, float]
 
 
@@ -188,7 +185,7 @@ def _ask(
             results[url] = Failure(url, f"No response within {TIMEOUT_S:g} s.", is_silent=True)
         except Unreachable as error:
             results[url] = _unreachable(url, error)
-        except (Unauthorized, Forbidden):
+        except Unauthorized, Forbidden:
             cure = "Set RETINUE_TOKEN to a token that this node knows; the role read is enough."
             if withheld and not tokens[url]:
                 cure = "Without TLS, the token is sent only to the addresses in --url: add this one."
@@ -201,7 +198,7 @@ def _ask(
                 "Run `retinue doctor` on its machine." if is_damaged else "Check the address, and the log of that node."
             )
             results[url] = Failure(url, error.detail, cure, is_damaged=is_damaged)
-        except (ValueError, msgspec.MsgspecError):
+        except ValueError, msgspec.MsgspecError:
             results[url] = Failure(url, "The response is not that of a retinue node.", "Check the address.")
     return results
 
@@ -215,9 +212,9 @@ def _unreachable(url: str, error: Unreachable) -> Failure:
     return Failure(url, f"No connection ({failure}).", remedy)
 
 
-def _begin(function: Callable[[], _T]) -> Future[_T]:
+def _begin[T](function: Callable[[], T]) -> Future[T]:
     """Run a function in a daemon thread: a trickling response must not delay the exit."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         try:

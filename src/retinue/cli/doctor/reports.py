@@ -1,7 +1,5 @@
 """What `retinue doctor` reads from a node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """What the members that respond can still do. `retinue doctor` and `retinue recover` decide by the same rules."""
 
-from __future__ import annotations
-
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure, Report
 from retinue.cluster.healing import NO_SOURCE_S

@@ -1,12 +1,10 @@
 """Unions, intersections and differences of sets and sorted sets, as tasks."""
 
-from __future__ import annotations
-
 import heapq
 import math
-from collections.abc import Callable, Generator, Iterable, Iterator
-from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable, Generator, Iterable
+from itertools import batched
+from typing import Any, NamedTuple
 
 from retinue.core.containers import SMALL_ELEMENTS, Elements
 from retinue.core.datatypes.maps import Set
@@ -24,7 +22,6 @@ LOOKUPS = 50_000
 Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]
 _Copy = Iterable[tuple[bytes, Any]]
-_T = TypeVar("_T")
 
 
 class TooManyMembers(Exception):
@@ -59,7 +56,7 @@ def combine(
         earlier, has_scores = result, isinstance(members, SortedSet)
         if number and operation == "INTER":
             result = {}
-        for part in _in_parts(copy):
+        for part in batched(copy, STEP, strict=False):
             scored = [(member, score * weight if has_scores else weight) for member, score in part]
             if not number or operation == "UNION":
                 _unite(result, scored, aggregate)
@@ -96,18 +93,11 @@ def _unite(result: Scores, scored: list[tuple[bytes, float]], aggregate: Aggrega
         result[member] = aggregate(result[member], score) if member in result else score
 
 
-def _in_parts(items: Iterable[_T]) -> Iterator[list[_T]]:
-    """The items, in lists for one step each."""
-    rest = iter(items)
-    while part := list(islice(rest, STEP)):
-        yield part
-
-
 def in_order(scores: Scores, garbage: Garbage) -> Generator[None, None, Iterable[Scored]]:
     """A task that sorts a result by score, and releases it."""
     runs = []
     try:
-        for part in _in_parts(zip(scores.values(), scores, strict=True)):
+        for part in batched(zip(scores.values(), scores, strict=True), STEP, strict=False):
             runs.append(Elements(garbage, sorted(part)))
             yield
     finally:

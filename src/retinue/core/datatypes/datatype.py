@@ -1,14 +1,10 @@
 """What all five types share, and what the three ordered types share."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import ClassVar, Generic, Protocol, Self, TypeVar
+from typing import ClassVar, Protocol, Self
 
 from retinue.core.collection import CONTAINER_BYTES, ZSET, Changes, Collection, Patch, own_bytes_of
-
-_T = TypeVar("_T")
 
 
 class Budget(Protocol):
@@ -43,13 +39,13 @@ class Datatype(Patch):
         Patch.__init__(self, Collection(self.TYPE), is_fresh=True)
 
 
-class Ranked(Datatype, Generic[_T]):
+class Ranked[T](Datatype):
     """A list, sorted set or stream. The *rank* of an element is the number of elements before it."""
 
     __slots__ = ()
 
     @abstractmethod
-    def at_ranks(self, ranks: range) -> Iterable[_T]:
+    def at_ranks(self, ranks: range) -> Iterable[T]:
         """A copy of the elements with these consecutive ranks, which may descend."""
 
     @abstractmethod
@@ -63,7 +59,7 @@ class Ranked(Datatype, Generic[_T]):
         stop = min(last + count + 1 if last < 0 else last + 1, count)
         return range(start, max(start, stop))
 
-    def pop_many(self, most: int, budget: Budget, *, is_left: bool) -> list[_T]:
+    def pop_many(self, most: int, budget: Budget, *, is_left: bool) -> list[T]:
         """Remove up to so many elements at one end, and return them, the outermost first."""
         count = self.collection.count
         ranks = range(min(most, count)) if is_left else range(max(count - most, 0), count)
@@ -99,4 +95,4 @@ class Ranked(Datatype, Generic[_T]):
     def _fields_outside(self, spans: Sequence[range]) -> Changes:
         starts = [0, *[span.stop for span in spans]]
         stops = [*[span.start for span in spans], self.collection.count]
-        return self._fields_at(list(map(range, starts, stops)))
+        return self._fields_at(list(map(range, starts, stops, strict=True)))

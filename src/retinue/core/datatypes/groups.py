@@ -1,7 +1,5 @@
 """Consumer groups. A group is a part of its stream's value, so each change here is a change of the stream's patch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import starmap
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Lists. The field of an element is its *position*: a number that gives the order, with gaps for insertions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import compress, count, islice, repeat
 from operator import eq, itemgetter

@@ -1,19 +1,15 @@
 """Hashes and sets, and what they share with sorted sets: lookups, scans and random picks."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.collection import HASH, SET, element_bytes
 from retinue.core.containers import SMALL_ELEMENTS, Elements, Map
 from retinue.core.datatypes.datatype import Datatype
-
-_V = TypeVar("_V")
 
 
 class Rng(Protocol):
@@ -29,32 +25,32 @@ class Rng(Protocol):
         """So many numbers, which may repeat."""
 
 
-class Keyed(Datatype, Generic[_V]):
+class Keyed[V](Datatype):
     """A hash, set or sorted set: a client names an element by its field, which is the member of a set."""
 
     __slots__ = ()
 
     # These narrow the types of inherited methods.
-    _open: Callable[[], Map[_V]]
-    put: Callable[[bytes, _V | None], _V | None]
-    update: Callable[[Mapping[bytes, _V | None]], None]
+    _open: Callable[[], Map[V]]
+    put: Callable[[bytes, V | None], V | None]
+    update: Callable[[Mapping[bytes, V | None]], None]
 
     def __contains__(self, field: bytes) -> bool:
         return field in self._open().items
 
-    def get(self, field: bytes) -> _V | None:
+    def get(self, field: bytes) -> V | None:
         """The value of a field."""
         return self._open().items.get(field)
 
-    def get_many(self, fields: Iterable[bytes]) -> list[_V | None]:
+    def get_many(self, fields: Iterable[bytes]) -> list[V | None]:
         """The value of each of these fields."""
         return list(map(self._open().items.get, fields))
 
-    def items(self) -> Iterable[tuple[bytes, _V]]:
+    def items(self) -> Iterable[tuple[bytes, V]]:
         """A copy of all fields with their values."""
         return self.collection.elements()
 
-    def items_among(self, fields: Iterable[bytes]) -> Iterable[tuple[bytes, _V]]:
+    def items_among(self, fields: Iterable[bytes]) -> Iterable[tuple[bytes, V]]:
         """A copy of those of the fields that exist, with their values."""
         container = self._open()
         found = list(filter(container.items.__contains__, fields))
@@ -67,11 +63,11 @@ class Keyed(Datatype, Generic[_V]):
             self.put(field, None)
         return before - self.collection.count
 
-    def page(self, place: int, count: int, limit_bytes: int) -> tuple[int, list[tuple[bytes, _V]]]:
+    def page(self, place: int, count: int, limit_bytes: int) -> tuple[int, list[tuple[bytes, V]]]:
         """The place to continue at (0 at the end), and about `count` elements from `place` on; all if they are few."""
         container, size_bytes = self._open(), 0
         count = count if self.count > SMALL_ELEMENTS else SMALL_ELEMENTS
-        items: list[tuple[bytes, _V]] = []
+        items: list[tuple[bytes, V]] = []
         while True:
             place, fields = container.places.page(place)
             for field in fields:

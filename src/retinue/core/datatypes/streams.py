@@ -1,7 +1,5 @@
 """Streams. `core/streams.py` has their layout: the first element is the head, so entries have ranks from 1."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from retinue.core.collection import STREAM, Changes, own_bytes_of

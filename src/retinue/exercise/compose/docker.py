@@ -1,7 +1,5 @@
 """Calls of the `docker` command, each with a timeout and bounded output."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The roles of a project's services: which is the leader, which are followers, their ports and their settings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Copies of the files and folders that a project mounts, so that its containers cannot change the originals."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import tarfile

@@ -1,7 +1,5 @@
 """Finding a project's compose file, which `docker compose config` resolves."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

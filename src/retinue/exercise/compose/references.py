@@ -1,7 +1,5 @@
 """The files that a compose file makes Compose read, of which `docker compose config` leaves no reliable trace."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The copy of a compose file that is started: its own names, loopback ports, and volumes in place of folders."""
 
-from __future__ import annotations
-
 import copy
 import json
 import re

@@ -1,7 +1,5 @@
 """What a project may not ask for unless the user allows it: anything that reaches beyond its containers and folder."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -52,7 +50,7 @@ def is_inside(path: Path, root: Path) -> bool:
         # Unless it is strict, `resolve` stops following links where the path grows beyond PATH_MAX.
         real = [each.resolve(strict=each.exists()) for each in (path, Path(os.path.normpath(path)))]
         return path.is_absolute() and all(each.is_relative_to(root) for each in real)
-    except (OSError, RuntimeError, ValueError):
+    except OSError, RuntimeError, ValueError:
         return False
 
 

@@ -1,7 +1,5 @@
 """The temporary folder of a copy. It outlives a check that is killed, so that the next one can clean up after it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """Hints from a project's source, in any language: its URL paths, and the names of its variables."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """A project's nodes in containers: built once, started as often as the probes need, and removed afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shlex

@@ -1,7 +1,5 @@
 """The limit on the time that the probes of one solution take. No verdict depends on the time that is left."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

@@ -1,7 +1,5 @@
 """The defects that solutions of the exercise have, each with its usual cause and its cure."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from retinue.checking import diagnosis

@@ -5,8 +5,6 @@ copies of any two followers is the same in every write. So delays count as rando
 than the noise of the machine, which each write measures for itself.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterable, Sequence

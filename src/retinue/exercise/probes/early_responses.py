@@ -1,7 +1,5 @@
 """The probe for responses that come before the quorum, on nodes that cannot be stopped."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from statistics import mean

@@ -4,8 +4,6 @@ A write that fails with all nodes up rules out `ok`. It accuses only if a timeou
 if failures come much sooner than successes, or hit the writes of one key and spare other keys under the same load.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

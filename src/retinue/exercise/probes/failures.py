@@ -1,7 +1,5 @@
 """Probes that pause and kill followers, to see which confirmations a response really waits for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The result of a probe, and the pictures of its evidence."""
 
-from __future__ import annotations
-
 import enum
 from typing import Literal
 

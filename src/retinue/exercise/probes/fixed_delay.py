@@ -1,7 +1,5 @@
 """The probes under one fixed delay, which is made shorter for a leader that gives up, and longer for a busy machine."""
 
-from __future__ import annotations
-
 import asyncio
 
 from retinue.exercise.probes import defects, queues

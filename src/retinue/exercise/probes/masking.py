@@ -1,7 +1,5 @@
 """Defects that hide others. Beside such a defect, the probe for a hidden one has the same result for every solution."""
 
-from __future__ import annotations
-
 from retinue.exercise.probes import defects
 from retinue.exercise.probes.failures import WAITING_DEFECTS
 from retinue.exercise.probes.queues import QUEUE_DEFECTS

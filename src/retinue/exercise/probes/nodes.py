@@ -1,7 +1,5 @@
 """The interface between the probes and whatever runs a solution's nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

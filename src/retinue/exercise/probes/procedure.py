@@ -5,8 +5,6 @@ long delay; and, while verdicts are open, for a second look with delays that sta
 Probes that may leave the cluster in a strange state come last in each start.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

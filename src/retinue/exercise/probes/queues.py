@@ -5,8 +5,6 @@ sleeping worker in several. A busy machine smears a wave, but does not fall sile
 Nor does it stop twice at the same count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

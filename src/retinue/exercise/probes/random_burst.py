@@ -3,8 +3,6 @@
 Sends may have queued, or requests, or the machine was busy. So each of the two defects needs evidence of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 The steps are lines for bash and zsh. They use the variables and functions that `snippets.py` defines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Verdicts on what the replicas hold: lost sends, ordering, deletes, and writes at a follower."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping, Sequence

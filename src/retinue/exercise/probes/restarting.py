@@ -1,7 +1,5 @@
 """The probe that restarts the leader, whose versions may then begin again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 

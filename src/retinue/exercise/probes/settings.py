@@ -1,7 +1,5 @@
 """The variables with which a solution sets its quorum and delays, and the units in which it may read the delays."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A snippet is a subshell, so its `wait` ignores the user's other jobs, and its na
 each time. It has no comments, which an interactive zsh would run. A solution's text is always quoted.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The first start of a solution: find settings under which its writes work, its API, and the unit of its delays."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re

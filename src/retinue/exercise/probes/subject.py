@@ -1,7 +1,5 @@
 """The running solution that the probes examine, and their findings so far."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 from collections.abc import Callable, Iterable, Mapping

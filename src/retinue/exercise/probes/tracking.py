@@ -4,19 +4,15 @@ A read that lacks a value began before its arrival, and one that has it ended af
 bounds, but cannot make them wrong. It can make a copy late, though: reads at the leader are the control for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from retinue.exercise.probes.findings import Mark, Timeline
 from retinue.exercise.probes.subject import Put, Subject
-
-T = TypeVar("T")
 
 POLL_S = 0.03
 POLL_SHARE = 0.04
@@ -120,7 +116,7 @@ class Tracker:
         self.run(send())
         return write
 
-    def run(self, coroutine: Coroutine[None, None, T]) -> asyncio.Task[T]:
+    def run[T](self, coroutine: Coroutine[None, None, T]) -> asyncio.Task[T]:
         """Run a coroutine until the tracker is closed."""
         self._tasks.append(task := asyncio.create_task(coroutine))
         return task

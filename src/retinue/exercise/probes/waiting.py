@@ -1,7 +1,5 @@
 """One write while some followers are down: whether it waits for them, measured from when the others have it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

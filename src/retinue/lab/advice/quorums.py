@@ -4,8 +4,6 @@ A write with quorum k waits for k replica acknowledgements. The `probes` measure
 They leave no data and change no setting.
 """
 
-from __future__ import annotations
-
 import importlib
 import math
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The report of `retinue lab advice`: the suggested quorum with its setting, and a plot of all quorums."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path

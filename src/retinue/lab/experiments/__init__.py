@@ -9,8 +9,6 @@ prints only the columns of `_key_row`. `retinue lab report FOLDER` adds it to an
 needs a field with a default in `QuorumSample`, set in `_Load`. The other experiments have the same structure.
 """
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Replica snapshots that wait for a server whose sends may take longer than its stated delays."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Collection, Sequence
 
 from retinue.lab.options import ExperimentSettings

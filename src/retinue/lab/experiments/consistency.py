@@ -5,8 +5,6 @@ repeatedly while the remaining entries arrive, and once more when all must have 
 lag, the cost of a small quorum. Differences that remain are divergence, a violation.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence

@@ -4,11 +4,9 @@ An experiment is one module with one class. `measure` fills a `Run`. `report` de
 report can be rebuilt from `results.json`. Experiments do not know how their cluster was started, and write no files.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from typing import ClassVar, Generic, NamedTuple, TypeVar
+from typing import ClassVar, NamedTuple
 
 import msgspec
 
@@ -36,11 +34,7 @@ class Report(NamedTuple):
     plots: Iterator[Plot]
 
 
-SettingsT = TypeVar("SettingsT", bound=ExperimentSettings)
-SampleT = TypeVar("SampleT", bound=msgspec.Struct)
-
-
-class Run(Generic[SampleT]):
+class Run[SampleT: msgspec.Struct]:
     """The samples and progress of an experiment. It survives an interruption of the experiment.
 
     `show` is called with `share` and `what` whenever they change.
@@ -77,7 +71,7 @@ class Run(Generic[SampleT]):
         self._show(self.share, self.what)
 
 
-class Experiment(ABC, Generic[SettingsT, SampleT]):
+class Experiment[SettingsT: ExperimentSettings, SampleT: msgspec.Struct](ABC):
     """Base class of experiments. Each sample is a struct and one row of `results.csv`, so keep it small."""
 
     name: ClassVar[str]

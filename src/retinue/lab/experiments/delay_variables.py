@@ -1,7 +1,5 @@
 """The delays of `./run.sh perf`. An option wins over a variable of `retinue start`, and that over the preset."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ No faults are injected into a cluster that was not started for the experiment. I
 replication probe of `retinue check`, and after clients that read and write the same few keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import uuid

@@ -1,7 +1,5 @@
 """The answers to the two questions of a `faults` run, with their explanations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean
 from typing import TYPE_CHECKING

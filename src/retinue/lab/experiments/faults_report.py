@@ -1,7 +1,5 @@
 """Samples, tables and plots of the `faults` experiment: one `TrialResult` per schedule."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from statistics import median

@@ -3,8 +3,6 @@
 Tables are for reading, and their columns may be renamed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from statistics import fmean, median
 from typing import Any

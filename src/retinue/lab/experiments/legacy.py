@@ -4,8 +4,6 @@ The files keep their samples as measured. When an experiment's settings or sampl
 not cover, add the conversion here; tests/releases has a result of each release.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The same Poisson writes run twice: over links where entries overtake each other,
 also yields a third latency, without more writes: that of a server which acknowledges writes in order.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

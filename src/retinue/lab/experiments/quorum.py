@@ -4,8 +4,6 @@ At each write quorum a closed loop writes to a few keys. All replicas are compar
 and again when every entry must have arrived. Only then does the next quorum start, so quorums do not interfere.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 They must hold for any target and for an incomplete run, so each one depends on what the rows show.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 They use only measured columns, so they hold for any server, whatever theory expects of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations
 

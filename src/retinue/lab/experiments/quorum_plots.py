@@ -1,7 +1,5 @@
 """The plots of the `quorum` experiment, drawn from the rows of its first table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ The arrivals are computed. A write reaches a follower when its simulated delay h
 has its delays to all followers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from statistics import median
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Each entry that `_row` returns is a column; this package's `__init__.py` has an example.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any

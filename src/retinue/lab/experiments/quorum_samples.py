@@ -1,7 +1,5 @@
 """Settings and samples of the `quorum` experiment: all that its report is built from."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from types import MappingProxyType

@@ -4,12 +4,11 @@ Followers are read right after each acknowledgement. A slow machine can only rai
 many copies prove nothing by themselves. `lab/early_responses.py` says when too few refute a quorum.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from statistics import median
+from typing import Any
 
 import msgspec
 from scipy import stats
@@ -17,7 +16,7 @@ from scipy import stats
 from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.lab.early_responses import GRACE_MS, MOST_WRITES, Acknowledged, proof_of_early_responses
-from retinue.lab.experiments.contract import Run, SampleT, choose_quorum
+from retinue.lab.experiments.contract import Run, choose_quorum
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.results import NO, UNDECIDED, YES, QuorumProbe, Summary, Verdict, grouped, table
@@ -36,7 +35,7 @@ READS_PER_RISE = 5
 Probes = Sequence[QuorumProbe]
 
 
-async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: int, run: Run[SampleT]) -> None:
+async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: int, run: Run[Any]) -> None:
     """Set the write quorum. If a command of the user's does that, add evidence of its effect to `run`."""
     await choose_quorum(target, quorum)
     if target.settings is None or not settings.other_server:

@@ -4,8 +4,6 @@ Each write has its own key, so each read tests one write. Writes come at a fixed
 idle, so the experiment measures the simulated delay and not queueing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

@@ -6,8 +6,6 @@ saturates. Open loop: requests arrive at a fixed rate, so a queue grows above th
 In the simulator computation is free and nothing saturates, so only concurrency and delay remain.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The answers to the two questions of a `throughput` run, with their explanations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The options that a run cannot apply to its target, each with the reason. None is dropped in silence."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

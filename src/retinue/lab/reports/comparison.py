@@ -1,7 +1,5 @@
 """The comparison of two runs of one experiment, for `retinue lab compare`."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import re
@@ -185,7 +183,7 @@ def _pairs(a: Compared, b: Compared) -> Iterator[Pair]:
         for column in a.main_columns:
             one, other = a.rows[key][column], b.rows[key].get(column)
             if one is not None and other is not None:
-                place = [*map(_key_name, key_columns, key), *_column_name(a, column)]
+                place = [*map(_key_name, key_columns, key, strict=False), *_column_name(a, column)]
                 yield Pair(", ".join(place), name_and_unit(column)[1], one, other)
 
 

@@ -4,8 +4,6 @@ Figures are light and labelled with units. Series differ in colour, marker and d
 avoid `pyplot`, which has global state, and are rendered by Agg, which needs no display.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import textwrap

@@ -4,8 +4,6 @@
 run's folder.
 """
 
-from __future__ import annotations
-
 import csv
 import importlib.metadata
 import io

@@ -1,7 +1,5 @@
 """The words with which the user starts retinue, so that the commands in a report work as pasted."""
 
-from __future__ import annotations
-
 import os
 
 PROGRAM = "retinue"

@@ -1,7 +1,5 @@
 """The HTML report: one self-contained file that works offline, on a phone and in print, without scripts."""
 
-from __future__ import annotations
-
 import base64
 import shlex
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,11 +1,6 @@
 """Parts of the sentences with which reports answer their questions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 def rounded(number: float) -> str:
@@ -21,7 +16,7 @@ def listed(parts: Iterable[str]) -> str:
     return f"{', '.join(others)} and {last}" if others else last
 
 
-def ends(items: Sequence[T]) -> list[T]:
+def ends[T](items: Sequence[T]) -> list[T]:
     """The first and the last item, or the only one."""
     return [items[0], items[-1]] if len(items) > 1 else list(items)
 

@@ -1,7 +1,5 @@
 """The templates of the reports of `retinue lab` and `retinue check`, and the layout of their tables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

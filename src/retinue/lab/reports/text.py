@@ -1,7 +1,5 @@
 """Text formatting of tables and numbers, for the terminal and the HTML report."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Deleting the keys that a run has written to a running retinue cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ An experiment runs in an event loop, reads the time from `Target.now_ms` and wai
 target both are virtual, so the same code takes seconds instead of minutes.
 """
 
-from __future__ import annotations
-
 import enum
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """HTTP dialects: the routes of a server's API, built in or given by the user."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, NamedTuple

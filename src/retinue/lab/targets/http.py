@@ -1,11 +1,9 @@
 """The base of HTTP targets: requests to nodes in a dialect. Subclasses interpret the responses."""
 
-from __future__ import annotations
-
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Cell
@@ -16,8 +14,6 @@ from retinue.errors import ClusterError, RetinueError, Unreachable
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.dialects import MS, Dialect, Route
 from retinue.redaction import redact
-
-T = TypeVar("T")
 
 PROBE_TIMEOUT_S = 5.0
 TIMEOUT_S = 30.0
@@ -130,7 +126,7 @@ class HttpTarget(Target):
     def _cell(self, node: str, response: Response, key: str) -> Cell | None:
         """Interpret the response to a read. Raises `ValueError` with a message for the user if the read failed."""
 
-    async def _dump(self, node: str, route: Route, parse: Callable[[Response], T]) -> T:
+    async def _dump[T](self, node: str, route: Route, parse: Callable[[Response], T]) -> T:
         """Request and parse the dump of one node. Raises `ClusterError` if it fails."""
         try:
             return parse(await self._request(node, route.method, route.path))

@@ -1,7 +1,5 @@
 """Target selection: open a simulated cluster, a running server, or a cluster started for the experiment."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import uuid

@@ -1,7 +1,5 @@
 """A minimal Redis protocol (RESP) client for measurements."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections import deque
@@ -84,7 +82,7 @@ class RedisConnection(asyncio.Protocol):
                 waiting = self._waiting.popleft()
                 if not waiting.done():
                     waiting.set_result(reply)
-        except (hiredis.ProtocolError, IndexError):  # IndexError: an unsolicited reply
+        except hiredis.ProtocolError, IndexError:  # IndexError: an unsolicited reply
             self._fault = "The server does not speak the Redis protocol."
             self.close()
 

@@ -1,7 +1,5 @@
 """retinue targets: a running cluster, or one started on this machine for an experiment."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import sys

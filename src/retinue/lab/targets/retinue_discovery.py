@@ -1,7 +1,5 @@
 """Discovery of a running retinue cluster: its nodes, its leader, its settings, and what this client may change."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -251,7 +249,7 @@ async def newest_leader(pools: Mapping[str, Pool]) -> str | None:
     async def epoch_led(pool: Pool) -> int:
         try:
             health = await pool.request("GET", "/health", timeout_s=RESPONSE_TIMEOUT_S)
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             return -1
         epoch = health.json_object.get("epoch")
         return (

@@ -1,8 +1,6 @@
 """The responses of retinue's own nodes, as results of a target."""
 
-from __future__ import annotations
-
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -12,8 +10,6 @@ from retinue.core.events import Outcome
 from retinue.errors import NOT_WRITTEN, UNKNOWN
 from retinue.lab.targets.contract import Acknowledgement, Written
 from retinue.lab.targets.dialects import MS, error_message
-
-_T = TypeVar("_T")
 
 
 class _Row(msgspec.Struct, gc=False):
@@ -75,7 +71,7 @@ def cells_from(response: Response) -> dict[str, Cell]:
     return {key: row.cell() for key, row in _decoded(response, dict[str, _Row]).items()}
 
 
-def _decoded(response: Response, schema: type[_T]) -> _T:
+def _decoded[T](response: Response, schema: type[T]) -> T:
     try:
         return msgspec.json.decode(_body(response), type=schema)
     except msgspec.DecodeError as error:

@@ -4,8 +4,6 @@ It needs the `VirtualLoop` that runs the experiment. Requests, messages between 
 of each replicated entry all take virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

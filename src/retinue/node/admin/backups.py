@@ -1,7 +1,5 @@
 """The node's side of a backup: a snapshot of the trusted state, and the time of the last complete backup."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Errors for refused changes of the members and the metadata. They call nodes by the operator's labels."""
 
-from __future__ import annotations
-
 from retinue.core.entries import Location
 from retinue.core.events import Outcome, Reach, Reason, Result
 from retinue.errors import NOT_WRITTEN, Conflict, NoQuorum, QuorumTimeout, RetinueError

@@ -1,7 +1,5 @@
 """An operator's requests to read or change the configuration of a running node, and to promote it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from copy import copy

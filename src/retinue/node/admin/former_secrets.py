@@ -5,8 +5,6 @@ proving to such a member that it is superseded (`links/inquiry.py`). They are in
 them too, encrypted with the new secret: the log reveals none, and no secret leads to a later one.
 """
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 Each step is durable before it is in force or acknowledged, and may be repeated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

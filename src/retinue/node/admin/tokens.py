@@ -4,8 +4,6 @@ A token is a random part, a dot, and the version from which it is valid. Only th
 lets a node that is behind tell "not yet" from "not valid".
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import re

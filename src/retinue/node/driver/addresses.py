@@ -5,8 +5,6 @@ their data directory, so that any of them can reach all others when it is promot
 changes.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

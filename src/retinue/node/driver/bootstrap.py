@@ -4,8 +4,6 @@ Its settings may name none of the present members, so it cannot find them. But t
 therefore listens for them before it bootstraps, and never bootstraps after one of them has called.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -4,8 +4,6 @@ On a slow disk every commit passes through it. A `ThreadPoolExecutor`, with its 
 to the CPU time of such a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading
@@ -13,15 +11,12 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
-from typing import Generic, TypeVar
-
-_T_co = TypeVar("_T_co", covariant=True)
 
 
-class Work(Generic[_T_co]):
+class Work[T]:
     """One call in the thread."""
 
-    def __init__(self, function: Callable[[], _T_co]) -> None:
+    def __init__(self, function: Callable[[], T]) -> None:
         self.is_done = False
         self._function = function
         self._error: BaseException | None = None
@@ -42,7 +37,7 @@ class Work(Generic[_T_co]):
         """Block until it is done, but at most so long. Returns whether it is done."""
         return self.is_done or self._unfinished.acquire(timeout=timeout_s)
 
-    def result(self) -> _T_co:
+    def result(self) -> T:
         """Once it is done: return what the function has returned, or raise what it has raised."""
         if self._error is not None:
             raise self._error

@@ -8,8 +8,6 @@ reordered. One that meets damage is *stalled* until a fresh store has its saves 
 While the store has space to reclaim, it gets a bounded step between two transactions, with a pause after each.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -18,7 +16,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TypeVar
 
 from retinue import clock
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
@@ -49,8 +46,6 @@ SLOWEST_BYTES_PER_S = 1 << 20
 DISK_RETRY_S = 0.2
 RECLAIM_PAUSE_S = 0.025
 STOP_TIMEOUT_S = 5.0
-
-_T = TypeVar("_T")
 
 
 class GroupCommit:
@@ -143,7 +138,7 @@ class GroupCommit:
             self.pauses -= 1
             self._on_resume()
 
-    async def run_between(self, work: Callable[[], _T]) -> _T:
+    async def run_between[T](self, work: Callable[[], T]) -> T:
         """Run `work` in the thread, between two transactions. A cancellation waits for it, as it uses the store."""
         async with self.paused():
             working, ended = Work(work), asyncio.Event()

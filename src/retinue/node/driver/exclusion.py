@@ -4,8 +4,6 @@ A node asks the others for their standing (`core/standing.py`) before it starts,
 leads without a member. It also asks at its own address, where a clone finds its original.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

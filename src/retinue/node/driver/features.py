@@ -6,8 +6,6 @@ It is not a log entry, because a member may still be downgraded until a feature 
 A node whose store has used a feature keeps it open, and refuses links with nodes that could not decode its data.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from retinue.core.origin import base_version

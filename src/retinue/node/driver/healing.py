@@ -1,7 +1,5 @@
 """The damage that a node knows of: looking for it, healing it from memory, and reporting both."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ The notes use the wall clock and are saved in the store's metadata, so a node th
 note that a crash loses only makes its versions seem younger.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

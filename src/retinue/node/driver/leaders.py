@@ -1,7 +1,5 @@
 """Leader tracking: the current leader, since when and why, for the log, `GET /status` and the metrics."""
 
-from __future__ import annotations
-
 import logging
 
 from retinue import clock

@@ -1,7 +1,5 @@
 """Loading a large snapshot in slices. The old table is freed first, so reads are refused meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, NoReturn
 

@@ -9,8 +9,6 @@ lead to a copy of their directory, which has the same ids. So these moves replac
 up, and are never stored.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A node has an observer only while a page is open, so an unobserved write costs one comparison at each hook.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from retinue.core.events import Effect, ReadResult, Received, Replicate, Result, Write

@@ -6,8 +6,6 @@ which are its beginnings up to a separator. Folders that share a slot, and versi
 change seem later than it was.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The background scrub: reading the store slowly, so that damage is found while memory still has all keys."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

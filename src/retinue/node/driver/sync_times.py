@@ -1,7 +1,5 @@
 """How long the disk takes to sync, judged by the last commits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from statistics import median
 

@@ -4,8 +4,6 @@ An idle leader ticks once for each heartbeat. An idle follower ticks when that h
 timer fires only if one is missing. The checks of the links run in the same wake-ups.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

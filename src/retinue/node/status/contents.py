@@ -4,8 +4,6 @@ Each row of a collection has a *position*: a number that grows in the order of t
 on its rank. So a page that starts at one position covers the same part of the value on nodes whose values differ.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence

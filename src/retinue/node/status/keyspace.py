@@ -4,8 +4,6 @@ The table counts its lists, but has no index of them. So a task searches it, and
 While those are all the lists there are, as with a few queues among many other keys, no further search is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Generator, Iterable
@@ -64,7 +62,7 @@ class LongestLists:
         rows = ((name, find(name)) for name in sorted({*self._names, *INTERNAL_NAMES}))
         return [(name, row) for name, row in rows if isinstance(row, CollectionRow) and row.encoding == LIST]
 
-    def _searching(self) -> Generator[None, None, None]:
+    def _searching(self) -> Generator[None]:
         longest: list[tuple[int, str]] = []
         worked_s, resumed_s = 0.0, clock.node_s()
         for lengths in self._node.replica.log.rows.list_lengths():

@@ -4,8 +4,6 @@ A backslash is doubled, and a byte that is not part of a printable character is 
 reorder the text around it. A key that is too long for a URL is its beginning, `\#`, and its place in the table.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import re

@@ -1,7 +1,5 @@
 """Logs the problems of a running node that need an operator, each once for as long as it lasts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

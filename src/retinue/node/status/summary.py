@@ -1,7 +1,5 @@
 """The summary of the cluster's state. The subcommands and the live page show its lines unchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from retinue.core.events import Reason, Result

@@ -1,7 +1,5 @@
 """Fault tolerance: how many nodes a cluster can lose, and what to do if that is none."""
 
-from __future__ import annotations
-
 from retinue.core.quorum import promises_needed, replicas_needed
 from retinue.node.node import Node
 from retinue.parsing import acknowledgements

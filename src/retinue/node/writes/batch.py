@@ -1,7 +1,5 @@
 """Write batching: `Batch` collects writes into one log entry, and `State` is what its commands read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Sequence
 
 import msgspec

@@ -8,8 +8,6 @@ A failed condition counts as a committed read, so the read lease may confirm it.
 A write of a circuit that has timed out waits here too, until its version is trusted (`circuits.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from retinue.core.events import Outcome, ReadResult, Reason, Result, SessionRead, StrongRead

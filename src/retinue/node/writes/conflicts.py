@@ -1,7 +1,5 @@
 """Key conflicts: whether a command may run now, or must wait for other writes of its keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from retinue.core.leader import Leadership

@@ -7,8 +7,6 @@ charges of trusted entries by the size of the table.
 Only the executor asks, so replication, take-over and a start are never refused.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping
 

@@ -26,8 +26,6 @@ The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_
 `circuits.py` has further rules for the connections of a proxy, and `numeric.py` for commands with a request id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from retinue.core.entries import Row

@@ -7,8 +7,6 @@ A backlog is paced by commits: each result makes room for the next command. The 
 grows with the TTLs that clients write during one such round trip, so they cannot write faster than expiry deletes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 
 from retinue.core.entries import ROW_BYTES
@@ -118,7 +116,7 @@ def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) 
             index.add(key, row.expires_ms)
 
 
-def _fill(table: Table, index: TtlIndex) -> Generator[None, None, None]:
+def _fill(table: Table, index: TtlIndex) -> Generator[None]:
     """The task that indexes the values which are older than the index. It ends early if that is dropped."""
     for keys in table.key_pages():
         for start in range(0, len(keys), COMMAND_KEYS):

@@ -9,8 +9,6 @@ An attempt that has got no response may still be in another leader's log, or on 
 The write's own request id stays unused, so that a new call may try it again.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -7,8 +7,6 @@ An entry costs the cluster about as much as 25 writes in it. So there are two ru
    Without the second wait, continuously writing clients split into small groups that alternate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

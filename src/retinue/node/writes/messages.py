@@ -4,8 +4,6 @@ Subscribers get those messages from the trusted prefix, in the order of versions
 a subscriber has got, and any later leader can send it the rest. `circuits.py` deletes old messages.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ A result is two *words* of 32 bits, the size of a fingerprint. Each word but 0 i
 client can send these ids, because they are not ASCII.
 """
 
-from __future__ import annotations
-
 import struct
 from abc import abstractmethod
 from collections.abc import Sequence

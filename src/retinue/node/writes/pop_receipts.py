@@ -14,8 +14,6 @@ pop receipt is an *orphan*: the circuit has `orphan_ms` to come back and say whe
 That time runs only while the circuit could do so: not while the leader is frozen or busy, or cannot write.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence

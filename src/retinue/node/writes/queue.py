@@ -1,7 +1,5 @@
 """The queue of a node's writes: the lanes and batches that have no version yet, and the delivery of their results."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections import deque

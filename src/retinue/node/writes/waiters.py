@@ -12,8 +12,6 @@ A pop that a full store (`jobs/reserve.py`) keeps from an element does: that may
 their socket times out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """Optimistic locking for Redis's `WATCH`: the watched keys, and whether one has been written since."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from typing import NamedTuple

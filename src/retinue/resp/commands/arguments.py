@@ -1,7 +1,5 @@
 """Parsing and checking the arguments of a request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

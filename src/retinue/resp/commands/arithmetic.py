@@ -1,7 +1,5 @@
 """Commands that add to a number. `resp/connections/fast_path.py` has the fast path of `INCR`."""
 
-from __future__ import annotations
-
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import integer_of, limited

@@ -1,7 +1,5 @@
 """Commands that wait for elements. `resp/execution/blocking.py` has the waiting."""
 
-from __future__ import annotations
-
 import math
 from functools import partial
 

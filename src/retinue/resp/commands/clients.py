@@ -1,7 +1,5 @@
 """Commands about a connection: authentication, protocol version, names, and the list of clients."""
 
-from __future__ import annotations
-
 from retinue.resp import info
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import (

@@ -1,11 +1,9 @@
 """What the commands of all collections share: their declaration, long replies, random picks and scans."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from functools import partial, wraps
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from retinue import clock
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
@@ -26,7 +24,6 @@ from retinue.resp.protocol.replies import NULLS, CommandError, bulk, reply_too_l
 Editor = Callable[[Edits, list[bytes]], bytes]
 Reader = Callable[["ClientState", list[bytes]], bytes | ReplyTask]
 Keys = tuple[int, int, int]
-_T = TypeVar("_T")
 
 EMPTY = b"*0\r\n"
 NOT_POSITIVE = "ERR value is out of range, must be positive"
@@ -242,13 +239,13 @@ def pair_listing(client: ClientState, count: int, pairs: Iterable[tuple[bytes, b
     return listing(client.view, head, (form % (len(field), field, reply) for field, reply in pairs))
 
 
-def all_of(view: View, collection: Keyed[_T]) -> Iterable[tuple[bytes, _T]]:
+def all_of[T](view: View, collection: Keyed[T]) -> Iterable[tuple[bytes, T]]:
     """A copy of all fields with their values."""
     view.expect(collection.count // COPIES_PER_ITEM)
     return collection.items()
 
 
-def slice_of(view: View, collection: Ranked[_T], ranks: range) -> Iterable[_T]:
+def slice_of[T](view: View, collection: Ranked[T], ranks: range) -> Iterable[T]:
     """A copy of the elements with these ranks, which may descend."""
     view.expect(len(ranks) // COPIES_PER_ITEM)
     return collection.at_ranks(ranks)

@@ -1,7 +1,5 @@
 """Commands that read and set TTLs. This module also parses expiry times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN

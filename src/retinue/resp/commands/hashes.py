@@ -1,7 +1,5 @@
 """Commands on hashes."""
 
-from __future__ import annotations
-
 from retinue.core.datatypes import Hash
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.node.writes.jobs.workers import jobs_in_fields

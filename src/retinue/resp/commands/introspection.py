@@ -1,7 +1,5 @@
 """Commands that describe the node, its slow log and the command table."""
 
-from __future__ import annotations
-
 from retinue.resp import info
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, integer_of, printable, unknown_option, word_of

@@ -1,7 +1,5 @@
 """Commands that find, describe, move and delete keys, whatever their values are."""
 
-from __future__ import annotations
-
 from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, database_of, each_option, integer_of, options_of, word_of

@@ -1,7 +1,5 @@
 """Commands on lists."""
 
-from __future__ import annotations
-
 from retinue.core.datatypes import List, NoRoom
 from retinue.node.integers import INTEGER_MAX
 from retinue.resp.client_state import ClientState

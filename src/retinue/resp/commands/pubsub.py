@@ -1,7 +1,5 @@
 """Commands that publish messages and subscribe to them. `resp/pubsub.py` delivers them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from retinue.node.limits import StepLimits

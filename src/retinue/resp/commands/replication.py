@@ -1,7 +1,5 @@
 """Commands that wait for followers, feed a PSYNC replica, and find the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from retinue.resp import info

@@ -1,7 +1,5 @@
 """Commands that run and cache Lua scripts. `resp/execution/scripts.py` has the cache."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from retinue.resp.client_state import ClientState

@@ -1,7 +1,5 @@
 """Commands that combine several sets or sorted sets: unions, intersections and differences."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Commands on the members of a set. `set_algebra.py` has those that combine several sets."""
 
-from __future__ import annotations
-
 import random
 
 from retinue.core.datatypes import Set

@@ -1,7 +1,5 @@
 """Commands on the members of one sorted set. Ranges and several sets have modules of their own."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Commands on a range of a sorted set: by rank, by score, or by member where all scores are equal."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Commands that change consumer groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from retinue.core.collection import ELEMENT_BYTES, STREAM

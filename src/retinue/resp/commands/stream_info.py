@@ -1,7 +1,5 @@
 """Commands that describe streams and their consumer groups."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 

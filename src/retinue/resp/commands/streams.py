@@ -1,7 +1,5 @@
 """Commands on the entries of streams."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from functools import partial

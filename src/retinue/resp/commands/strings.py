@@ -1,7 +1,5 @@
 """Commands that read and write strings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache, partial
 

@@ -1,7 +1,5 @@
 """The command table: how a command is declared, and how a request finds it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

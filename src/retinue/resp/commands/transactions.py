@@ -1,7 +1,5 @@
 """Commands that begin and end a transaction. `resp/execution/transactions.py` runs it."""
 
-from __future__ import annotations
-
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.table import ALL_KEYS, PUBLIC, READ, command
 from retinue.resp.execution.transactions import TransactionState

@@ -6,8 +6,6 @@ starts each request. A reply that is not ready gets a `Slot`, and `flush` sends 
 All buffers are bounded: a client whose input has to wait is not read from, but for what `Spools` takes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque
@@ -411,7 +409,7 @@ class RespConnection(ClientState, asyncio.Protocol):
             return
         try:
             self.transport.write(data)
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             # uvloop raises if the client has closed the connection; `connection_lost` follows.
             self.transport.abort()
 

@@ -5,8 +5,6 @@ and share log entries. These are the writes, the transactions that write, and sh
 command starts once all earlier ones have their replies.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from itertools import islice

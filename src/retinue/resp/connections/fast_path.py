@@ -18,8 +18,6 @@ A write that is still alone when it commits also gets its reply without a flush 
 dispatch are not timed, so a very low threshold of the slow log closes them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -296,7 +294,7 @@ def lone_set(data: bytes) -> tuple[str, str | RichValue] | None:
         head, key, size, value, rest = text.rsplit("\r\n", 4)
         if head not in _SET_HEADS[len(key)] or size != _VALUE_HEADS[len(value)] or rest or key[0] == MARK_START:
             return None
-    except (ValueError, IndexError):  # Too few lines, or a size above the tables.
+    except ValueError, IndexError:  # Too few lines, or a size above the tables.
         return None
     if is_ascii:
         return key, value

@@ -3,8 +3,6 @@
 A pool does not always notice that one of its connections was closed: that of `redis.asyncio` fails the next command.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

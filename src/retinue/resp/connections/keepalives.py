@@ -8,8 +8,6 @@ A client gets a keepalive only if a reply follows soon: redis-py recurses for ea
 one hides from its pool that a connection is closed.
 """
 
-from __future__ import annotations
-
 import re
 import select
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ still holds. So a socket outlasts its transport: it ends its output, and discard
 acknowledged that output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

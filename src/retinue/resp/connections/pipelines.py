@@ -1,7 +1,5 @@
 """A connection's turn: it parses its input a chunk at a time, and starts the requests. `scheduler.py` gives turns."""
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import TYPE_CHECKING

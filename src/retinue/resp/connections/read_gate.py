@@ -4,8 +4,6 @@ A read that finds no lease waits for one round. That round serves all requests t
 so a pipeline does not pay for each read on a link whose round trips outlast the lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

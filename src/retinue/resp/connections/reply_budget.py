@@ -6,8 +6,6 @@ the replies outgrow that, the pipeline is rewound (`rewind.py`). Writes that run
 further `reply_bytes`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from retinue.resp.protocol.replies import error

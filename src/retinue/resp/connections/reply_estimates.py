@@ -4,8 +4,6 @@ A reply is expected to be as large as it would be now, or as the largest write i
 a *trial* run gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
 """
 
-from __future__ import annotations
-
 from itertools import product
 from typing import TYPE_CHECKING
 

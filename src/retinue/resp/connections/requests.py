@@ -1,7 +1,5 @@
 """The input of a connection on its way from bytes to requests."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ A rewind goes back to the next read or `MULTI`. The writes before it run, since 
 are watched, which no rewind could restore, and after a rewind, a read or `MULTI` waits for the earlier replies instead.
 """
 
-from __future__ import annotations
-
 from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.connections.slots import Slot
 

@@ -10,8 +10,6 @@ Waiting is only useful while writes commit. After one has timed out, writes that
 A lone small request takes no turn and no part of the window: there is at most one for each connection.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import re

@@ -1,7 +1,5 @@
 """Work on a draft as the executor runs it. Each of these commands is also the slot of its reply."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 `node/writes/waiters.py` decides when they run on the leader, and `node/key_changes.py` on a follower.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -4,12 +4,10 @@ The work runs against a *draft*, its own changes over the state. The executor th
 part of one entry.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator
 from itertools import chain, islice, takewhile
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -42,8 +40,6 @@ from retinue.resp.protocol.replies import OK, WRONG_TYPE, CommandError, StepTooL
 if TYPE_CHECKING:
     from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
-
-_T = TypeVar("_T")
 
 
 class Aborted(Exception):
@@ -299,7 +295,7 @@ class Draft(View):
         return sum_of(replies)
 
 
-def finish(draft: Draft, task: Generator[Any, None, _T]) -> _T:
+def finish[T](draft: Draft, task: Generator[Any, None, T]) -> T:
     """Run a task as part of atomic work, and return its result. Raises `StepTooLarge`."""
     try:
         while True:

@@ -1,9 +1,6 @@
 """The changes that one command makes to collections. They reach the draft only if the command succeeds."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TypeVar
 
 import msgspec
 
@@ -15,9 +12,6 @@ from retinue.node.limits import ITEM_BYTES
 from retinue.resp.execution.draft import Draft
 from retinue.resp.execution.writes import StoredValue
 from retinue.resp.protocol.replies import WRONG_TYPE, CommandError
-
-_D = TypeVar("_D", bound=Datatype)
-_V = TypeVar("_V")
 
 
 class Edits(msgspec.Struct):
@@ -55,7 +49,7 @@ class Edits(msgspec.Struct):
         """The stream of a key."""
         return self._of(raw_key, Stream)
 
-    def _of(self, raw_key: bytes, datatype: type[_D]) -> _D:
+    def _of[D: Datatype](self, raw_key: bytes, datatype: type[D]) -> D:
         if raw_key in self._edits:
             earlier, _, _ = self._edits[raw_key]
             assert isinstance(earlier, datatype)
@@ -69,7 +63,7 @@ class Edits(msgspec.Struct):
         self._edits[raw_key] = edit, key, expires_ms
         return edit
 
-    def store(self, raw_key: bytes, datatype: type[Keyed[_V]], elements: Mapping[bytes, _V]) -> None:
+    def store[V](self, raw_key: bytes, datatype: type[Keyed[V]], elements: Mapping[bytes, V]) -> None:
         """Replace whatever the key has with these elements."""
         self.expect(len(elements))
         edit = datatype.fresh()

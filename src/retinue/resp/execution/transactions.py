@@ -1,7 +1,5 @@
 """MULTI, EXEC and WATCH. A transaction that writes is one command of the executor."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING

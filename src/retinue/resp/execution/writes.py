@@ -1,7 +1,5 @@
 """Redis write commands as the executor runs them (`node/writes/executor.py`). Each is also the slot of its reply."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 

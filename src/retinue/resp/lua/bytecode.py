@@ -6,8 +6,6 @@ frame that knows the line. Redis's are C functions, which keep it.
 The input is what `string.dump` of Lua 5.1 made in this process, never a client's bytes.
 """
 
-from __future__ import annotations
-
 import struct
 
 _HEADER_BYTES = 12

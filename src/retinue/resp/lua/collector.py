@@ -1,7 +1,5 @@
 """Keeps Python's garbage collector out of the time of scripts: a full pass can outlast their cap."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

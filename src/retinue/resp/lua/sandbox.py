@@ -6,8 +6,6 @@ side puts it back with `arm`. After the start, only strings and numbers cross: l
 its own choosing.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import secrets

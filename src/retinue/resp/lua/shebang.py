@@ -1,7 +1,5 @@
 """The optional first line of a script: `#!lua flags=no-writes,allow-stale`."""
 
-from __future__ import annotations
-
 from retinue.resp.protocol.replies import CommandError
 
 FLAGS = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})

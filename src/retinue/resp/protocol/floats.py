@@ -1,7 +1,5 @@
 """The arithmetic of INCRBYFLOAT, which is decimal within the range of a double, and scores, which are doubles."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys

@@ -8,8 +8,6 @@ Any node can be the source, because only committed changes are sent. There is no
 broken connection the replica starts over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

@@ -3,8 +3,6 @@
 A cluster with the groups flag writes format 10, that of Redis 7, because format 9 lacks the counters of streams.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Callable, Iterable, Iterator

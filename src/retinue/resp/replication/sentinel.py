@@ -6,8 +6,6 @@ a deposed leader closes its client connections, because some clients would not r
 of the replicas are announced by `+slave`, `+sdown` and `-sdown`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING

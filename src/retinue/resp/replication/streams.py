@@ -4,8 +4,6 @@ No command makes an entry pending that is not in the stream. So entries are adde
 and entries are removed last. A *placeholder* stands in for an entry that is gone before the replica has had it.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from itertools import groupby

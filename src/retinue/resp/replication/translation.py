@@ -4,8 +4,6 @@ A patch has only the outcome of its commands, and may name fields that the repli
 positions, which Redis lacks. So the positions of each list, as the replica has it, are kept here to find the indexes.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

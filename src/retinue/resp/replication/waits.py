@@ -1,7 +1,5 @@
 """Clients that are blocked in `WAIT` or `WAITAOF`."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`retinue lab advice` on a real PostgreSQL: predictions against real writes, and no side effects."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

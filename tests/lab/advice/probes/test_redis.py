@@ -1,7 +1,5 @@
 """`retinue lab advice` on a real Redis or Valkey: predictions against real writes, and no side effects."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

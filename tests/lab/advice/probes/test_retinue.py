@@ -1,7 +1,5 @@
 """`retinue lab advice` on a retinue cluster."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

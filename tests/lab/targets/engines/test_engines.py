@@ -1,7 +1,5 @@
 """Experiments on other engines, whose servers are started for the run and leave nothing behind."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import signal

@@ -1,7 +1,5 @@
 """Executables of other engines: lookup, download location and locking."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import re

@@ -1,7 +1,5 @@
 """The proxies between a primary of another engine and its replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

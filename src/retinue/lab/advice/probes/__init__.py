@@ -3,8 +3,6 @@
 A probe leaves no data. Each module's `probe` takes the address and the number of probes, and returns `Probed`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -8,8 +8,6 @@ members are. So each usual size is a choice, but only the current one has latenc
 times to the members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

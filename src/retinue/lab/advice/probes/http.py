@@ -1,7 +1,5 @@
 """HTTP probe: detect whether a URL is retinue or etcd, and run that engine's probe."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from urllib.parse import SplitResult
 

@@ -6,8 +6,6 @@ what a synchronous commit waits for. One probe covers all quorums, because it ob
 No statement changes session state: behind a pooler such as PgBouncer, the application would inherit it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

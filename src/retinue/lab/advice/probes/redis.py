@@ -4,15 +4,12 @@ Each quorum is probed separately, with `PUBLISH` and `WAIT k` pipelined. Several
 faster but wrong: up to Redis 7.0, each also waits for the acknowledgements that the previous one requested.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
 import time
 from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import TypeVar
 from urllib.parse import SplitResult, unquote
 
 from retinue.errors import ClusterError, Unauthorized
@@ -26,8 +23,6 @@ from retinue.lab.advice.probes import (
 )
 from retinue.lab.targets.redis import RedisConnection, info
 from retinue.redaction import redact
-
-T = TypeVar("T")
 
 CHANNEL = "retinue-lab-advice"
 DEFAULT_PORT = 6379
@@ -117,7 +112,7 @@ def _explained_refusals() -> Iterator[None]:
         raise
 
 
-async def _with_timeout(url: SplitResult, reply: Awaitable[T]) -> T:
+async def _with_timeout[T](url: SplitResult, reply: Awaitable[T]) -> T:
     """Await a reply. Raises `ClusterError` on a timeout."""
     try:
         async with asyncio.timeout(TIMEOUT_MS / 1000 + RESPONSE_TIMEOUT_S):

@@ -1,7 +1,5 @@
 """retinue probe: write one key with every quorum, and delete it at the end."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import shlex

@@ -4,8 +4,6 @@ A line is suggested only if it changes nothing but the number: the setting is em
 streaming standbys. Any other value may express an intent that is not visible from here.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import Counter

@@ -3,8 +3,6 @@
 Requests go to a member's JSON gateway, which serves the v3 API over HTTP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re
@@ -130,7 +128,7 @@ class Gateway:
     async def _metrics(self) -> str:
         try:
             return (await self._pool.request("GET", "/metrics", timeout_s=TIMEOUT_S)).body.decode(errors="replace")
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             return ""
 
     def close(self) -> None:
@@ -260,7 +258,7 @@ async def _serves(port: int) -> bool:
     with closing(Pool(parse_address(f"{HOST}:{port}"))) as member:
         try:
             return (await member.request("GET", "/version")).status == 200
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             return False
 
 

@@ -4,8 +4,6 @@ Each write inserts a row, and a key's newest row holds its value. Updates of one
 standbys, because PostgreSQL keeps a row locked until enough standbys have confirmed the commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import secrets

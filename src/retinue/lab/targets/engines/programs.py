@@ -3,8 +3,6 @@
 Downloads go into the Python environment, so they are removed with it and the system is left untouched.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

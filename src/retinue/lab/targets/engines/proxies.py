@@ -4,8 +4,6 @@ The delays come from a `Network`, as between retinue nodes. Each chunk that the 
 chunks stay in order. Traffic from a replica is not delayed, so a round trip takes one delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing, suppress
@@ -59,7 +57,7 @@ class DelayProxy:
                             group.create_task(_forward(server_in, replica_out))
                         else:
                             group.create_task(self._forward_delayed(server_in, replica_out, replica))
-                except* (OSError, EOFError):
+                except* OSError, EOFError:
                     pass
                 finally:
                     server_out.close()

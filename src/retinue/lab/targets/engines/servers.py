@@ -1,7 +1,5 @@
 """Temporary servers of another engine: a local primary and its replicas, for one measurement."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Valkey target: a write is `SET` and `WAIT k` in one packet; `WAIT` returns once k replicas have it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Candidate routes for discovery: from an OpenAPI description, from paths in a project's source, and the usual ones."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 The values are unique, so they can be found in a response of any schema. Their keys begin with `PROBE_PREFIX`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import secrets
@@ -127,7 +125,7 @@ def _explanation(attempts: Sequence[TrialWrite], operations: Sequence[ApiOperati
 async def _send(pool: Pool, method: str, path: str, body: Any = None) -> Response | None:
     try:
         return await pool.request(method, path, body, timeout_s=READ_TIMEOUT_S)
-    except (NotSent, ResponseLost):
+    except NotSent, ResponseLost:
         return None
 
 
@@ -340,5 +338,5 @@ class _Trial:
     async def _delete(self, route: Route, key: str) -> Response | None:
         try:
             return await self._leader.request(route.method, route.address(key), route.body(key), None, self._timeout_s)
-        except (NotSent, ResponseLost):
+        except NotSent, ResponseLost:
             return None

@@ -1,7 +1,5 @@
 """Responses of other servers to writes. A 2xx acknowledges a write, unless its words report a failure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Response schemas of other servers, learned from an example: where a known value appeared, all values appear."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The target for any running key-value server other than retinue, such as a student's. It has no versions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What the writes of one command contain, and what they do to their keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, islice
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the reserve reads in the writes of job libraries: the ids of jobs, the marks of retries, and workers' keys."""
 
-from __future__ import annotations
-
 import re
 from itertools import islice
 

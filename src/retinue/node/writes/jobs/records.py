@@ -4,8 +4,6 @@ Its worker drops the job and exits if that write fails. So each pop may have one
 a job whose record fails for another reason goes back to its queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from retinue.core.collection import HASH, LIST

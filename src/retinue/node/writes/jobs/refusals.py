@@ -1,7 +1,5 @@
 """Counts and logs the workers' writes that a full store refuses, because each may cost a job."""
 
-from __future__ import annotations
-
 import logging
 import math
 

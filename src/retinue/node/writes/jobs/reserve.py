@@ -11,8 +11,6 @@ Workers do not identify themselves, and use several connections. So a write is j
 The size of the reserve does not depend on its use, so a new leader continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from retinue.core.collection import HASH, LIST, STREAM, ZSET

@@ -3,8 +3,6 @@
 A job can outlast its leader, so the next leader learns of it from `saved.py`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The interface of this folder. Other code reports what clients do, and this folder decides which are workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from retinue.core.datatypes import SortedSet
