@@ -119,8 +119,8 @@ find_python() {
 # Put the Python of .python-version into the checkout, unless it is there already.
 fetch_python() { # OLDER_PYTHON
     local version tools=$fetched/tools
-    [[ ! -f $fetched/place || $(<"$fetched/place") != "$fetched" ]] || return 0
     version=$(<"$checkout/.python-version")
+    [[ ! -f $fetched/place || $(<"$fetched/place") != "$version $fetched" ]] || return 0
     printf 'Fetching Python %s from conda-forge into %s, because %s is too old ...\n' "$version" "${fetched##*/}" "$1" >&2
     rm -rf "$fetched"
     "$1" -Pm venv "$tools" >&2 &&
@@ -128,7 +128,7 @@ fetch_python() { # OLDER_PYTHON
         "$tools/bin/python" -P "$checkout/requirements/fetch_python.py" "$version" "$fetched" "$tools/cache" ||
         fail "Python $version could not be fetched: see above. Try again, or install it.$other_ways"
     rm -rf "$tools"
-    printf '%s' "$fetched" >"$fetched/place"
+    printf '%s' "$version $fetched" >"$fetched/place"
 }
 
 # The stamp of an installation: the requirements file, the checkout's path and the environment's Python.

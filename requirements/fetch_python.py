@@ -1,6 +1,7 @@
 """Install Python from conda-forge, for run.sh on a machine that has only an older one. It runs on Python 3.11."""
 
 import asyncio
+import ssl
 import sys
 from pathlib import Path
 
@@ -15,5 +16,15 @@ async def fetch(version: str, folder: Path, cache: Path) -> None:
     await rattler.install(records, folder, cache, show_progress=False)
 
 
+def share_cas(folder: Path) -> None:
+    """Let the new Python trust the same CAs as this one, such as that of a company, instead of its own list."""
+    if trusted := ssl.get_default_verify_paths().cafile:
+        own = folder / "ssl/cert.pem"
+        own.unlink()
+        own.symlink_to(trusted)
+
+
 if __name__ == "__main__":
-    asyncio.run(fetch(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])))
+    version, folder, cache = sys.argv[1:]
+    asyncio.run(fetch(version, Path(folder), Path(cache)))
+    share_cas(Path(folder))

@@ -371,6 +371,9 @@ def test_a_machine_with_an_older_python_fetches_a_newer_one_once(tmp_path: Path)
     assert "could not be fetched" in offline.stderr
     done = shell("retinue")
     assert done.stdout == (ROOT / ".python-version").read_text(), done.stderr
+    show_cas = "import os, ssl; print(os.path.realpath(ssl.get_default_verify_paths().cafile))"
+    cas = {subprocess.check_output([each, "-c", show_cas], env={}) for each in (older, checkout / ".venv/bin/python")}
+    assert len(cas) == 1
 
     shutil.rmtree(checkout / ".venv")
     again = shell("retinue")

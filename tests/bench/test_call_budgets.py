@@ -33,7 +33,6 @@ BUDGETS = {
     "HTTP PUT": {"leader": 71.6, "follower": 0.7},
     "expiry": {"leader": 7.4, "follower": 2.1},
 }
-"""On Python 3.11; later versions make fewer calls."""
 
 
 def counted(script, *options):

@@ -108,6 +108,14 @@ def test_a_scan_continues_while_keys_are_added_and_deleted(start_leader: StartLe
     assert 5 < turn < 3000 / 256, "a page looks at 256 keys or more"
 
 
+def test_a_script_can_keep_its_page_below_the_batch_limit(start_leader: StartLeader, connect: Connect) -> None:
+    conn = connect(start_leader(batch_limit=100))
+    for first in range(0, 1000, 100):
+        conn("MSET", *range(first, first + 100))
+    script = "return redis.call('del', unpack(redis.call('scan', 0, 'count', 50)[2]))"
+    assert conn("EVAL", script, 0) == b":50"
+
+
 def test_a_cursor_is_all_that_a_scan_needs(start_leader: StartLeader, connect: Connect) -> None:
     """Neither other clients' scans nor switching nodes changes where a scan resumes."""
     nodes = [connect(start_leader()) for _ in range(2)]

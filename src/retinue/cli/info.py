@@ -121,10 +121,13 @@ When the disk is full or a quota is exhausted, the node keeps running, but takes
 `min_free_bytes` applies to the free space of the disk, and not to a user's quota. Any error during a sync to disk stops
 the node.
 
-The file shrinks within seconds after at least half of the data, and at least 32 MiB, is deleted. Other deleted and
-overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`. To drop them, a node
-must write all its data. So above 64 MiB it waits longer in proportion: with 640 MiB of data, ten times `history_s`.
-The file does not shrink while the disk has less than `min_free_bytes` free.
+The file shrinks within seconds after at least half of the data, and at least 32 MiB, is deleted. For a string, only the
+bytes of its key and value count here, without the overhead that `max_data_bytes` adds. A smaller deletion, such as that
+of 500,000 short keys, makes the file grow at first, because the log has the deletes too.
+
+Other deleted and overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`. To
+drop them, a node must write all its data. So above 64 MiB it waits longer in proportion: with 640 MiB of data, ten
+times `history_s`. The file does not shrink while the disk has less than `min_free_bytes` free.
 """
 
 

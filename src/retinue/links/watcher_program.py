@@ -136,7 +136,7 @@ class Watch:
 
 
 def _load_certificate(context: SSLContext, pem: bytes, password: bytes) -> None:
-    """`ssl` loads keys only from files. On Linux the file is in memory."""
+    """`ssl` loads keys only from files. The file is in memory, where Python can do that."""
     if hasattr(os, "memfd_create") and os.access("/proc/self/fd", os.R_OK):
         with os.fdopen(os.memfd_create("certificate"), "wb", buffering=0) as in_memory:
             in_memory.write(pem)

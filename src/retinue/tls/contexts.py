@@ -114,7 +114,7 @@ def _is_ip(family: int) -> bool:
 
 @contextmanager
 def _as_file(content: bytes) -> Iterator[str]:
-    """A path with this content, because `ssl` loads keys only from files. On Linux it is in memory."""
+    """A path with this content, because `ssl` loads keys only from files. It is in memory, where Python can do that."""
     if hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir():
         with os.fdopen(os.memfd_create("certificate"), "wb", buffering=0) as in_memory:
             in_memory.write(content)

@@ -85,7 +85,7 @@ def test_many_reads_between_two_writes_share_their_entry(start_leader, connect):
     served = start_leader()
     conn = connect(served)
     since = served.last_version
-    assert replies(conn, ["INCR n", *["GET n"] * 20] * 10)[-1] == b"$2\r\n10"
+    assert replies(conn, ["INCR n", *["GET n"] * 15] * 10)[-1] == b"$2\r\n10"
     assert served.last_version - since <= 4
 
 

@@ -13,7 +13,7 @@ from retinue.node.tasks import SLICE_S
 from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_between, integer_of, word_of
-from retinue.resp.commands.keyspace import cursor_of, start_read
+from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read
 from retinue.resp.commands.table import COMMANDS, ONE_KEY, READ, WRITE, command, subcommand_of
 from retinue.resp.execution.draft import Atomic, Draft, finish
 from retinue.resp.execution.edits import Edits
@@ -28,9 +28,6 @@ Keys = tuple[int, int, int]
 EMPTY = b"*0\r\n"
 NOT_POSITIVE = "ERR value is out of range, must be positive"
 NO_KEYS = "ERR numkeys should be greater than 0"
-
-SCAN_COUNT = 10
-"""The default `COUNT` of a scan of elements."""
 
 STEP_BYTES = 16 << 10
 """A task adds about so much to a reply in one step."""

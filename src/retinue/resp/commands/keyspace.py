@@ -72,8 +72,10 @@ def memory(client: ClientState, arguments: list[bytes]) -> bytes:
     return integer(len(arguments[2]) + row.size_bytes + ROW_OVERHEAD_BYTES)
 
 
-SCAN_COUNT_MIN, SCAN_COUNT_MAX = 256, 100_000
-"""`COUNT` is a hint, which is kept in this range. Starting a page costs as much as about 100 keys do."""
+SCAN_COUNT = 10
+SCAN_COUNT_MAX = 100_000
+SCAN_COUNT_MIN = 256
+"""Starting a page costs as much as about 100 keys do. A step gets smaller pages, because they count in its limits."""
 
 
 def cursor_of(raw: bytes) -> int:
@@ -96,7 +98,7 @@ def keys(client: ClientState, arguments: list[bytes]) -> bytes | None:
 @command("scan", -2, READ, in_scripts=True, reads_keyspace=True)
 def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]: the keys, a page at a time."""
-    cursor, count, given = cursor_of(arguments[1]), SCAN_COUNT_MIN, {}
+    cursor, count, given = cursor_of(arguments[1]), SCAN_COUNT, {}
     for word, raw in each_option(arguments[2:], (), ("MATCH", "COUNT", "TYPE")):
         given[word] = raw
         if word == "COUNT" and (count := integer_of(raw)) < 1:
@@ -105,11 +107,10 @@ def scan(client: ClientState, arguments: list[bytes]) -> bytes | None:
     type_name = word_of(given["TYPE"]).lower() if "TYPE" in given else None
     if type_name not in (None, *TYPE_NAMES.values()):
         return array([text("0"), array([])])
-    count = min(max(count, SCAN_COUNT_MIN), SCAN_COUNT_MAX)
-    task = find_some(client.view, cursor, pattern, count, type_name)
+    count = min(count, SCAN_COUNT_MAX)
     if isinstance(client.view, Draft):
-        return finish(client.view, task)
-    client.start_task(task)
+        return finish(client.view, find_some(client.view, cursor, pattern, count, type_name))
+    client.start_task(find_some(client.view, cursor, pattern, max(count, SCAN_COUNT_MIN), type_name))
     return None
 
 

@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("retinue.resp.connection")
 
-SHORT_READ_ARGUMENTS = 128
-LOOKAHEAD = 64
+SHORT_READ_ARGUMENTS = 32
+LOOKAHEAD = 16
 """A read joins the lane only if it has few arguments, and a write may follow within `LOOKAHEAD` requests.
 
 More keys or reads than that cost more in the lane than the wait for a commit does.
@@ -192,7 +192,10 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
 
 
 def _are_free_to_read(connection: RespConnection, keys: list[str]) -> bool:
-    """Whether reading keys in the lane adds no wait for another client's entry, and no pin that delays an expiry."""
+    """Whether reading keys in the lane adds no wait for another client's entry, and pins no key that expires soon.
+
+    The pin delays a later expiry only if the entry is still undecided after the write timeout.
+    """
     node, view = connection.node, connection.view
     if (leadership := node.replica.leadership) is None:
         return False

@@ -36,10 +36,13 @@ def write_estimate(connection: RespConnection, write: CommandSpec, arguments: li
 
 def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
     """The expected size of the reply to a read. A long read must wait, so that it can run in slices."""
+    return _tried(connection, _Trial(connection), read, arguments)
+
+
+def _tried(connection: RespConnection, trial: _Trial, read: CommandSpec, arguments: list[bytes]) -> int:
     may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
     if may_block or read.name in _MUST_WAIT or not read.reads_keyspace:
         return BUDGET_BYTES
-    trial = _Trial(connection)
     view, connection.view = connection.view, trial
     try:
         return max(len(trial.reply(read, arguments)), connection.reply_budget.largest_write_bytes)
@@ -50,11 +53,13 @@ def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list
 
 
 def transaction_estimate(connection: RespConnection) -> int:
-    """The expected size of the reply to `EXEC`. The count ends at `BUDGET_BYTES`."""
-    total_bytes = 0
+    """The expected size of the reply to `EXEC`. Its reads share one trial, and the count ends at `BUDGET_BYTES`."""
+    total_bytes, trial = 0, _Trial(connection)
     for command, arguments in connection.transaction.commands:
-        estimate = write_estimate if command.role is WRITE else read_estimate
-        total_bytes += estimate(connection, command, arguments)
+        if command.role is WRITE:
+            total_bytes += write_estimate(connection, command, arguments)
+        else:
+            total_bytes += _tried(connection, trial, command, arguments)
         if total_bytes >= BUDGET_BYTES:
             break
     return total_bytes
@@ -72,7 +77,7 @@ def _value_bytes(view: View, raw_key: bytes) -> int:
 
 
 class _Trial(Draft):
-    """A draft that raises `Aborted` when a read needs more than one slice of a task."""
+    """A draft that raises `Aborted` when its reads need more than one slice of a task."""
 
     def find(self, key: str) -> Row | None:
         """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""
