@@ -27,10 +27,10 @@ import msgspec
 
 from bench.harness.running import CHECKOUT, at_least, console, run_command
 from bench.harness.sources import sources_beside
+from bench.survey.catalog import ROWS
 from bench.survey.messages import Case
 from bench.survey.rounds import PEER, RowFailed, Side, measure, running_side
 from bench.survey.row import Row
-from bench.survey.rows import ROWS
 from bench.survey.table import Line, lines_of, table, worst_first
 from bench.systems.contract import Tools
 from retinue.errors import EXIT_DONE, EXIT_FAILED

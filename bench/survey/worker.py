@@ -6,9 +6,9 @@ import traceback
 from contextlib import suppress
 from multiprocessing.connection import Connection
 
+from bench.survey.catalog import ROWS
 from bench.survey.data import Data
 from bench.survey.messages import Case, Failure
-from bench.survey.rows import ROWS
 from bench.survey.servers import SharedServer
 from bench.survey.trial import Trial, UsageError
 

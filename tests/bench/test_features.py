@@ -13,12 +13,12 @@ import pytest
 from bench import features
 from bench.harness.running import CHECKOUT
 from bench.harness.sources import WORKING_TREE
+from bench.survey.catalog import ROWS
 from bench.survey.clocks import Sample
 from bench.survey.data import Data
 from bench.survey.messages import Case
 from bench.survey.rounds import PEER, RowFailed, measure, running_side
 from bench.survey.row import BATCH, KEYS, SPREAD
-from bench.survey.rows import ROWS
 from bench.survey.table import lines_of, table, worst_first
 from retinue.cluster.processes import alive
 from retinue.errors import EXIT_FAILED

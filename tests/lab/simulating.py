@@ -6,7 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from retinue.lab.experiments.contract import Experiment, Run, SampleT, SettingsT
+from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.options import NetworkConditions
 from retinue.lab.results import Plot, Summary
 from retinue.lab.targets.contract import Target, Written
@@ -50,7 +50,7 @@ async def write_all(target: Target, writes: int, concurrency: int = 10) -> list[
     return results
 
 
-def run_simulated(experiment: Experiment[SettingsT, SampleT], settings: SettingsT) -> list[SampleT]:
+def run_simulated[SettingsT, SampleT](experiment: Experiment[SettingsT, SampleT], settings: SettingsT) -> list[SampleT]:
     """The samples of a run, whose progress must never go back."""
     shares: list[float] = []
     run: Run[SampleT] = Run(lambda share, _: shares.append(share))

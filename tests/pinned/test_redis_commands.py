@@ -7,7 +7,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from retinue.resp.commands import COMMANDS, NOT_IN_MULTI, NOT_QUEUED, SUBCOMMANDS, CommandSpec, find_for_script
-from retinue.resp.connections.reply_budget import returns_value
 from retinue.resp.protocol.replies import CommandError
 from tests.resp.serving import Raw
 from tests.serving import Served
@@ -21,7 +20,7 @@ def line_of(conn: Raw, known: CommandSpec) -> str:
     properties = {
         "not-in-multi": not known.in_multi,
         "not-queued": not known.queued,
-        "returns-value": returns_value(known, request),
+        "returns-value": known.returns_value,
     }
     with suppress(CommandError):
         properties["in-scripts"] = find_for_script(request) is known

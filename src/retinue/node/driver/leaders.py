@@ -135,6 +135,6 @@ class Leaders:
             parts.append(f"No response comes from {names(silent)}, over a link that is open.")
         if learners:
             parts.append(f"A new or damaged disk has no vote: {names(learners)}.")
-        cure = "promote a node by hand; with --accept-loss only if that is refused"
+        cure = "run `retinue promote`; with --accept-loss only if that is refused"
         parts.append(f"If the others are gone for good, {RECOVER if self._naming.is_in_home else cure}.")
         return " ".join(parts)
