@@ -56,6 +56,12 @@ def test_numbers_keep_their_value(number: str) -> None:
     assert round_trip(b'{"value":%s}' % number.encode()) == json.loads(number)
 
 
+@given(JSON_VALUES)
+def test_compact_and_spaced_json_give_the_same_document(value):
+    for body in msgspec.json.encode({"value": value}), json.dumps({"value": value}).encode():
+        assert repr(parse_json(body)) == repr({"value": value})
+
+
 def test_strings_are_stored_as_their_utf8_bytes() -> None:
     assert stored_from_json("gr\u00fcn\U0001f7e2") == ("gr\u00fcn\U0001f7e2".encode(), Encoding.RAW)
 

@@ -101,7 +101,7 @@ KILLED_BY = {
     "reproposals-keep-old-epoch": 0,
     "rollback-unnoticed": 3,
     "rounds-follow-reads": 1,
-    "runs-during-transfer": 72,
+    "runs-during-transfer": 99,
     "sessions-see-pending": 5,
     "snapshots-share-containers": 4,
     "strong-reads-judge-late": 100,

@@ -34,6 +34,17 @@ def parse_json(body: bytes, noun: str = "body") -> object:
 
     Their messages call the text `noun`.
     """
+    # msgspec is three times as fast, but overlooks duplicate keys. A body has none if its document encodes back to it,
+    # as compact JSON does. That is not worth trying if the body begins with spaces between its tokens.
+    try:
+        if b'": ' not in body[:32] and msgspec.json.encode(document := msgspec.json.decode(body)) == body:
+            return document
+    except ValueError, RecursionError:
+        pass
+    return _parse_with_checks(body, noun)
+
+
+def _parse_with_checks(body: bytes, noun: str) -> object:
     try:
         text = body.decode()
     except UnicodeDecodeError:

@@ -157,6 +157,7 @@ def test_without_a_majority_the_status_has_labels_and_survives_nothing(three, ca
     three.stop("a")
     three.start("b")
     wait_until(lambda: "has no vote: host-b" in (three.status("c")["no_leader"] or ""))
+    assert "`retinue promote`" in three.status("c")["no_leader"]
     assert main(["status", "--url", three.url("c")]) == 0
     shown = capsys.readouterr().out
     assert "host-c has no leader" in shown
