@@ -2,8 +2,8 @@
 
 import heapq
 import math
-from collections.abc import Callable, Generator, Iterable
-from itertools import batched
+from collections.abc import Callable, Generator, Iterable, Iterator
+from itertools import islice
 from typing import Any, NamedTuple
 
 from retinue.core.containers import SMALL_ELEMENTS, Elements
@@ -56,7 +56,7 @@ def combine(
         earlier, has_scores = result, isinstance(members, SortedSet)
         if number and operation == "INTER":
             result = {}
-        for part in batched(copy, STEP, strict=False):
+        for part in _in_parts(copy):
             scored = [(member, score * weight if has_scores else weight) for member, score in part]
             if not number or operation == "UNION":
                 _unite(result, scored, aggregate)
@@ -97,7 +97,7 @@ def in_order(scores: Scores, garbage: Garbage) -> Generator[None, None, Iterable
     """A task that sorts a result by score, and releases it."""
     runs = []
     try:
-        for part in batched(zip(scores.values(), scores, strict=True), STEP, strict=False):
+        for part in _in_parts(zip(scores.values(), scores, strict=True)):
             runs.append(Elements(garbage, sorted(part)))
             yield
     finally:
@@ -109,3 +109,10 @@ def release(scores: Scores, garbage: Garbage) -> None:
     """Have a large result freed in steps."""
     if len(scores) > SMALL_ELEMENTS:
         garbage.add([scores])
+
+
+def _in_parts[T](items: Iterable[T]) -> Iterator[list[T]]:
+    """The items, in lists for one step each. `itertools.batched` would allocate a whole step for a few items too."""
+    rest = iter(items)
+    while part := list(islice(rest, STEP)):
+        yield part
