@@ -1,6 +1,6 @@
 """The CPU time of each feature through each interface, at a small and a large size, beside its peer. Worst first.
 
-    python bench/features.py                            # all rows, in about six minutes
+    python bench/features.py                            # all rows, in under ten minutes
     python bench/features.py HEAD~1 --only 'ZADD|lock'  # these rows, also on another commit
     python bench/features.py --only ^job --scale 10     # an operator's jobs with about a million keys
 
