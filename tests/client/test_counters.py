@@ -189,6 +189,7 @@ def test_failures_of_the_cluster_do_not_prolong_the_wait(client, pass_time):
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 def test_a_forked_process_has_its_own_turns(client):
     with client._router.turns.take("n", 10):
         if (pid := os.fork()) == 0:

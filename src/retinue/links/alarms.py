@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import math
 import os
+import sys
 import time
 from collections.abc import Callable
 from typing import Protocol
@@ -23,30 +24,34 @@ class Alarm(Protocol):
 
 def new_alarm(loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> Alarm:
     """The most precise alarm that this system has."""
-    return _TimerfdAlarm(loop, wake) if hasattr(os, "timerfd_create") else _LoopAlarm(loop, wake)
+    if sys.platform == "linux" and hasattr(os, "timerfd_create"):
+        return _TimerfdAlarm(loop, wake)
+    return _LoopAlarm(loop, wake)
 
 
-class _TimerfdAlarm:
-    """A Linux timerfd, which is about 0.1 ms late."""
+if sys.platform == "linux":
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
-        self._loop = loop
-        self._wake = wake
-        self._fd = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK)
-        loop.add_reader(self._fd, self._expired)
+    class _TimerfdAlarm:
+        """A Linux timerfd, which is about 0.1 ms late."""
 
-    def set(self, at_s: float) -> None:
-        # The delay is rounded up to a nanosecond, because a delay of 0 would disarm the timer.
-        os.timerfd_settime_ns(self._fd, initial=max(0, int((at_s - clock.node_s()) * 1e9)) + 1)
+        def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[], None]) -> None:
+            self._loop = loop
+            self._wake = wake
+            self._fd = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_NONBLOCK)
+            loop.add_reader(self._fd, self._expired)
 
-    def close(self) -> None:
-        self._loop.remove_reader(self._fd)
-        os.close(self._fd)
+        def set(self, at_s: float) -> None:
+            # The delay is rounded up to a nanosecond, because a delay of 0 would disarm the timer.
+            os.timerfd_settime_ns(self._fd, initial=max(0, int((at_s - clock.node_s()) * 1e9)) + 1)
 
-    def _expired(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            os.read(self._fd, 8)
-        self._wake()
+        def close(self) -> None:
+            self._loop.remove_reader(self._fd)
+            os.close(self._fd)
+
+        def _expired(self) -> None:
+            with contextlib.suppress(BlockingIOError):
+                os.read(self._fd, 8)
+            self._wake()
 
 
 class _LoopAlarm:
