@@ -50,7 +50,7 @@ def test_the_leader_and_the_proxy_warn_of_a_follower_that_stays_away(project):
     assert [line for line in warnings(project.run("logs")) if "follower5" not in line] == []
 
 
-def test_a_page_keeps_its_token_through_new_settings_and_its_changes_end_with_the_containers(project):
+def test_a_page_keeps_its_token_through_new_settings_and_its_write_quorum_outlasts_the_containers(project):
     project.up()
     address, port, token = re.search(r"(http://\S+:(\d+))/#token=(\S+)", project.run("logs", "dashboard")).groups()
     project.environ["MAX_DELAY"] = "100"
@@ -59,4 +59,4 @@ def test_a_page_keeps_its_token_through_new_settings_and_its_changes_end_with_th
         until(lambda: call(address, "PATCH", "/config", {"write_quorum": 5}, token=token).status == 200, "a change")
         project.run("down")
     project.up()
-    assert project.request("leader", "/config").json()["write_quorum"] == 3
+    assert project.request("leader", "/config").json()["write_quorum"] == 5
