@@ -11,6 +11,8 @@ from contextlib import closing, contextmanager
 
 import pytest
 import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 from retinue import Client, LocalCluster
 from retinue.checking.checks import AT_LEADER, check_history
@@ -50,7 +52,9 @@ def test_no_interface_shows_a_key_that_the_successor_of_an_isolated_leader_has_d
     first = secured.leader
     reader, async_reader, own_copy = secured.client(), secured.async_client(), first.client()
     secured.client().put("session", "ada")
-    with redis.from_url(first.redis_url) as direct, redis.from_url(secured.proxy_url) as proxied:
+    # When the leader finds that it cannot write, it closes its connections. That may happen during any read below.
+    reconnect = Retry(NoBackoff(), 1)
+    with redis.from_url(first.redis_url, retry=reconnect) as direct, redis.from_url(secured.proxy_url) as proxied:
         assert reader.get("session").value == asyncio.run(async_reader.get("session")).value == "ada"
         assert direct.get("session") == proxied.get("session") == b"ada"
         secured.isolate(first)
