@@ -63,6 +63,15 @@ def test_the_record_does_not_grow_with_the_replies_of_a_pipeline(leader, client)
     assert leader.node.replica.log.written_bytes - before_bytes < 3 * 30 * len(LARGE)
 
 
+@pytest.mark.parametrize("read", ["GET page", "GET session", "LRANGE feed 0 -1"])
+def test_the_large_reply_of_a_read_is_not_written_to_the_log(leader, client, read):
+    page = "v" * 50_000
+    client.ask(f"SET page {page}; SET session {page} EX 3600; RPUSH feed {page}")
+    before_bytes = leader.node.replica.log.written_bytes
+    assert client.ask(";".join([f"INCR n; {read}; INCR n"] * 5)).count(page) == 5
+    assert leader.node.replica.log.written_bytes - before_bytes < len(page)
+
+
 def test_the_record_has_the_reply_of_a_read_between_refused_writes(leader, client):
     leader.set_disk_low(True)
     assert "$1 0 -MISCONF" in client.ask("INCR n; GET n; INCR n")

@@ -72,13 +72,16 @@ class KeyReader:
                 self._connection.call(b"SELECT", b"0")
 
     def _replies(self, raws: list[bytes], *command: bytes) -> Iterator[Any]:
-        """The checked reply to this command for each key."""
+        """Run this command for each key now. Each reply is checked when it is taken."""
         return map(self._connection.checked, self._connection.for_each(command, raws))
 
     def _look_up(self, database: int, raws: list[bytes]) -> list[Key]:
         """The keys with their types and TTLs."""
-        type_names, keys, sent_ms = self._replies(raws, b"TYPE"), [], now_ms()
-        ttls_ms, received_ms = self._replies(raws, b"PTTL"), now_ms()
+        type_names = self._replies(raws, b"TYPE")
+        sent_ms = now_ms()
+        ttls_ms = self._replies(raws, b"PTTL")
+        received_ms = now_ms()
+        keys = []
         for raw, type_name, ttl_ms in zip(raws, type_names, ttls_ms, strict=True):
             if type_name == b"none" or ttl_ms < -1 or (database, raw) in self.obstacles.left_out:
                 continue

@@ -75,7 +75,10 @@ def memory(client: ClientState, arguments: list[bytes]) -> bytes:
 SCAN_COUNT = 10
 SCAN_COUNT_MAX = 100_000
 SCAN_COUNT_MIN = 256
-"""Starting a page costs as much as about 100 keys do. A step gets smaller pages, because they count in its limits."""
+"""The fewest keys that a page of `SCAN` covers, because starting a page costs as much as about 100 keys do.
+
+A transaction or script keeps its own `COUNT`, because each key of a page counts towards the limits of its step.
+"""
 
 
 def cursor_of(raw: bytes) -> int:

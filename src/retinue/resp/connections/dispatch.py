@@ -41,7 +41,8 @@ SHORT_READ_ARGUMENTS = 32
 LOOKAHEAD = 16
 """A read joins the lane only if it has few arguments, and a write may follow within `LOOKAHEAD` requests.
 
-More keys or reads than that cost more in the lane than the wait for a commit does.
+More keys or reads than that cost more in the lane than the wait for a commit does. `LOOKAHEAD` also limits the search
+for an earlier command of the lane with the same key.
 """
 
 _WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}

@@ -11,6 +11,7 @@ from retinue import clock
 from retinue.core.entries import CollectionRow, Row
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import ITEM_S
+from retinue.node.writes.circuits import SMALL_RECORD_BYTES
 from retinue.resp.commands.table import WRITE, CommandSpec
 from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.execution.draft import Aborted, Draft
@@ -35,34 +36,40 @@ def write_estimate(connection: RespConnection, write: CommandSpec, arguments: li
 
 
 def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
-    """The expected size of the reply to a read. A long read must wait, so that it can run in slices."""
-    return _tried(connection, _Trial(connection), read, arguments)
-
-
-def _tried(connection: RespConnection, trial: _Trial, read: CommandSpec, arguments: list[bytes]) -> int:
-    may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
-    if may_block or read.name in _MUST_WAIT or not read.reads_keyspace:
-        return BUDGET_BYTES
-    view, connection.view = connection.view, trial
-    try:
-        return max(len(trial.reply(read, arguments)), connection.reply_budget.largest_write_bytes)
-    except Aborted:
-        return BUDGET_BYTES
-    finally:
-        connection.view = view
+    """The expected size of the reply to a read between writes."""
+    reply_bytes = _trial_bytes(connection, read, arguments)
+    if connection.proxied is not None and reply_bytes > SMALL_RECORD_BYTES:
+        return BUDGET_BYTES  # A circuit records the replies of its lane, so every node would store this one.
+    return max(reply_bytes, connection.reply_budget.largest_write_bytes)
 
 
 def transaction_estimate(connection: RespConnection) -> int:
-    """The expected size of the reply to `EXEC`. Its reads share one trial, and the count ends at `BUDGET_BYTES`."""
-    total_bytes, trial = 0, _Trial(connection)
+    """The expected size of the reply to `EXEC`. The count ends at `BUDGET_BYTES`."""
+    total_bytes, largest_write_bytes = 0, connection.reply_budget.largest_write_bytes
     for command, arguments in connection.transaction.commands:
         if command.role is WRITE:
             total_bytes += write_estimate(connection, command, arguments)
         else:
-            total_bytes += _tried(connection, trial, command, arguments)
+            total_bytes += max(_trial_bytes(connection, command, arguments), largest_write_bytes)
         if total_bytes >= BUDGET_BYTES:
             break
     return total_bytes
+
+
+def _trial_bytes(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
+    """The size that the reply to a read has now. A long read must wait, so that it can run in slices."""
+    may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
+    if may_block or read.name in _MUST_WAIT or not read.reads_keyspace or connection.scheduler.trials_left_s <= 0:
+        return BUDGET_BYTES
+    view, trial = connection.view, _Trial(connection)
+    connection.view = trial
+    try:
+        return len(trial.reply(read, arguments))
+    except Aborted:
+        return BUDGET_BYTES
+    finally:
+        connection.view = view
+        connection.scheduler.trials_left_s -= clock.node_s() - trial.begun_s
 
 
 def _value_bytes(view: View, raw_key: bytes) -> int:
@@ -77,7 +84,7 @@ def _value_bytes(view: View, raw_key: bytes) -> int:
 
 
 class _Trial(Draft):
-    """A draft that raises `Aborted` when its reads need more than one slice of a task."""
+    """A draft that raises `Aborted` when its read needs more than one slice of a task."""
 
     def find(self, key: str) -> Row | None:
         """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""

@@ -74,6 +74,8 @@ class Scheduler:
         """Commands start in a turn, not as a lone request."""
         self.turn_ends_s = math.inf
         """When the current turn ends; never until it has made progress, by a command or a part of a large request."""
+        self.trials_left_s = 0.0
+        """The time that the current turn may still spend on trials of reads; see `reply_estimates.py`."""
         self.left_s = BUDGET_S
         """What remains of the budget of this loop iteration."""
         self._server = server
@@ -134,7 +136,7 @@ class Scheduler:
     def _run_turn(self, connection: RespConnection, *, may_write: bool) -> None:
         begun_s = clock.node_s()
         given = self.allowance = self._max_pending - self.in_flight if may_write and self._has_room else 0
-        self.in_turn = True
+        self.in_turn, self.trials_left_s = True, BUDGET_S
         try:
             take_turn(connection, begun_s + TURN_S)
             if items := given - self.allowance:
