@@ -141,6 +141,11 @@ is_installed() { # REQUIREMENTS
     [[ -x $venv/bin/python && -f $stamp && $(<"$stamp") == "$(wanted_stamp "$checkout/$1")" ]]
 }
 
+# An environment is tied to its path and its Python: it is of no use if either has moved, or that Python is too old.
+has_environment() {
+    [[ -f $venv/place && $(<"$venv/place") == "$(wanted_stamp /dev/null)" ]] && runs_retinue "$venv/bin/python"
+}
+
 ensure_installed() { # REQUIREMENTS
     local python
     case $OSTYPE in
@@ -155,7 +160,7 @@ ensure_installed() { # REQUIREMENTS
     # The lock is released when its process exits, so a killed call leaves no stale lock.
     exec 9>>"$checkout/.venv.lock"
     "$python" -Pc 'import fcntl; fcntl.flock(9, fcntl.LOCK_EX)' || fail 'The file .venv.lock cannot be locked.'
-    if ! runs_retinue "$python"; then
+    if ! runs_retinue "$python" && ! has_environment; then
         fetch_python "$python"
         python=$fetched/bin/python
     fi
@@ -169,8 +174,7 @@ ensure_installed() { # REQUIREMENTS
 install() { # REQUIREMENTS PYTHON
     local site problems
     printf 'Setting up %s from %s ...\n' "${venv##*/}" "$1" >&2
-    # An environment is tied to its path and its Python: recreate it if either has moved, or that Python is too old.
-    if [[ ! -f $venv/place || $(<"$venv/place") != "$(wanted_stamp /dev/null)" ]] || ! runs_retinue "$venv/bin/python"; then
+    if ! has_environment; then
         # Create it atomically with the marker file `place`, so that it is recognised as ours even after a kill.
         rm -rf "$venv" "$venv.new"
         mkdir "$venv.new"

@@ -380,6 +380,25 @@ def test_a_machine_with_an_older_python_fetches_a_newer_one_once(tmp_path: Path)
     assert again.stdout == done.stdout
     assert "Fetching" not in again.stderr
 
+    for folder in ".venv", ".venv-python":
+        shutil.rmtree(checkout / folder)
+    assert shell("retinue", PYTHON=os.path.realpath(sys.executable)).returncode == 0
+    (checkout / ".venv/runtime.txt.stamp").unlink()
+    with_environment = shell("retinue")
+    assert with_environment.returncode == 0
+    assert "Setting up" in with_environment.stderr
+    assert not (checkout / ".venv-python").exists()
+
+
+def test_the_linter_leaves_out_a_fetched_python_without_git(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    for folder in "src", ".venv-python":
+        (tmp_path / folder).mkdir()
+        (tmp_path / folder / "module.py").touch()
+    listed = subprocess.check_output([sys.executable, "-m", "ruff", "check", "--show-files"], cwd=tmp_path, text=True)
+    assert "src/module.py" in listed
+    assert ".venv-python" not in listed
+
 
 @pytest.mark.slow
 def test_a_fresh_copy_sets_itself_up_once_and_again_after_a_move(tmp_path: Path) -> None:

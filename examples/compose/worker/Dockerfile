@@ -1,5 +1,5 @@
 FROM python:3.14-slim
-RUN pip install --no-cache-dir 'celery[redis]==5.6.3'
+RUN pip install --no-cache-dir 'celery[redis]==5.7.0'
 WORKDIR /app
 COPY --chown=nobody tasks.py .
 USER nobody
