@@ -18,8 +18,11 @@ def redis_py(trial: Trial) -> Any:
     return trial.redis
 
 
-def repeating(fill: Work, connect: Connect, call: Call, *, refills: bool = False) -> Work:
-    """The work that makes one call for each operation. With `refills`, each round begins with a fill."""
+def repeating(fill: Work, connect: Connect, call: Call, read: Call | None = None, *, refills: bool = False) -> Work:
+    """The work that makes one call for each operation. With `refills`, each round begins with a fill.
+
+    For a write, `read` gives the result instead of the call: it reads the last operation's value after the timed block.
+    """
 
     def work(trial: Trial) -> None:
         fill(trial)
@@ -29,5 +32,7 @@ def repeating(fill: Work, connect: Connect, call: Call, *, refills: bool = False
                 fill(trial)
             with trial.timed() as sample:
                 sample.results = [call(client, operation) for operation in operations]
+            if read is not None:
+                sample.results = [read(client, operations[-1])]
 
     return work

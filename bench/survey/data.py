@@ -1,11 +1,22 @@
 """The keys and values of a row, which its seed determines."""
 
 import random
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
 VALUE_BYTES = 100
 _RECORD_BYTES = 60
+
+
+@dataclass
+class Product:
+    """A record of `Data.document` as a typed value."""
+
+    id: int
+    name: str
+    tags: list[str]
+    price: float
 
 
 class Data:
@@ -64,6 +75,11 @@ class Data:
         """A value whose JSON has about this size."""
         numbers = range(max(1, self.size // _RECORD_BYTES))
         return [{"id": n, "name": f"{self.prefix}{n}", "tags": ["a", "b"], "price": n / 4} for n in numbers]
+
+    @cached_property
+    def products(self) -> list[Product]:
+        """The document as dataclasses."""
+        return [Product(**record) for record in self.document]
 
 
 class Operation:

@@ -37,6 +37,11 @@ def keys(trial: Trial) -> None:
     add(trial.redis, "MSET", trial.data.pairs)
 
 
+def counters(trial: Trial) -> None:
+    """Each item as a key with the value 0."""
+    add(trial.redis, "MSET", (word for name in trial.data.names for word in (name, 0)))
+
+
 def text(trial: Trial) -> None:
     """One text."""
     trial.redis.set("k", trial.data.text)

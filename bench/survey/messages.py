@@ -21,4 +21,4 @@ class Failure(NamedTuple):
 
     text: str
     is_missing: bool
-    """Whether the error is what a missing method, argument or subcommand causes."""
+    """Whether the error is what a missing method, argument, type of value or subcommand causes."""

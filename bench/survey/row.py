@@ -17,7 +17,7 @@ Work = Callable[[Trial], None]
 
 
 class Sizes(NamedTuple):
-    """The nominal sizes of a row. No drawn size exceeds `maximum`."""
+    """The nominal sizes of a row's data before its first round. No drawn size exceeds `maximum`."""
 
     unit: str
     small: int

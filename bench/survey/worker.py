@@ -11,6 +11,7 @@ from bench.survey.data import Data
 from bench.survey.messages import Case, Failure
 from bench.survey.servers import SharedServer
 from bench.survey.trial import Trial, UsageError
+from retinue.errors import BadRequest
 
 
 def _run(case: Case, server: SharedServer, benchmark: Connection) -> Failure | None:
@@ -19,7 +20,8 @@ def _run(case: Case, server: SharedServer, benchmark: Connection) -> Failure | N
         with Trial(Data(case.seed, case.size), server, benchmark) as trial:
             (row.theirs if server.is_peer else row.ours)(trial)
     except Exception as error:
-        return Failure(traceback.format_exc(), is_missing=isinstance(error, AttributeError | TypeError | UsageError))
+        is_missing = isinstance(error, AttributeError | TypeError | BadRequest | UsageError)
+        return Failure(traceback.format_exc(), is_missing)
     return None
 
 

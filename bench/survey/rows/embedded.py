@@ -2,10 +2,12 @@
 
 import sqlite3
 from contextlib import closing
+from typing import Any
 
 from bench.survey import fills
-from bench.survey.calls import Call, repeating
-from bench.survey.row import BOTH, KEYS, Row
+from bench.survey.calls import repeating
+from bench.survey.data import Operation
+from bench.survey.row import BOTH, KEYS, Row, Work
 from bench.survey.trial import Trial
 from retinue import Client, LocalCluster
 
@@ -30,20 +32,27 @@ def _sqlite(trial: Trial) -> sqlite3.Connection:
     return database
 
 
-def _row(name: str, ours: Call, theirs: Call) -> Row:
-    sides = repeating(fills.nothing, _store, ours), repeating(fills.nothing, _sqlite, theirs)
-    return Row(f"embedded: {name}", KEYS, "SQLite", *sides, (BOTH,))
+def _get(client: Any, operation: Operation) -> object:
+    return client.get(operation.name).value
+
+
+def _put(client: Client, operation: Operation) -> None:
+    client.put(operation.name, operation.new_name)
+
+
+def _select(database: sqlite3.Connection, operation: Operation) -> object:
+    return database.execute("SELECT value FROM items WHERE key = ?", [operation.name]).fetchone()[0]
+
+
+def _insert(database: sqlite3.Connection, operation: Operation) -> None:
+    database.execute(PUT, [operation.name, operation.new_name])
+
+
+def _row(name: str, ours: Work, theirs: Work) -> Row:
+    return Row(f"embedded: {name}", KEYS, "SQLite", ours, theirs, (BOTH,))
 
 
 ROWS = [
-    _row(
-        "get",
-        lambda client, op: client.get(op.name).value,
-        lambda database, op: database.execute("SELECT value FROM items WHERE key = ?", [op.name]).fetchone()[0],
-    ),
-    _row(
-        "put",
-        lambda client, op: client.put(op.name, op.new_name).committed,
-        lambda database, op: database.execute(PUT, [op.name, op.new_name]).rowcount == 1,
-    ),
+    _row("get", repeating(fills.nothing, _store, _get), repeating(fills.nothing, _sqlite, _select)),
+    _row("put", repeating(fills.nothing, _store, _put, _get), repeating(fills.nothing, _sqlite, _insert, _select)),
 ]

@@ -1,6 +1,7 @@
 """Routes of the HTTP API, beside the commands that do their work on Valkey. Neither side has a pipeline."""
 
 import json
+from collections.abc import Callable
 from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
@@ -34,10 +35,21 @@ class Http:
         """The same as `body`, for a response in JSON."""
         return json.loads(self.body(method, path, body))
 
+    def get(self, key: str) -> object:
+        """The value of a key."""
+        return self.json("GET", f"/kv/{key}")["value"]
+
 
 def _route(name: str, sizes: Sizes, fill: Work, ours: Call, theirs: Call) -> Row:
     sides = repeating(fill, Http, ours), repeating(fill, redis_py, theirs)
     return Row(f"http: {name}", sizes, "Valkey", *sides, (SERVER,))
+
+
+def _write(name: str, sizes: Sizes, key: Callable[[Operation], str], fill: Work, ours: Call, theirs: Call) -> Row:
+    """A row whose result is the value that its writes have left under a key."""
+    our_side = repeating(fill, Http, ours, lambda http, op: http.get(key(op)))
+    their_side = repeating(fill, redis_py, theirs, lambda redis, op: redis.get(key(op)))
+    return Row(f"http: {name}", sizes, "Valkey", our_side, their_side, (SERVER,))
 
 
 def read_all(client: Any, operation: Operation) -> list[tuple[bytes, bytes]]:
@@ -47,25 +59,21 @@ def read_all(client: Any, operation: Operation) -> list[tuple[bytes, bytes]]:
 
 
 ROWS = [
-    _route(
-        "GET /kv/KEY",
-        KEYS,
-        fills.keys,
-        lambda http, op: http.json("GET", f"/kv/{op.name}")["value"],
-        lambda redis, op: redis.get(op.name),
-    ),
-    _route(
+    _route("GET /kv/KEY", KEYS, fills.keys, lambda http, op: http.get(op.name), lambda redis, op: redis.get(op.name)),
+    _write(
         "PUT /kv/KEY",
         BYTES,
+        lambda op: "k",
         fills.nothing,
-        lambda http, op: http.json("PUT", "/kv/k", {"value": op.data.text})["committed"],
+        lambda http, op: http.json("PUT", "/kv/k", {"value": op.data.text}),
         lambda redis, op: redis.set("k", op.data.text),
     ),
-    _route(
+    _write(
         "POST /set",
         KEYS,
+        lambda op: op.name,
         fills.keys,
-        lambda http, op: http.json("POST", "/set", {"key": op.name, "value": op.data.value})["committed"],
+        lambda http, op: http.json("POST", "/set", {"key": op.name, "value": op.data.value}),
         lambda redis, op: redis.set(op.name, op.data.value),
     ),
     _route(

@@ -9,11 +9,12 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+import msgspec
 import redis.asyncio
 
 from bench.survey import fills
 from bench.survey.calls import Call, Connect, redis_py, repeating
-from bench.survey.data import Operation
+from bench.survey.data import Operation, Product
 from bench.survey.row import BATCH, BYTES, CLIENT, CLIENTS, FEW_KEYS, KEYS, SERVER, Row, Sizes, Work
 from bench.survey.rows.http import read_all
 from bench.survey.servers import TIMEOUT_S, connect
@@ -34,6 +35,21 @@ def _row(name: str, sizes: Sizes, ours: Work, theirs: Work, *, is_single: bool =
 def _calls(name: str, sizes: Sizes, fill: Work, ours: Call, theirs: Call, *, uses_up: bool = False) -> Row:
     sides = repeating(fill, _client, ours, refills=uses_up), repeating(fill, redis_py, theirs, refills=uses_up)
     return _row(f"client: {name}", sizes, *sides, is_single=uses_up)
+
+
+def _writes(
+    name: str,
+    sizes: Sizes,
+    ours: Call,
+    theirs: Call,
+    *,
+    key: Callable[[Operation], str] = lambda operation: "k",
+    decode: Callable[[bytes], object] = bytes,
+) -> Row:
+    """A row whose result is the value that its writes have left under a key. `decode` converts that of redis-py."""
+    our_side = repeating(fills.nothing, _client, ours, lambda c, op: c.get(key(op)).value)
+    their_side = repeating(fills.nothing, redis_py, theirs, lambda r, op: decode(r.get(key(op))))
+    return _row(f"client: {name}", sizes, our_side, their_side)
 
 
 def _contending(name: str, ours: Call, theirs: Call) -> Row:
@@ -69,6 +85,7 @@ def _tasks(name: str, ours: AsyncCall, result: Callable[[Any], object], theirs: 
                 for operations in trial.rounds():
                     with trial.timed(trial.data.size) as sample:
                         sample.results = await asyncio.gather(*[task(client, operations) for _ in trial.data.names])
+                    sample.results.append(trial.redis.get(operations[-1].name))
 
         return lambda trial: asyncio.run(work(trial))
 
@@ -110,6 +127,16 @@ def _update_with_multi(client: Any, keys: list[str], function: Callable[[Any], o
         return values
 
     return client.transaction(update, *keys, value_from_callable=True)
+
+
+def _update_products_with_multi(client: Any, operation: Operation) -> str:
+    def update(pipeline: Any) -> list[Product]:
+        products: list[Product] = _rotated(msgspec.json.decode(pipeline.get("k"), type=list[Product]))
+        pipeline.multi()
+        pipeline.set("k", msgspec.json.encode(products))
+        return products
+
+    return str(client.transaction(update, "k", value_from_callable=True)[0].name)
 
 
 def _scan_and_unlink(client: Any, operation: Operation) -> object:
@@ -160,27 +187,49 @@ ROWS = [
     _calls("get of bytes", BYTES, fills.binary, lambda c, op: c.get("k").value, lambda r, op: r.get("k")),
     _calls("get of JSON", BYTES, _fill_document, lambda c, op: c.get("k").value, lambda r, op: json.loads(r.get("k"))),
     _calls(
-        "put of text",
+        "get of dataclasses",
         BYTES,
-        fills.nothing,
-        lambda c, op: c.put("k", op.data.text).committed,
-        lambda r, op: r.set("k", op.data.text),
+        _fill_document,
+        lambda c, op: c.get("k", type=list[Product]).value[-1].name,
+        lambda r, op: msgspec.json.decode(r.get("k"), type=list[Product])[-1].name,
     ),
-    _calls(
-        "put of bytes",
+    _writes("put of text", BYTES, lambda c, op: c.put("k", op.data.text), lambda r, op: r.set("k", op.data.text)),
+    _writes("put of bytes", BYTES, lambda c, op: c.put("k", op.data.binary), lambda r, op: r.set("k", op.data.binary)),
+    _writes(
+        "put with a TTL",
         BYTES,
-        fills.nothing,
-        lambda c, op: c.put("k", op.data.binary).committed,
-        lambda r, op: r.set("k", op.data.binary),
+        lambda c, op: c.put("k", op.data.text, ttl=999),
+        lambda r, op: r.set("k", op.data.text, ex=999),
     ),
-    _calls(
+    _writes(
         "put of JSON",
         BYTES,
-        fills.nothing,
-        lambda c, op: c.put("k", op.data.document).committed,
+        lambda c, op: c.put("k", op.data.document),
         lambda r, op: r.set("k", json.dumps(op.data.document)),
+        decode=json.loads,
     ),
-    _calls("incr", KEYS, fills.nothing, lambda c, op: c.incr(op.name), lambda r, op: r.incr(op.name)),
+    _writes(
+        "put of dataclasses",
+        BYTES,
+        lambda c, op: c.put("k", op.data.products),
+        lambda r, op: r.set("k", msgspec.json.encode(op.data.products)),
+        decode=json.loads,
+    ),
+    _writes(
+        "batch",
+        BATCH,
+        lambda c, op: c.batch(op.data.items),
+        lambda r, op: r.mset(op.data.items),
+        key=lambda op: op.name,
+    ),
+    _calls(
+        "put and delete",
+        KEYS,
+        fills.keys,
+        lambda c, op: c.put(op.new_name, op.data.value).committed and c.delete(op.new_name).committed,
+        lambda r, op: r.set(op.new_name, op.data.value) and r.delete(op.new_name) == 1,
+    ),
+    _calls("incr", KEYS, fills.counters, lambda c, op: c.incr(op.name), lambda r, op: r.incr(op.name)),
     _calls(
         "update",
         BYTES,
@@ -189,18 +238,18 @@ ROWS = [
         lambda r, op: _update_with_multi(r, ["k"], _rotated),
     ),
     _calls(
+        "update of dataclasses",
+        BYTES,
+        _fill_document,
+        lambda c, op: c.update("k", _rotated, type=list[Product])[0].name,
+        _update_products_with_multi,
+    ),
+    _calls(
         "get_many",
         BATCH,
         fills.keys,
         lambda c, op: [item.value for item in c.get_many(op.data.names)],
         lambda r, op: r.mget(op.data.names),
-    ),
-    _calls(
-        "batch",
-        BATCH,
-        fills.nothing,
-        lambda c, op: c.batch(op.data.items).committed,
-        lambda r, op: r.mset(op.data.items),
     ),
     _calls(
         "get_many and a conditional batch",

@@ -83,8 +83,13 @@ def _on_both(name: str, sizes: Sizes, work: Work, *, is_single: bool = False) ->
     return Row(name, sizes, "Valkey", work, work, (SERVER,), is_single)
 
 
-def _scan(client: Any, operation: Operation) -> object:
-    return sorted(set(client.scan_iter(match=f"{operation.data.prefix}*7")))
+def _scan(name: str, count: int | None) -> Row:
+    """A row that passes over all keys, of which a tenth match."""
+
+    def scan(client: Any, operation: Operation) -> object:
+        return sorted(set(client.scan_iter(match=f"{operation.data.prefix}*7", count=count)))
+
+    return _on_both(name, KEYS, repeating(fills.keys, redis_py, scan), is_single=True)
 
 
 def _publish(trial: Trial) -> None:
@@ -119,10 +124,11 @@ ROWS = [
     commands("redis: INCR", KEYS, fills.keys, "INCR counter"),
     commands("redis: MULTI of SET and INCR", KEYS, fills.keys, "MULTI; SET $name $value; INCR counter; EXEC"),
     commands("redis: EXPIRE", KEYS, fills.keys, "EXPIRE $name 999"),
-    commands("redis: SET and DBSIZE", KEYS, fills.keys, "SET $new_name $value; DBSIZE"),
+    commands("redis: SET and DBSIZE", KEYS, fills.keys, "SET $name $value; DBSIZE"),
     commands("redis: RANDOMKEY", KEYS, fills.keys, "RANDOMKEY", len),
     commands("redis: KEYS with a pattern", KEYS, fills.keys, "KEYS *:*007", sorted),
-    _on_both("redis: scan_iter", KEYS, repeating(fills.keys, redis_py, _scan), is_single=True),
+    _scan("redis: scan_iter", None),
+    _scan("redis: scan_iter with COUNT 1000", 1000),
     _on_both("redis: SET of keys that expire at once", KEYS, _expire, is_single=True),
     commands("redis: MGET", BATCH, fills.keys, "MGET $names"),
     commands("redis: MSET and DEL", STEP, fills.nothing, "MSET $pairs; DEL $names"),
@@ -144,6 +150,7 @@ ROWS = [
     commands("redis: LPUSH of many, and DEL", WHOLE, fills.nothing, "LPUSH k $names; DEL k"),
     commands("redis: LTRIM to one element", ELEMENTS, fills.list_, "LTRIM k 0 0", uses_up=True),
     commands("redis: SINTER with a small set", ELEMENTS, fills.sets, "SINTER k few", sorted),
+    commands("redis: SUNIONSTORE", WHOLE, fills.sets, "SUNIONSTORE union k few"),
     commands("redis: SRANDMEMBER", ELEMENTS, fills.sets, "SRANDMEMBER k", len),
     commands("redis: SMEMBERS", WHOLE, fills.sets, "SMEMBERS k", sorted),
     commands("redis: SADD of many, and DEL", WHOLE, fills.nothing, "SADD k $names; DEL k"),
@@ -173,7 +180,7 @@ ROWS = [
     commands("redis: XPENDING with IDLE", ENTRIES, fills.group, "XPENDING k g IDLE 999999999 - + 10"),
     commands("redis: XPENDING, the summary", CONSUMERS, fills.consumers, "XPENDING k g"),
     commands("redis: XGROUP DESTROY", ENTRIES, fills.group, "XGROUP DESTROY k g", uses_up=True),
-    commands("redis: script of a rate limit", KEYS, fills.nothing, f'EVAL "{RATE_LIMIT}" 1 $name'),
+    commands("redis: script of a rate limit", KEYS, fills.counters, f'EVAL "{RATE_LIMIT}" 1 $name'),
     commands("redis: script of many SETs", STEP, fills.nothing, f'EVAL "{MANY_SETS}" 0 $size'),
     commands("redis: script that returns a list", WHOLE, fills.list_, f'EVAL "{LARGE_TABLE}" 1 k'),
     _on_both("redis: PUBLISH", CLIENTS, _publish),
@@ -183,5 +190,5 @@ ROWS = [
     commands("proxy: SET, no pipeline", FEW_KEYS, fills.keys, "SET $name $value", pipeline=1),
     commands("proxy: LPUSH and BRPOP", ELEMENTS, fills.list_, "LPUSH k $new_name; BRPOP k 1", pipeline=1),
     commands("proxy: MULTI of SET and INCR", KEYS, fills.keys, "MULTI; SET $name $value; INCR counter; EXEC"),
-    commands("proxy: script of a rate limit", KEYS, fills.nothing, f'EVAL "{RATE_LIMIT}" 1 $name'),
+    commands("proxy: script of a rate limit", KEYS, fills.counters, f'EVAL "{RATE_LIMIT}" 1 $name'),
 ]

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.survey import fills
+from bench.survey.data import Operation
 from bench.survey.row import BOTH, KEYS, Row, Sizes, Work
 from bench.survey.rows.command_line import retinue, valkey_cli
 from bench.survey.servers import connect, local_url, nodes, serving, valkeys, wait_until
@@ -37,14 +38,18 @@ def _valkey(trial: Trial, folder: Path, *options: object) -> Server:
 
 
 def _time_starts(trial: Trial, start: Start) -> None:
-    """Start a server in each round, in a folder that is empty at first."""
     for (operation,) in trial.rounds():
-        folder = trial.new_folder()
-        with ExitStack() as stack:
-            with trial.timed() as sample:
-                client = stack.enter_context(start(folder))
-            sample.results = client.get(operation.name)
-        shutil.rmtree(folder)
+        _time_start(trial, start, operation)
+
+
+def _time_start(trial: Trial, start: Start, operation: Operation) -> None:
+    """Start a server in a folder that is empty at first."""
+    folder = trial.new_folder()
+    with ExitStack() as stack:
+        with trial.timed() as sample:
+            client = stack.enter_context(start(folder))
+        sample.results = client.get(operation.name)
+    shutil.rmtree(folder)
 
 
 def _backup(trial: Trial, folder: Path) -> Path:
@@ -97,6 +102,13 @@ def _fill(trial: Trial, url: str) -> None:
         fills.add(client, "MSET", trial.data.pairs)
 
 
+def _refill(trial: Trial, url: str, operation: Operation) -> None:
+    """Write all keys again. The operation's key gets a new value, which only a replica that has caught up can have."""
+    _fill(trial, url)
+    with connect(url) as client:
+        client.set(operation.name, operation.new_name)
+
+
 def _import(trial: Trial) -> None:
     _fill(trial, url := local_url(trial.enter_context(valkeys(1)).ports[0]))
     _time_starts(trial, lambda folder: _restored(trial, url, folder))
@@ -107,7 +119,7 @@ def _catch_up(trial: Trial) -> None:
     follower = cluster.followers[0]
     for (operation,) in trial.rounds():
         follower.stop()
-        _fill(trial, cluster.redis_url)
+        _refill(trial, cluster.redis_url, operation)
         with trial.timed() as sample:
             follower.start()
         with connect(follower.redis_url) as client:
@@ -116,8 +128,9 @@ def _catch_up(trial: Trial) -> None:
 
 def _sync_replica(trial: Trial) -> None:
     port = trial.enter_context(valkeys(1)).ports[0]
-    _fill(trial, local_url(port))
-    _time_starts(trial, lambda folder: _valkey(trial, folder, "--replicaof", HOST, port))
+    for (operation,) in trial.rounds():
+        _refill(trial, local_url(port), operation)
+        _time_start(trial, lambda folder: _valkey(trial, folder, "--replicaof", HOST, port), operation)
 
 
 def _verify(trial: Trial) -> None:
