@@ -8,6 +8,8 @@ from typing import Any
 
 import msgspec
 
+from retinue.client.interruptions import suppress_own
+
 _CONTAINERS = (dict, list)
 
 _DERIVED = object()
@@ -19,8 +21,17 @@ def is_model(value: object) -> bool:
     return hasattr(type(value), "model_dump")
 
 
-def unread_field(stored: object, value: Any, path: str = "$", *, is_candidate: bool = False) -> str | None:
-    """A part of the `stored` JSON that the `value` which was read from it has no place for.
+def unread_field(stored: object, value: object) -> str | None:
+    """A part of the `stored` JSON that the `value` which was read from it has no place for."""
+    # Most values encode back to what is stored, and that test is much faster than the search.
+    with suppress_own(TypeError, ValueError, RecursionError):
+        if msgspec.json.encode(value) == msgspec.json.encode(stored):
+            return None
+    return _unread_part(stored, value, "$")
+
+
+def _unread_part(stored: object, value: Any, path: str, *, is_candidate: bool = False) -> str | None:
+    """The search of `unread_field`, below this path.
 
     If the value `is_candidate`, it may have been read from other JSON, so it must have the same shape as well.
     """
@@ -39,7 +50,7 @@ def unread_field(stored: object, value: Any, path: str = "$", *, is_candidate: b
             return f"{path}.{name}"
         if not isinstance(part, _CONTAINERS):  # Most parts are scalars, and a call for each would dominate an update.
             continue
-        if loss := unread_field(part, places[name], f"{path}.{name}", is_candidate=is_candidate):
+        if loss := _unread_part(part, places[name], f"{path}.{name}", is_candidate=is_candidate):
             return loss
     return None
 
@@ -48,7 +59,7 @@ def _unread_in_all(stored: object, elements: Set[object], path: str) -> str | No
     """A part of a stored element that no element of a set has a place for. A set has no order to pair them by."""
     losses = []
     for element in elements:
-        loss = unread_field(stored, element, path, is_candidate=True)
+        loss = _unread_part(stored, element, path, is_candidate=True)
         if loss is None:
             return None
         losses.append(loss)
