@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 import redis
 
+from tests.resp.counting import counting_calls
 from tests.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -97,6 +98,16 @@ def test_a_long_read_between_writes_waits_so_that_it_can_run_in_slices(start_lea
     found = replies(conn, ["RPUSH list x", "LRANGE list 0 -1"] * 4)
     assert [reply.split()[0] for reply in found[1::2]] == [b"*%d" % length for length in range(30_001, 30_005)]
     assert served.last_version - since == 4
+
+
+def test_only_a_read_that_may_be_large_has_a_trial(host, start_leader, connect):
+    conn = connect(start_leader())
+    conn("SADD", "small", 1)
+    conn("SADD", "large", *range(1000))
+    for read, has_trial in ("SCARD small", False), ("SCARD large", True), ("SRANDMEMBER small -9", True):
+        with counting_calls(host) as calls:
+            replies(conn, ["INCR n", read] * 10)
+        assert bool(calls["_trial_bytes"]) == has_trial, read
 
 
 def test_a_read_that_blocks_does_so_between_writes_too(start_leader, connect):

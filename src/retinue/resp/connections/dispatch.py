@@ -179,7 +179,7 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     read = PipelinedRead(connection, command, arguments)
     if not (read.keys and _are_free_to_read(connection, read.keys)):
         return False
-    if not budget.has_room_for(reply_bytes := read_estimate(connection, command, arguments)):
+    if not budget.has_room_for(reply_bytes := read_estimate(connection, command, arguments, read.keys)):
         connection.has_barrier = True  # There is no room before the last reply, so this saves further trials.
         return False
     budget.reserve(0, reply_bytes)

@@ -1,7 +1,7 @@
 """The expected size of a reply in a lane, for `reply_budget.py`.
 
-A reply is expected to be as large as it would be now, or as the largest write in flight, which it may show. For a read,
-a *trial* run gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
+A reply is expected to be as large as it would be now, or as the largest write in flight, which it may show. For a read
+of a large value, a *trial* run gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
 """
 
 from itertools import product
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from retinue import clock
 from retinue.core.entries import CollectionRow, Row
 from retinue.node.tasks import SLICE_S
-from retinue.node.work import ITEM_S
+from retinue.node.work import BYTES_PER_ITEM, ITEM_S
 from retinue.node.writes.circuits import SMALL_RECORD_BYTES
 from retinue.resp.commands.table import WRITE, CommandSpec
 from retinue.resp.connections.reply_budget import BUDGET_BYTES
@@ -26,6 +26,9 @@ _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 _MUST_WAIT = ("eval_ro", "evalsha_ro", "hkeys", "hvals")
 """A script may read any key. `HKEYS` and `HVALS` must agree on an order of fields, which a commit may change."""
 
+_NEEDS_TRIAL = (*_MUST_WAIT, "xread", "hrandfield", "srandmember", "zrandmember")
+"""Even on a small value, these reads may have to wait, or repeat its elements any number of times."""
+
 
 def write_estimate(connection: RespConnection, write: CommandSpec, arguments: list[bytes]) -> int:
     """The expected size of the reply to a write. It counts only if it is the value of the key."""
@@ -35,9 +38,14 @@ def write_estimate(connection: RespConnection, write: CommandSpec, arguments: li
     return max(_value_bytes(connection.view, arguments[1]), connection.reply_budget.largest_write_bytes)
 
 
-def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
-    """The expected size of the reply to a read between writes."""
-    reply_bytes = _trial_bytes(connection, read, arguments)
+def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes], keys: list[str]) -> int:
+    """The expected size of the reply to a read of these keys. Small values need no trial, which doubles the work."""
+    reply_bytes = 0
+    for key in keys:
+        if (row := connection.node.replica.log.rows.find(key)) is not None:
+            reply_bytes += row.size_bytes
+    if reply_bytes > BYTES_PER_ITEM or read.name in _NEEDS_TRIAL:
+        reply_bytes = _trial_bytes(connection, read, arguments)
     if connection.proxied is not None and reply_bytes > SMALL_RECORD_BYTES:
         return BUDGET_BYTES  # A circuit records the replies of its lane, so every node would store this one.
     return max(reply_bytes, connection.reply_budget.largest_write_bytes)
