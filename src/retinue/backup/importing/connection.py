@@ -2,7 +2,7 @@
 
 import socket
 import ssl
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
@@ -17,7 +17,6 @@ PERMISSIONS = "~* +@read +select +info"
 _LINE_BYTES = _BUFFER_BYTES = 1 << 16
 _CHUNK_BYTES = 1 << 24
 _MAX_DEPTH = 32  # of arrays; no reply to our commands comes near it
-_WORD = b"$%d\r\n%b\r\n"
 
 Command = Sequence[bytes]
 
@@ -38,17 +37,13 @@ class Connection:
 
     def exchange(self, commands: Sequence[Command]) -> list[Any]:
         """The replies to a pipeline, each of which may be an `ErrorReply`."""
-        return self._send([b"*%d\r\n%b" % (len(command), _encoded(command)) for command in commands])
-
-    def for_each(self, command: Command, keys: Iterable[bytes]) -> list[Any]:
-        """Like `exchange`, with this command for each key. The key is its last word."""
-        head = b"*%d\r\n%b" % (len(command) + 1, _encoded(command))
-        return self._send([head + _WORD % (len(key), key) for key in keys])
-
-    def _send(self, requests: list[bytes]) -> list[Any]:
+        parts = []
+        for command in commands:
+            parts.append(b"*%d\r\n" % len(command))
+            parts += [b"$%d\r\n%b\r\n" % (len(word), word) for word in command]
         try:
-            self._socket.sendall(b"".join(requests))
-            return self._read(len(requests))
+            self._socket.sendall(b"".join(parts))
+            return [self._read() for _ in commands]
         except (OSError, ValueError) as error:
             raise _broken(self.url, error) from None
 
@@ -72,33 +67,27 @@ class Connection:
         }.get(reply.partition(" ")[0], "repeat the command when the server can be read")
         raise BackupError(f"{self.url} refuses a read ({reply.rstrip('. ')}). Nothing was imported: {advice}.")
 
-    def _read(self, count: int, depth: int = 0) -> list[Any]:
-        """The next `count` replies, or elements of an array."""
-        readline, read = self.stream.readline, self.stream.read
-        replies: list[Any] = []
-        for _ in range(count):
-            line = readline(_LINE_BYTES)
-            if line[-2:] != b"\r\n":
+    def _read(self, depth: int = 0) -> Any:
+        line = self.stream.readline(_LINE_BYTES)
+        kind = line[:1]
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError(0, "it has closed the connection")
+        if kind == b"$":
+            if (length := int(line[1:])) < 0:
+                return None
+            value = self.stream.read(length) if length <= _CHUNK_BYTES else self._read_long(length)
+            if self.stream.read(2) != b"\r\n":
                 raise ConnectionError(0, "it has closed the connection")
-            kind, text = line[:1], line[1:-2]
-            if kind == b"$":
-                if (length := int(text)) < 0:
-                    replies.append(None)
-                    continue
-                replies.append(read(length) if length <= _CHUNK_BYTES else self._read_long(length))
-                if read(2) != b"\r\n":
-                    raise ConnectionError(0, "it has closed the connection")
-            elif kind == b":":
-                replies.append(int(text))
-            elif kind == b"+":
-                replies.append(text)
-            elif kind == b"*" and depth < _MAX_DEPTH:
-                replies.append(self._read(int(text), depth + 1))
-            elif kind == b"-":
-                replies.append(ErrorReply(text.decode(errors="replace")))
-            else:
-                raise ValueError
-        return replies
+            return value
+        if kind == b":":
+            return int(line[1:])
+        if kind == b"*" and depth < _MAX_DEPTH:
+            return [self._read(depth + 1) for _ in range(int(line[1:]))]
+        if kind == b"+":
+            return line[1:-2]
+        if kind == b"-":
+            return ErrorReply(line[1:-2].decode(errors="replace"))
+        raise ValueError
 
     def _read_long(self, length: int) -> bytes:
         """Read in chunks, because `read` allocates the whole length before any of it has arrived."""
@@ -133,10 +122,6 @@ def connect(url: SourceUrl) -> Iterator[Connection]:
                 "out if the server has none."
             )
         yield connection
-
-
-def _encoded(words: Command) -> bytes:
-    return b"".join([_WORD % (len(word), word) for word in words])
 
 
 def _broken(url: SourceUrl, error: OSError | ValueError) -> BackupError:

@@ -6,12 +6,11 @@ because `SCAN` returns the keys in the order of their hashes.
 
 import time
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 import msgspec
 
 from retinue.backup.importing import groups, obstacles
-from retinue.backup.importing.connection import Connection, ErrorReply
+from retinue.backup.importing.connection import Command, Connection, ErrorReply
 from retinue.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages
 from retinue.backup.importing.server import Server
 from retinue.core.collection import COLLECTION_NAMES, HASH, STREAM, Changes
@@ -27,6 +26,7 @@ CLOCK_SKEW_MS = 1000
 
 _LATEST_MS = (1 << 63) - 1
 _TYPES = {name.encode(): type_ for type_, name in COLLECTION_NAMES.items()} | {b"string": STRING}
+_UNPAGED_READS: dict[int, list[Command]] = {STRING: [(b"GET",)], STREAM: [(b"XINFO", b"GROUPS"), (b"XINFO", b"STREAM")]}
 
 
 class Key(msgspec.Struct, gc=False):
@@ -71,18 +71,12 @@ class KeyReader:
             if database:
                 self._connection.call(b"SELECT", b"0")
 
-    def _replies(self, raws: list[bytes], *command: bytes) -> Iterator[Any]:
-        """Run this command for each key now. Each reply is checked when it is taken."""
-        return map(self._connection.checked, self._connection.for_each(command, raws))
-
     def _look_up(self, database: int, raws: list[bytes]) -> list[Key]:
         """The keys with their types and TTLs."""
-        type_names = self._replies(raws, b"TYPE")
-        sent_ms = now_ms()
-        ttls_ms = self._replies(raws, b"PTTL")
-        received_ms = now_ms()
-        keys = []
-        for raw, type_name, ttl_ms in zip(raws, type_names, ttls_ms, strict=True):
+        connection, keys, sent_ms = self._connection, [], now_ms()
+        replies = connection.exchange([(word, raw) for raw in raws for word in (b"TYPE", b"PTTL")])
+        received_ms, checked = now_ms(), map(connection.checked, replies)
+        for raw, type_name, ttl_ms in zip(raws, checked, checked, strict=True):
             if type_name == b"none" or ttl_ms < -1 or (database, raw) in self.obstacles.left_out:
                 continue
             if database >= DATABASES:
@@ -95,7 +89,7 @@ class KeyReader:
                 expires_ms = 0 if ttl_ms < 0 else min(received_ms + ttl_ms, _LATEST_MS)
                 keys.append(Key(database, raw, _TYPES[type_name], expires_ms))
         expiring = [key for key in keys if key.expires_ms]
-        deadlines = self._connection.for_each([b"PEXPIRETIME"], [key.raw for key in expiring])  # Redis 6 has none.
+        deadlines = connection.exchange([(b"PEXPIRETIME", key.raw) for key in expiring])  # Redis 6 has none.
         for key, exact_ms in zip(expiring, deadlines, strict=True):
             if isinstance(exact_ms, int) and abs(exact_ms - key.expires_ms) <= CLOCK_SKEW_MS + received_ms - sent_ms:
                 key.expires_ms = exact_ms
@@ -103,12 +97,12 @@ class KeyReader:
 
     def _pipelines(self, keys: list[Key]) -> Iterator[list[Key]]:
         """The keys in groups of about `PIPELINE_BYTES`."""
-        lengths = self._replies([key.raw for key in keys if key.type == STRING], b"STRLEN")
+        lengths = iter(self._connection.exchange([(b"STRLEN", key.raw) for key in keys if key.type == STRING]))
         group, held_bytes = [], 0
         for key in keys:
             if key.type != STRING:
                 size_bytes = self._collection_bytes
-            elif not self._fits(key, size_bytes := next(lengths) or 0):
+            elif not self._fits(key, size_bytes := self._connection.checked(next(lengths)) or 0):
                 continue
             group.append(key)
             if (held_bytes := held_bytes + size_bytes) >= PIPELINE_BYTES:
@@ -127,17 +121,16 @@ class KeyReader:
             mean_bytes = sum(page.size_bytes for page in pages.values()) // len(pages)
             self._collection_bytes = max(2 * mean_bytes, self._collection_bytes // 2)
         self._check_field_ttls([(key, pages[key.raw]) for key in keys if key.type == HASH])
-        values = self._replies([key.raw for key in keys if key.type == STRING], b"GET")
-        streams = [key.raw for key in keys if key.type == STREAM]
-        group_lists, infos = self._replies(streams, b"XINFO", b"GROUPS"), self._replies(streams, b"XINFO", b"STREAM")
+        commands = [(*words, key.raw) for key in keys for words in _UNPAGED_READS.get(key.type, ())]
+        replies = map(self._connection.checked, self._connection.exchange(commands))
         for key in keys:
             if key.type == STREAM:
-                found = [*map(groups.info_of, next(group_lists) or ())]
-                if info := next(infos):
+                found = [*map(groups.info_of, next(replies) or ())]
+                if info := next(replies):
                     yield key, self._stream_pages(key, pages[key.raw], groups.info_of(info), found)
             elif key.type != STRING:
                 yield key, self._pages(key, pages[key.raw])
-            elif (value := next(values)) is not None and self._fits(key, len(value)):
+            elif (value := next(replies)) is not None and self._fits(key, len(value)):
                 yield key, value
 
     def _pages(self, key: Key, first: Page) -> Iterator[Changes]:

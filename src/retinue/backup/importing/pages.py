@@ -76,7 +76,7 @@ def stream_id(text: bytes) -> int:
 
 def _reported_sizes(connection: Connection, keys: list[bytes]) -> dict[bytes, int]:
     """The bytes that each key takes on the source. The result is empty if the source refuses `MEMORY USAGE`."""
-    sizes = connection.for_each([b"MEMORY", b"USAGE"], keys)
+    sizes = connection.exchange([(b"MEMORY", b"USAGE", key) for key in keys])
     return {key: size for key, size in zip(keys, sizes, strict=True) if isinstance(size, int)}
 
 
