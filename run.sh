@@ -141,7 +141,7 @@ is_installed() { # REQUIREMENTS
     [[ -x $venv/bin/python && -f $stamp && $(<"$stamp") == "$(wanted_stamp "$checkout/$1")" ]]
 }
 
-# An environment is tied to its path and its Python: it is of no use if either has moved, or that Python is too old.
+# Whether the environment is usable: neither its path nor its Python has moved, and that Python is new enough.
 has_environment() {
     [[ -f $venv/place && $(<"$venv/place") == "$(wanted_stamp /dev/null)" ]] && runs_retinue "$venv/bin/python"
 }

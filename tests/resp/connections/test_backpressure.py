@@ -80,7 +80,7 @@ def test_a_long_pipeline_of_reads_takes_several_loop_iterations(host, start_lead
 def test_a_turn_tries_only_a_few_slow_reads_between_writes(host, start_leader, connect, form):
     served = start_leader()
     (conn,), ends = clients(served, connect, 1)
-    conn("RPUSH", "list", *range(10_000))
+    conn("RPUSH", "list", *range(20_000))
     data = b"".join(encoded(*each.split()) for each in form.format("LPOS list absent").split(";")) * 100
     started = host.run(samples_while_busy(ends, data, lambda: served.resp.calls["lpos"]))
     assert started[-1] == 100

@@ -110,6 +110,14 @@ def test_only_a_read_that_may_be_large_has_a_trial(host, start_leader, connect):
         assert bool(calls["_trial_bytes"]) == has_trial, read
 
 
+def test_the_sizes_of_small_values_do_not_use_up_the_budget(host, start_leader, connect):
+    conn = connect(start_leader())
+    conn("SET", "k", bytes(8000))
+    with counting_calls(host) as calls:
+        replies(conn, ["INCR n", "STRLEN k"] * 150)
+    assert calls["_trial_bytes"] > 0
+
+
 def test_a_read_that_blocks_does_so_between_writes_too(start_leader, connect):
     served = start_leader()
     conn, other = connect(served), connect(served)

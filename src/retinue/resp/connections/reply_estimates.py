@@ -39,16 +39,20 @@ def write_estimate(connection: RespConnection, write: CommandSpec, arguments: li
 
 
 def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list[bytes], keys: list[str]) -> int:
-    """The expected size of the reply to a read of these keys. Small values need no trial, which doubles the work."""
-    reply_bytes = 0
+    """The expected size of the reply to a read of these keys.
+
+    A trial doubles the work, so the size of small values stands in for it. That is far too much for a reply such as a
+    rank, so it may use up only half of the budget.
+    """
+    budget, reply_bytes = connection.reply_budget, 0
     for key in keys:
         if (row := connection.node.replica.log.rows.find(key)) is not None:
             reply_bytes += row.size_bytes
-    if reply_bytes > BYTES_PER_ITEM or read.name in _NEEDS_TRIAL:
+    if reply_bytes > BYTES_PER_ITEM or read.name in _NEEDS_TRIAL or not budget.has_room_for(BUDGET_BYTES // 2):
         reply_bytes = _trial_bytes(connection, read, arguments)
     if connection.proxied is not None and reply_bytes > SMALL_RECORD_BYTES:
         return BUDGET_BYTES  # A circuit records the replies of its lane, so every node would store this one.
-    return max(reply_bytes, connection.reply_budget.largest_write_bytes)
+    return max(reply_bytes, budget.largest_write_bytes)
 
 
 def transaction_estimate(connection: RespConnection) -> int:
@@ -65,19 +69,22 @@ def transaction_estimate(connection: RespConnection) -> int:
 
 
 def _trial_bytes(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
-    """The size that the reply to a read has now. A long read must wait, so that it can run in slices."""
+    """The size that the reply to a read has now, or `BUDGET_BYTES` if the read must wait.
+
+    A long read must wait, so that it can run in slices. So must any read once the turn has no time left for trials.
+    """
     may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
     if may_block or read.name in _MUST_WAIT or not read.reads_keyspace or connection.scheduler.trials_left_s <= 0:
         return BUDGET_BYTES
     view, trial = connection.view, _Trial(connection)
-    connection.view = trial
+    connection.view, trial.begun_cpu_s = trial, clock.cpu_s()
     try:
         return len(trial.reply(read, arguments))
     except Aborted:
         return BUDGET_BYTES
     finally:
         connection.view = view
-        connection.scheduler.trials_left_s -= clock.node_s() - trial.begun_s
+        connection.scheduler.trials_left_s -= clock.cpu_s() - trial.begun_cpu_s
 
 
 def _value_bytes(view: View, raw_key: bytes) -> int:
@@ -94,6 +101,9 @@ def _value_bytes(view: View, raw_key: bytes) -> int:
 class _Trial(Draft):
     """A draft that raises `Aborted` when its read needs more than one slice of a task."""
 
+    begun_cpu_s: float
+    """A trial counts CPU time, because on a busy machine the wall clock would make a short read look long."""
+
     def find(self, key: str) -> Row | None:
         """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""
         return self._replica.read_local(key)
@@ -103,5 +113,5 @@ class _Trial(Draft):
             raise Aborted
 
     def check(self) -> None:
-        if clock.node_s() > self.begun_s + SLICE_S:
+        if clock.cpu_s() > self.begun_cpu_s + SLICE_S:
             raise Aborted

@@ -75,7 +75,7 @@ class Scheduler:
         self.turn_ends_s = math.inf
         """When the current turn ends; never until it has made progress, by a command or a part of a large request."""
         self.trials_left_s = 0.0
-        """The time that the current turn may still spend on trials of reads; see `reply_estimates.py`."""
+        """The CPU time that the current turn may still spend on trials of reads; see `reply_estimates.py`."""
         self.left_s = BUDGET_S
         """What remains of the budget of this loop iteration."""
         self._server = server
