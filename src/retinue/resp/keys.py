@@ -108,6 +108,11 @@ class View:
         row = self._row(key)
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
+    def stored_bytes(self, keys: list[str]) -> int:
+        """About the size of the values with these names. It leaves out the newest writes, and never raises."""
+        rows = map(self._replica.log.rows.find, keys)
+        return sum([row.size_bytes for row in rows if row is not None])
+
     def string(self, raw_key: bytes) -> Row | None:
         """Like `row`. Raises `CommandError` for a collection."""
         row = self.find(self.name_of(raw_key))

@@ -7,8 +7,8 @@ command starts once all earlier ones have their replies.
 
 import logging
 from functools import partial
-from itertools import islice
-from operator import itemgetter
+from itertools import chain, islice
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -201,7 +201,8 @@ def _are_free_to_read(connection: RespConnection, keys: list[str]) -> bool:
     if (leadership := node.replica.leadership) is None:
         return False
     for key in keys:
-        if any(key in earlier.keys for earlier in islice(reversed(connection.lane.commands), LOOKAHEAD)):
+        recent_commands = islice(reversed(connection.lane.commands), LOOKAHEAD)
+        if key in chain.from_iterable(map(attrgetter("keys"), recent_commands)):
             continue
         row = view.find(key)
         may_expire = row is not None and 0 < row.expires_ms <= view.now_ms() + node.settings.write_timeout_ms

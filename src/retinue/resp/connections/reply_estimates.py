@@ -44,10 +44,7 @@ def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list
     A trial doubles the work, so the size of small values stands in for it. That is far too much for a reply such as a
     rank, so it may use up only half of the budget.
     """
-    budget, reply_bytes = connection.reply_budget, 0
-    for key in keys:
-        if (row := connection.node.replica.log.rows.find(key)) is not None:
-            reply_bytes += row.size_bytes
+    budget, reply_bytes = connection.reply_budget, connection.view.stored_bytes(keys)
     if reply_bytes > BYTES_PER_ITEM or read.name in _NEEDS_TRIAL or not budget.has_room_for(BUDGET_BYTES // 2):
         reply_bytes = _trial_bytes(connection, read, arguments)
     if connection.proxied is not None and reply_bytes > SMALL_RECORD_BYTES:
