@@ -74,7 +74,7 @@ def _trial_bytes(connection: RespConnection, read: CommandSpec, arguments: list[
     if may_block or read.name in _MUST_WAIT or not read.reads_keyspace or connection.scheduler.trials_left_s <= 0:
         return BUDGET_BYTES
     view, trial = connection.view, _Trial(connection)
-    connection.view, trial.begun_cpu_s = trial, clock.cpu_s()
+    connection.view = trial
     try:
         return len(trial.reply(read, arguments))
     except Aborted:
@@ -98,8 +98,10 @@ def _value_bytes(view: View, raw_key: bytes) -> int:
 class _Trial(Draft):
     """A draft that raises `Aborted` when its read needs more than one slice of a task."""
 
-    begun_cpu_s: float
-    """A trial counts CPU time, because on a busy machine the wall clock would make a short read look long."""
+    def __init__(self, connection: RespConnection) -> None:
+        super().__init__(connection)
+        self.begun_cpu_s = clock.cpu_s()
+        """A trial counts CPU time, because on a busy machine the wall clock would make a short read look long."""
 
     def find(self, key: str) -> Row | None:
         """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""

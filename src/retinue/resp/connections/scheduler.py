@@ -136,7 +136,8 @@ class Scheduler:
     def _run_turn(self, connection: RespConnection, *, may_write: bool) -> None:
         begun_s = clock.node_s()
         given = self.allowance = self._max_pending - self.in_flight if may_write and self._has_room else 0
-        self.in_turn, self.trials_left_s = True, BUDGET_S
+        self.in_turn = True
+        self.trials_left_s = BUDGET_S
         try:
             take_turn(connection, begun_s + TURN_S)
             if items := given - self.allowance:
