@@ -82,7 +82,9 @@ def test_a_watch_that_seeks_a_better_node_may_move_to_another_event_loop(cluster
     async def next_value():
         return getattr(await anext(changes, None), "value", None)
 
-    wait_until(lambda: all(node.client().get("color", read="local") for node in followers))
+    for node in followers:
+        # A watch shows the value only once the node has learnt of its commit, which a local read does not need.
+        assert next(node.client().watch("color", timeout=10)).value == "blue"
     for node in followers:
         cluster.isolate(node)
     wait_until(lambda: all(marks(cluster, node) == {"true"} for node in followers))
