@@ -87,7 +87,8 @@ def three(tmp_path, **settings):
 
 
 def connect(node):
-    return redis.from_url(node.redis_url, socket_timeout=200, retry=Retry(NoBackoff(), 0))
+    """A client that outwaits any step. Its TLS handshake may wait for one too, under the timeout for connecting."""
+    return redis.from_url(node.redis_url, socket_timeout=200, socket_connect_timeout=200, retry=Retry(NoBackoff(), 0))
 
 
 def request(cluster, node, method, path, body=None):
