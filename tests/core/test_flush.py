@@ -34,7 +34,7 @@ def test_a_flush_commits_after_all_earlier_versions_and_before_all_later_ones(ki
 
 def test_the_deletes_of_a_flush_are_not_overtaken_by_a_write_of_another_key():
     cluster = silent()
-    cluster.propose(Write(1, encode_batch({"before": None}), FOREVER, is_flush=True), write(2, "after"))
+    cluster.propose(Write(1, encode_batch({"before": None}), FOREVER, involves_all_keys=True), write(2, "after"))
     cluster.ack(QUORUM, 2)
     assert not cluster.replies
     cluster.ack(QUORUM, 1)

@@ -10,9 +10,9 @@ So a version does not commit before an earlier one that
 * is a batch and writes one of its keys, or
 * has read one of its keys.
 
-A flush involves all keys: it waits for every earlier version, and every later one waits for it. So a flush is trusted
-as soon as it commits. So is a patch of a collection, which also waits for every earlier version: committed state never
-has a patch that is not applied.
+A flush involves all keys, and so does an entry that has listed or counted them: it waits for every earlier version,
+and every later one waits for it. So a flush is trusted as soon as it commits. So is a patch of a collection, which also
+waits for every earlier version: committed state never has a patch that is not applied.
 
 It is still replicated immediately. Links deliver in order, so this matters only with simulated delays or after a
 message is lost.
@@ -67,8 +67,8 @@ class CommitOrder:
         self._committed = committed
         self.reads: dict[int, Mapping[str, int]] = {}
         """`Write.reads` by version, until that version is trusted."""
-        self._deletes: list[int] = []
-        """Versions with `Write.is_flush`: all that are untrusted, and some others."""
+        self._like_flushes: list[int] = []
+        """Versions with `Write.involves_all_keys`: all that are untrusted, and some others."""
         self.deferred: dict[int, set[int]] = {}
         """The versions that have their quorum, by the earlier version that they wait for."""
         self.released: set[int] = set()
@@ -115,12 +115,12 @@ class CommitOrder:
 
     def last_flush(self, version: int) -> int:
         """The last untrusted flush up to `version`; 0 if there is none."""
-        flushes = (*self._log.flushes, *self._deletes)
+        flushes = (*self._log.flushes, *self._like_flushes)
         return max((flush for flush in flushes if self._log.trusted < flush <= version), default=0)
 
-    def note_deletes(self, version: int) -> None:
-        """Let a batch with the deletes of a flush count as a flush."""
-        self._deletes = [each for each in (*self._deletes, version) if each > self._log.trusted]
+    def order_like_flush(self, version: int) -> None:
+        """Let an entry that involves all keys count as a flush."""
+        self._like_flushes = [each for each in (*self._like_flushes, version) if each > self._log.trusted]
 
     def has_patch(self, version: int) -> bool:
         """Whether `version` changes a collection."""

@@ -1,4 +1,4 @@
-"""`KEYS` and `SCAN` in transactions and scripts. The differential tests compare their replies with those of Valkey."""
+"""`KEYS`, `SCAN` and `DBSIZE` in transactions and scripts. The differential tests compare the replies with Valkey's."""
 
 import time
 
@@ -8,6 +8,7 @@ import redis
 from retinue import tokens
 from tests.resp.counting import counting_calls
 from tests.resp.serving import encoded
+from tests.serving import Cluster
 from tests.waiting import wait_until
 
 SCANNING = """
@@ -107,12 +108,15 @@ def test_a_follower_lists_keys(new_cluster, open_client):
     assert follower.pipeline().keys().scan().eval_ro(LIST, 0, "*").execute() == [[b"k"], (0, [b"k"]), [b"k"]]
 
 
-@pytest.mark.parametrize("listing", ["redis.call('KEYS', 'lock:*')", "redis.call('SCAN', 0, 'MATCH', 'lock:*')[2]"])
+COUNTS = ["#redis.call('KEYS', 'lock:*')", "#redis.call('SCAN', 0, 'MATCH', 'lock:*')[2]", "redis.call('DBSIZE')"]
+
+
+@pytest.mark.parametrize("count", COUNTS)
 @pytest.mark.parametrize("is_at_once", [False, True])
-def test_of_two_steps_that_write_unless_a_key_matches_only_one_writes(host, new_cluster, connect, listing, is_at_once):
+def test_of_two_steps_that_write_unless_a_key_matches_only_one_writes(host, new_cluster, connect, count, is_at_once):
     """The first write is uncommitted when the second step runs. If both arrive at once, it has no version either."""
     leader = new_cluster.leader
-    conns, script = [connect(leader), connect(leader)], f"return #{listing} == 0 and redis.call('INCR', KEYS[1]) or 0"
+    conns, script = [connect(leader), connect(leader)], f"return {count} == 0 and redis.call('INCR', KEYS[1]) or 0"
     assert [conn("PING") for conn in conns] == [b"+PONG"] * 2
 
     async def send(*numbers):
@@ -145,3 +149,37 @@ def test_no_new_key_passes_a_step_that_waits_to_list_keys(new_cluster, connect, 
         wait_until(lambda: queue.pending == 3)
     assert [listing.line(), second.line()[:1] == b"-"] == [b":1", False]
     assert listing("KEYS", "cache:*") == encoded("cache:new").rstrip()
+
+
+@pytest.mark.parametrize("count", COUNTS)
+def test_a_key_that_a_step_has_not_seen_becomes_visible_after_the_writes_of_the_step(host, connect, count):
+    cluster = Cluster(host, failover_ms=0, write_timeout_ms=60_000)
+    try:
+        leader = cluster.leader
+        step, later = connect(leader), connect(leader)
+        assert leader("PATCH", "/config", {"min_delay_ms": 500, "max_delay_ms": 500}).status == 200
+        step.send(encoded("EVAL", f"local seen = {count} redis.call('SET', 'done', 1) return seen", 0))
+        wait_until(lambda: leader.node.replica.read_local("done"))
+        assert leader("PATCH", "/config", {"min_delay_ms": 0, "max_delay_ms": 0}).status == 200
+        assert later("SET", "lock:later", 1) == b"+OK"
+        assert (later("EXISTS", "done"), step.line()) == (b":1", b":0")
+    finally:
+        cluster.stop()
+
+
+def test_with_delays_no_key_joins_an_entry_before_that_of_a_step_that_has_listed_the_keys(host, new_cluster, connect):
+    """The third client reads a key of the first, and would share that entry. The log's order must explain the reply."""
+    leader = new_cluster.leader
+    conns = [connect(leader) for _ in range(3)]
+    ends = [leader.resp.connections[int(conn("CLIENT", "ID")[1:])] for conn in conns]
+    listing = "redis.call('SET', 'done', 1) return #redis.call('KEYS', 'lock:*')"
+    requests = ("APPEND", "source", "x"), ("EVAL", listing, 0), ("COPY", "source", "lock:copy")
+
+    async def receive_together():
+        for end, request in zip(ends, requests, strict=True):
+            end.data_received(encoded(*request))
+
+    host.run(receive_together())
+    assert [conn.line() for conn in conns] == [b":1", b":0", b":1"]
+    read = leader.node.replica.read_committed
+    assert read("done").version < read("lock:copy").version

@@ -19,7 +19,7 @@ from retinue.core.entries import (
     make_row,
 )
 from retinue.core.events import Result, Write
-from retinue.core.names import INTERNAL_EXPIRES_MS
+from retinue.core.names import INTERNAL_EXPIRES_MS, Database
 from retinue.core.replica import Replica
 from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.node.ttl import alive
@@ -69,7 +69,7 @@ class Batch:
 
     __slots__ = (
         "_part", "_parts", "clients", "commands", "contents", "deadline", "exclusive", "fingerprints", "free_bytes",
-        "has_patches", "internal_clients", "reads", "since_ms",
+        "has_listed_keys", "has_patches", "internal_clients", "reads", "since_ms",
     )  # fmt: skip
 
     def __init__(self, since_ms: float, deadline: float) -> None:
@@ -85,6 +85,8 @@ class Batch:
         self.contents: dict[str, Content] = {}
         """The latest content of each key."""
         self.has_patches = False
+        self.has_listed_keys = False
+        """One of its commands has listed or counted the keys; see `Write.involves_all_keys`."""
         self.exclusive: set[str] = set()
         """Keys that no other write in this batch may change: a client gets the version as the ETag of its value."""
         self.reads: dict[str, int] = {}
@@ -124,7 +126,14 @@ class Batch:
         reads = None
         if self.reads:
             reads = {key: version for key, version in self.reads.items() if version or key not in self.contents}
-        return Write(call_id, self._encode(), self.deadline, reads=reads, fingerprints=self.fingerprints or None)
+        return Write(
+            call_id,
+            self._encode(),
+            self.deadline,
+            reads=reads,
+            fingerprints=self.fingerprints or None,
+            involves_all_keys=self.has_listed_keys,
+        )
 
     def _encode(self) -> Change:
         if self.has_patches:
@@ -170,6 +179,8 @@ class State(msgspec.Struct):
     """A command sets these to have them logged with its writes, unless it is refused. No limit on data counts them."""
     fingerprints: dict[str, int] | None = None
     """Likewise the request ids of the running command; see `Write.fingerprints`."""
+    _is_new: dict[str, bool] = {}
+    """For the keys of the batch that `added_keys` has looked up: whether committed state lacks them."""
 
     def get(self, key: str) -> Row | None:
         """The row of a key; `None` if it is absent or has expired. A row of the batch has version 0."""
@@ -194,3 +205,15 @@ class State(msgspec.Struct):
         if row.version > self.version:
             self.version = row.version
         return row
+
+    def added_keys(self, database: Database) -> int:
+        """How many keys the batch adds to a database, less those that it deletes.
+
+        A pipeline may ask after each of its writes, so each key is looked up in committed state only once.
+        """
+        contents, is_new = self.batch.contents, self._is_new
+        for key in contents.keys() - is_new.keys():
+            is_new[key] = self._replica.read_committed(key) is None
+        keys = database.among(contents)
+        self.has_read_batch |= len(keys) > 0
+        return sum([is_new[key] - (contents[key] is None) for key in keys])

@@ -6,7 +6,7 @@ part of one entry.
 
 import time
 from collections.abc import Callable, Generator
-from itertools import chain, islice, takewhile
+from itertools import chain, filterfalse, islice, takewhile
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -201,10 +201,21 @@ class Draft(View):
             return None if stored is None else Row(0, 0, stored.value, stored.encoding, stored.expires_ms)
         return super()._row(key) if self._state is None else self._state.stored(key)
 
-    def _untrusted(self) -> list[str]:
+    def count(self) -> int:
+        """Like `View.count`, with the changes of the work and of its batch.
+
+        The keys that other entries are about to write become keys of the work, so that it waits for those writes.
+        """
         self.has_listed_keys = True
-        batch = self._state.batch.contents if self._state else ()
-        return self.database.among({*super()._untrusted(), *self._changed, *batch})
+        count, database, state = View(self._node, self.database).count(), self.database, self._state
+        if state is None:
+            return count
+        state.has_listed_keys = True
+        pending = chain(self._untrusted_names(), self._node.unproposed_keys())
+        self.used |= dict.fromkeys(database.among(filterfalse(state.batch.contents.__contains__, pending)))
+        for key in database.among(self._changed):
+            count += (self._row(key) is not None) - (state.stored(key) is not None)
+        return count + state.added_keys(database)
 
     def _beyond_table(self, start: int, end: int) -> list[str]:
         """A script may change keys between the pages of a scan, so each page considers only the changes since the last.
