@@ -108,10 +108,10 @@ class View:
         row = self._row(key)
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
-    def stored_bytes(self, keys: list[str]) -> int:
-        """About the size of the values with these names. It leaves out the newest writes, and never raises."""
-        rows = map(self._replica.log.rows.find, keys)
-        return sum([row.size_bytes for row in rows if row is not None])
+    def stored_rows(self, keys: list[str]) -> list[tuple[str, Row]]:
+        """The names that have rows, with these, for an estimate. It leaves out the newest writes, and never raises."""
+        find = self._replica.log.rows.find
+        return [(key, row) for key in keys if (row := find(key)) is not None]
 
     def string(self, raw_key: bytes) -> Row | None:
         """Like `row`. Raises `CommandError` for a collection."""

@@ -1,5 +1,7 @@
 """Reads and transactions between the writes of a pipeline share their log entries, and reply as if they had waited."""
 
+import hashlib
+import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -7,6 +9,7 @@ from contextlib import suppress
 import pytest
 import redis
 
+from retinue.resp.commands.table import COMMANDS, SUBCOMMANDS, WRITE, subcommand_of
 from tests.resp.counting import counting_calls
 from tests.resp.serving import encoded
 from tests.serving import Cluster
@@ -40,25 +43,33 @@ def test_fifty_rounds_take_one_or_two_entries(start_leader, connect, commands):
     assert served.last_version - since <= 2
 
 
-SMALL_READS = [
-    *("ZREVRANK board 7", "ZREVRANGE board 0 9 WITHSCORES", "ZRANGEBYSCORE board 5 +inf LIMIT 0 3", "ZCOUNT board 0 9"),
-    *("ZMSCORE board 1 7", "ZRANDMEMBER one", "ZINTERCARD 2 board one", "LRANGE list -3 -1", "LINDEX list 5"),
-    *(
-        "HSCAN hash 0",
-        "HMGET hash" + " 2" * 30,
-        "SMISMEMBER set 1 x",
-        "XREVRANGE stream + - COUNT 1",
-        "XINFO GROUPS stream",
-    ),
-    *(
-        "XREAD COUNT 1 STREAMS stream 0",
-        "STRLEN text",
-        "GETRANGE text 0 9",
-        "EXISTS text board",
-        "GET session",
-        "GET list",
-    ),
-]
+SCRIPT = "return(redis.call('ZCARD',KEYS[1]))"
+SHA = hashlib.sha1(SCRIPT.encode(), usedforsecurity=False).hexdigest()
+SMALL_READS = f"""
+    DBSIZE; KEYS bo*; SCAN 0 MATCH board COUNT 20; RANDOMKEY; EVAL_RO {SCRIPT} 1 board; EVALSHA_RO {SHA} 1 board;
+    EXISTS text board; TOUCH text; TYPE hash; TTL text; PTTL text; EXPIRETIME session; PEXPIRETIME session;
+    OBJECT ENCODING set; OBJECT REFCOUNT set; OBJECT IDLETIME set; OBJECT FREQ set; MEMORY USAGE text;
+    GET session; GET list; MGET {" session" * 40}; STRLEN text; GETRANGE text 0 9;
+    LLEN list; LINDEX list 5; LRANGE list -3 -1; LPOS list 3;
+    HGET hash 2; HMGET hash {" 2" * 100}; HEXISTS hash 2; HSTRLEN hash 2; HLEN hash; HSCAN hash 0;
+    HGETALL user; HKEYS user; HVALS user; HRANDFIELD user;
+    SCARD set; SISMEMBER set 1; SMISMEMBER set 1 x; SSCAN set 0; SMEMBERS tag; SRANDMEMBER tag;
+    SUNION tag tag; SINTER set tag; SDIFF tag set; SINTERCARD 2 set tag;
+    ZCARD board; ZSCORE board 1; ZMSCORE board 1 7; ZRANK board 7; ZREVRANK board 7; ZCOUNT board 0 9; ZSCAN one 0;
+    ZRANGE board 0 9; ZREVRANGE board 0 9 WITHSCORES; ZRANGEBYSCORE board 5 +inf LIMIT 0 3; ZRANDMEMBER one;
+    ZREVRANGEBYSCORE board 5 0; ZRANGEBYLEX one - +; ZREVRANGEBYLEX one + -; ZLEXCOUNT one - +;
+    ZUNION 1 one; ZINTER 2 board one; ZDIFF 2 one board; ZINTERCARD 2 board one;
+    XLEN stream; XRANGE stream - +; XREVRANGE stream + - COUNT 1; XREAD COUNT 1 STREAMS stream 0; XPENDING stream g;
+    XINFO GROUPS stream; XINFO CONSUMERS stream g; XINFO STREAM stream
+""".split(";")
+
+
+def test_each_read_has_an_example():
+    found = {
+        subcommand_of(COMMANDS[words[0]], words) for words in (read.lower().encode().split() for read in SMALL_READS)
+    }
+    known = {*COMMANDS.values(), *(each for group in SUBCOMMANDS.values() for each in group.values())}
+    assert found == {each for each in known if each.reads_keyspace and each.role is not WRITE}
 
 
 def test_no_small_reply_waits_for_a_commit_however_large_its_value_is(start_leader, connect):
@@ -68,7 +79,8 @@ def test_no_small_reply_waits_for_a_commit_however_large_its_value_is(start_lead
     for command, key in ("RPUSH", "list"), ("HSET", "hash"), ("SADD", "set"):
         conn(command, key, *numbers)
     conn("SET", "text", bytes(900_000))
-    replies(conn, ["ZADD one 1 7", "XADD stream 1 f v", "SET session x EX 3600"])
+    replies(conn, ["ZADD one 1 7", "HSET user name x", "SADD tag 1", "SET session x EX 3600", f"SCRIPT LOAD {SCRIPT}"])
+    replies(conn, ["XADD stream 1 f v", "XGROUP CREATE stream g 0", "SET n 0"])
     forms = [
         ["ZINCRBY board 1 7", "{}"],
         ["MULTI", "ZINCRBY board 1 7", "{}", "EXEC"],
@@ -79,15 +91,49 @@ def test_no_small_reply_waits_for_a_commit_however_large_its_value_is(start_lead
             since = served.last_version
             *_, last, _ = replies(conn, [*[each.format(read) for each in form] * 20, "INCR n"])
             assert served.last_version - since <= 5, (read, form)
-            assert last.endswith(replies(conn, [read])[0]), (read, form)
+            assert "RANDOMKEY" in read or last.endswith(replies(conn, [read])[0]), (read, form)
 
 
-def test_many_reads_between_two_writes_share_their_entry(start_leader, connect):
+@pytest.mark.parametrize(
+    ("commands", "last"),
+    [
+        (["INCR n", *["GET n"] * 40], b"$2\r\n20"),
+        (["INCR n", "PING"], b"+PONG"),
+        (["INCR n", "ECHO x"], b"$1\r\nx"),
+        (["PUBLISH channel message", "INCR n", "GET n"], b"$2\r\n20"),
+        (["INCR n", "EXPIRE n 4", "GET n"], b"$2\r\n20"),
+    ],
+    ids=["many reads", "PING", "ECHO", "behind PUBLISH", "its own short TTL"],
+)
+def test_other_commands_between_writes_share_their_entry(start_leader, connect, commands, last):
     served = start_leader()
     conn = connect(served)
+    conn("SET", "n", 0, "EX", 4 if "EXPIRE n 4" in commands else 1000)
     since = served.last_version
-    assert replies(conn, ["INCR n", *["GET n"] * 15] * 10)[-1] == b"$2\r\n10"
-    assert served.last_version - since <= 4
+    assert replies(conn, commands * 20)[-1] == last
+    assert served.last_version - since <= 8
+
+
+def test_dbsize_between_writes_is_what_it_would_be_after_their_commit(start_leader, connect):
+    served, chance = start_leader(), random.Random(1)
+    conn, twin = connect(served), connect(served)
+    assert twin("SELECT", 1) == b"+OK"
+    writes = ["SET {} v", "SADD {} m", "SREM {} m", "DEL {}", "EXPIRE {} 1000", "PERSIST {}", "RENAME {} {}"]
+    for _ in range(20):
+        drawn = [chance.choice(writes).format(*chance.sample("abcdef", 2)) for _ in range(30)]
+        commands = [each for write in drawn for each in (write, "DBSIZE")]
+        assert replies(conn, commands) == [twin(*each.split()) for each in commands]
+
+
+@pytest.mark.parametrize("loop", ["for i = 1, 3e6 do end", "for i = 1, 1000 do redis.call('GET', 'n') end"])
+def test_a_slow_script_between_writes_does_not_run_twice(host, start_leader, connect, loop):
+    conn = connect(start_leader())
+    script = f"{loop} return redis.call('ECHO', 'the end')"
+    assert conn("SCRIPT", "LOAD", script).startswith(b"$40")
+    with counting_calls(host) as calls:
+        conn.send(encoded("INCR", "n") + encoded("EVAL_RO", script, 0) + encoded("INCR", "n"))
+        assert [conn.reply() for _ in range(3)] == [b":1\r\n", b"$7\r\nthe end\r\n", b":2\r\n"]
+    assert calls["echo"] == 1
 
 
 def test_a_long_read_between_writes_waits_so_that_it_can_run_in_slices(start_leader, connect):
@@ -139,6 +185,23 @@ def test_a_read_does_not_fail_with_its_entry_and_shows_none_of_it(fast_forward, 
             for code in (b"-UNKNOWN", b"-"):  # The second pipeline waits behind the first, and gets no version.
                 before, read, after = replies(conn, ["HSET h f before", "HGET h f", "HSET h f after"])
                 assert (before[: len(code)], read, after[: len(code)]) == (code, b"$3\r\nold", code)
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.parametrize(
+    "read", ["DBSIZE", "KEYS added", "EVAL_RO return(redis.call('GET',redis.call('GET','pointer'))) 0"]
+)
+def test_a_read_of_unnamed_keys_shows_nothing_of_an_entry_whose_outcome_is_unknown(fast_forward, connect, read):
+    cluster = Cluster(fast_forward, failover_ms=0, write_timeout_ms=1500)
+    try:
+        conn = connect(cluster.leader)
+        *_, earlier, _ = replies(conn, ["MSET pointer old old 1 new 2", read, "SET old 1"])
+        with cluster.holding_back():
+            fast_forward.speed_up(10)
+            before, found, _ = replies(conn, ["MSET pointer new added 1", read, "SET later 1"])
+        assert before.startswith(b"-UNKNOWN")
+        assert found.startswith(b"-TRYAGAIN") or (found == earlier and read != "DBSIZE"), "only a slow trial waits"
     finally:
         cluster.stop()
 
@@ -230,6 +293,17 @@ def test_hkeys_and_hvals_agree_on_the_order_of_the_fields(start_leader, connect,
     assert fields.upper() == (b"*2\r\n:1\r\n" if "EXEC" in read else b"") + values
 
 
+def test_the_order_of_a_hash_survives_any_commit(cluster, connect):
+    """Each pipeline begins with `HVALS` on the committed hash, whose fields the last one has read before its commit."""
+    conn, chance, fields = connect(cluster.leader), random.Random(2), b"*0"
+    writes = ["HSET ordered {0} {0}"] * 9 + ["HDEL ordered {0}"] * 5 + ["DEL ordered", "EXPIRE ordered 1000"]
+    for _ in range(100):
+        drawn = [chance.choice(writes).format(chance.choice("abcde")) for _ in range(12)]
+        found = replies(conn, ["HVALS ordered", *drawn, "HKEYS ordered", "INCR ordered:rounds"])
+        assert found[0] == fields
+        fields = found[-2]
+
+
 def count_until_disconnected(url, name, acknowledged):
     """Send pipelines of 500 rounds. Each round changes a counter and a list in one transaction, and reads both."""
     write = [("MULTI",), ("INCR", f"{name}:count"), ("RPUSH", f"{name}:list", "x"), ("EXEC",)]
@@ -266,3 +340,15 @@ def test_long_pipelines_keep_what_they_acknowledged_when_leaders_are_killed(reti
                 acknowledged[name] = stored
         leader.start()
         retinue_cluster.wait_for_replication()
+
+
+@pytest.mark.retinue(tls=True, require_token=True)
+def test_a_long_pipeline_shares_its_commits_while_a_follower_is_down(retinue_cluster):
+    retinue_cluster.followers[0].kill()
+    with redis.from_url(retinue_cluster.redis_url) as client:
+        since, pipeline = client.info("replication")["master_repl_offset"], client.pipeline(transaction=False)
+        for number in range(3000):
+            pipeline.hset(f"user:{number}", "name", number).hvals(f"user:{number}").ping().dbsize()
+        wanted = [reply for number in range(3000) for reply in (1, [b"%d" % number], True, number + 1)]
+        assert pipeline.execute() == wanted
+        assert client.info("replication")["master_repl_offset"] - since < 300

@@ -2,12 +2,11 @@
 
 Commands take effect in arrival order. The lane keeps that order, so its commands start without waiting for each other,
 and share log entries. These are the writes, the transactions that write, and short reads between them. Any other
-command starts once all earlier ones have their replies.
+command starts once all earlier ones have their replies, unless it needs no state.
 """
 
 import logging
 from functools import partial
-from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
@@ -37,13 +36,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("retinue.resp.connection")
 
-SHORT_READ_ARGUMENTS = 32
-LOOKAHEAD = 16
-"""A read joins the lane only if it has few arguments, and a write may follow within `LOOKAHEAD` requests.
+CHUNK_END = 16
+"""The last so many requests of a chunk expect that the next chunk has a write."""
 
-More keys or reads than that cost more in the lane than the wait for a commit does. `LOOKAHEAD` also limits the search
-for an earlier command of the lane with the same key.
-"""
+_NEED_NO_STATE = ("multi", "ping", "echo")
+"""The replies of these commands depend on no write, so they start at once, and a circuit may repeat them."""
 
 _WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
 
@@ -76,9 +73,9 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         elif proxied is not None and command.reads_keyspace and proxied.is_recorded:
             connection.last_command = command.name
             connection.send_reply(proxied.replay() or b"")
-        elif command.name == "multi" or (not connection.slots and _may_read(connection)):
+        elif command.name in _NEED_NO_STATE or (not connection.slots and _may_read(connection)):
             connection.last_command = command.name
-            if proxied is not None and command.name != "multi":
+            if proxied is not None and command.name not in _NEED_NO_STATE:
                 proxied.note_unrecorded()
             if isinstance(work := command.run(connection, arguments), bytes):
                 connection.send_reply(work)
@@ -167,47 +164,26 @@ def _run_read(connection: RespConnection, work: Work) -> None:
 def _submit_read(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
     """Put a short read between two writes into the lane. False if it must wait for the earlier replies instead."""
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
-    if not (command.reads_keyspace and connection.lane.commands) or scheduler.allowance <= 0:
+    if not command.reads_keyspace or scheduler.allowance <= 0 or connection.node.replica.leadership is None:
         return False
-    # A lane that begins with `PUBLISH` may need no entry, but a read of the open batch would tie it to one.
-    if len(arguments) > SHORT_READ_ARGUMENTS or not connection.lane.commands[0].keys:
+    # A lane of `PUBLISH` commands may need no entry, but a read of the open batch would tie it to one.
+    if not any(map(attrgetter("keys"), reversed(connection.lane.commands))):
         return False
-    is_end_of_chunk = len(backlog) < LOOKAHEAD and connection.requests.unparsed
-    next_names = map(itemgetter(0), islice(backlog, LOOKAHEAD))
-    if not is_end_of_chunk and _WRITE_NAMES.isdisjoint(map(bytes.lower, next_names)):
+    # The reads behind the last write lose nothing by waiting, and cost less outside the lane.
+    is_end_of_chunk = len(backlog) < CHUNK_END and connection.requests.unparsed
+    if not is_end_of_chunk and _WRITE_NAMES.isdisjoint(map(bytes.lower, map(itemgetter(0), backlog))):
         return False
     read = PipelinedRead(connection, command, arguments)
-    if not (read.keys and _are_free_to_read(connection, read.keys)):
-        return False
     if not budget.has_room_for(reply_bytes := read_estimate(connection, command, arguments, read.keys)):
         connection.has_barrier = True  # There is no room before the last reply, so this saves further trials.
         return False
     budget.reserve(0, reply_bytes)
     budget.can_rewind = True
-    scheduler.allowance -= len(read.keys) + reply_bytes // BYTES_PER_ITEM
+    scheduler.allowance -= (len(read.keys) or 1) + reply_bytes // BYTES_PER_ITEM
     if (proxied := connection.proxied) is not None:
         proxied.circuit.positions[read] = proxied.position
     connection.add_slot(read, is_barrier=False)
     connection.node.submit(connection.lane, read, is_limited=False)
-    return True
-
-
-def _are_free_to_read(connection: RespConnection, keys: list[str]) -> bool:
-    """Whether reading keys in the lane adds no wait for another client's entry, and pins no key that expires soon.
-
-    The pin delays a later expiry only if the entry is still undecided after the write timeout.
-    """
-    node, view = connection.node, connection.view
-    if (leadership := node.replica.leadership) is None:
-        return False
-    for key in keys:
-        recent_commands = islice(reversed(connection.lane.commands), LOOKAHEAD)
-        if key in chain.from_iterable(map(attrgetter("keys"), recent_commands)):
-            continue
-        row = view.find(key)
-        may_expire = row is not None and 0 < row.expires_ms <= view.now_ms() + node.settings.write_timeout_ms
-        if may_expire or leadership.undecided(key):
-            return False
     return True
 
 

@@ -14,7 +14,7 @@ from retinue.node.writes.messages import Message
 from retinue.resp.connections.reply_budget import BUDGET_BYTES, SMALL_REPLY_BYTES, TOO_MANY_REPLIES, charge_reply
 from retinue.resp.connections.rewind import rewind_if_over_budget
 from retinue.resp.connections.slots import Slot
-from retinue.resp.execution.draft import Atomic, Draft, Repeated
+from retinue.resp.execution.draft import Aborted, Atomic, Draft, Repeated
 from retinue.resp.execution.writes import sum_of
 from retinue.resp.protocol.replies import error, refusal
 from retinue.resp.pubsub import EARLIER_WRITE_FAILED
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
 
 PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: send it again"
+READ_AGAIN = "TRYAGAIN this read is between writes whose outcome is unknown: send it again"
 
 _LOGGED: Sequence[Message] = [(b"", b"")]
 """Stands for messages that are delivered from the log, whatever becomes of their command."""
@@ -120,11 +121,15 @@ class RepeatedCommand(AtomicCommand):
 
 
 class _EarlierView(Draft):
+    """The rows of some keys from before an entry. Work that needs any other key raises `Aborted`."""
+
     def __init__(self, connection: RespConnection, rows: dict[str, Row | None]) -> None:
         super().__init__(connection)
         self._earlier_rows = rows
 
     def find(self, key: str) -> Row | None:
+        if key not in self._earlier_rows:
+            raise Aborted(READ_AGAIN)
         return self._earlier_rows[key]
 
 
@@ -137,12 +142,12 @@ class PipelinedRead(AtomicCommand):
     def __init__(self, connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> None:
         keys = list(map(connection.view.name_of, command.keys_in(arguments)))
         super().__init__(connection, Atomic(keys, partial(Draft.reply, command=command, arguments=arguments)))
-        self._committed_rows: dict[str, Row | None] = {}
+        self._committed_rows: dict[str, Row | None] | None = None
 
     def run(self, state: State) -> Writes:
         """Read the batch, and remember the rows from before it."""
-        self._committed_rows = {key: self.connection.view.find(key) for key in self.keys}
         super().run(state)
+        self._committed_rows = {key: self.connection.view.find(key) for key in self.keys}
         self.needs_confirmation = False
         return ()
 
@@ -158,12 +163,12 @@ class PipelinedRead(AtomicCommand):
             return
         # The node may show an entry of unknown outcome by now, and with it the writes that follow this read.
         node, is_unknown = self.connection.node, result.outcome is Outcome.UNKNOWN
-        draft = _EarlierView(self.connection, self._committed_rows) if is_unknown else Draft(self.connection)
+        draft = _EarlierView(self.connection, self._committed_rows or {}) if is_unknown else Draft(self.connection)
         reply, _ = draft.run(self._work)
-        reply = charge_reply(self.connection, reply)
+        reply = charge_reply(self.connection, error(READ_AGAIN) if is_unknown and draft.has_listed_keys else reply)
         if self.connection.proxied is not None:
             self.connection.proxied.circuit.correct(self, reply)
-        if not self._committed_rows:  # This read has not run, so neither have the commands behind it.
+        if self._committed_rows is None:  # This read has not run, so neither have the commands behind it.
             rewind_if_over_budget(self)
         if node.is_syncing():
             node.when_synced(partial(self.fill, reply))
