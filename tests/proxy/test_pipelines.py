@@ -11,7 +11,7 @@ from tests.proxy.serving import ask
 LARGE = "v" * 300_000
 PIPELINES = {
     "reads in the lane": "INCR n; GET n; INCR n; MGET n m; DEL n; EXISTS n; INCR n",
-    "reads of all keys": "SET n 1; DBSIZE; KEYS *; RANDOMKEY; SET m 1; EVAL_RO return(redis.call(ARGV[1])) 0 DBSIZE; DEL n",
+    "all keys": "SET n 1; DBSIZE; KEYS *; RANDOMKEY; DEL n; EVAL_RO return(redis.call(ARGV[1])) 0 DBSIZE; DEL n",
     "commands without state": "PING; INCR n; ECHO x; INCR n; PING; GET n; PING; INCR n",
     "reads outside the lane": "GET n; INCR n; SELECT 1; KEYS m; SET m 1; SELECT 1; DBSIZE; DEL m; SELECT 0; INCR n",
     "transactions": "MULTI; INCR n; EXEC; MULTI; GET n; EXEC; WATCH n; MULTI; INCR n; GET n; EXEC; GET n; INCR n",
