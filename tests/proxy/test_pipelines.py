@@ -51,7 +51,9 @@ def test_the_replies_are_those_of_a_direct_connection_whichever_frame_is_lost(le
     assert client.receive() == wanted
 
 
-@pytest.mark.parametrize("commands", ["SET k{0} v; GET k{0}", "GET k{0}; SET k{0} v", "MULTI; INCR k{0}; EXEC"])
+@pytest.mark.parametrize(
+    "commands", ["SET k{0} v; GET k{0}", "GET k{0}; SET k{0} v", "MULTI; INCR k{0}; EXEC", "PUBLISH c m; GET k{0}"]
+)
 def test_a_pipeline_shares_its_commits(leader, client, commands):
     before = leader.node.cluster.trusted
     client.ask(";".join(map(commands.format, range(1000))))

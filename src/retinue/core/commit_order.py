@@ -114,7 +114,7 @@ class CommitOrder:
         return released
 
     def last_flush(self, version: int) -> int:
-        """The last untrusted flush up to `version`; 0 if there is none."""
+        """The last untrusted entry up to `version` that is a flush, or is ordered like one; 0 if there is none."""
         flushes = (*self._log.flushes, *self._like_flushes)
         return max((flush for flush in flushes if self._log.trusted < flush <= version), default=0)
 

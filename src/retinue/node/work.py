@@ -11,8 +11,8 @@ ITEM_S = 1e-5
 BYTES_PER_ITEM = 8192
 """The bytes of a request or a reply."""
 
-COPIES_PER_ITEM, COMPARISONS_PER_ITEM = 100, 1000
-"""The references that a read copies, and the bytes that it compares with a pattern."""
+ARGUMENTS_PER_ITEM, COPIES_PER_ITEM, COMPARISONS_PER_ITEM = 10, 100, 1000
+"""The arguments that a read looks up, the references that it copies, and the bytes that it compares with a pattern."""
 
 # --- budgets ---
 

@@ -109,7 +109,7 @@ class View:
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
     def stored_rows(self, keys: list[str]) -> list[tuple[str, Row]]:
-        """The names that have rows, with these, for an estimate. It leaves out the newest writes, and never raises."""
+        """Each of these names that has a row, with that row. It leaves out the newest writes, and never raises."""
         find = self._replica.log.rows.find
         return [(key, row) for key in keys if (row := find(key)) is not None]
 

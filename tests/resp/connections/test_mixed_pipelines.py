@@ -98,12 +98,13 @@ def test_no_small_reply_waits_for_a_commit_however_large_its_value_is(start_lead
     ("commands", "last"),
     [
         (["INCR n", *["GET n"] * 40], b"$2\r\n20"),
+        (["INCR n", "HMGET absent" + " f" * 250], b"*250\r\n" + b"$-1\r\n" * 249 + b"$-1"),
         (["INCR n", "PING"], b"+PONG"),
         (["INCR n", "ECHO x"], b"$1\r\nx"),
         (["PUBLISH channel message", "INCR n", "GET n"], b"$2\r\n20"),
         (["INCR n", "EXPIRE n 4", "GET n"], b"$2\r\n20"),
     ],
-    ids=["many reads", "PING", "ECHO", "behind PUBLISH", "its own short TTL"],
+    ids=["many reads", "many arguments", "PING", "ECHO", "behind PUBLISH", "its own short TTL"],
 )
 def test_other_commands_between_writes_share_their_entry(start_leader, connect, commands, last):
     served = start_leader()
@@ -153,7 +154,7 @@ def test_only_a_read_that_may_be_large_has_a_trial(host, start_leader, connect):
     for read, has_trial in ("SCARD small", False), ("SCARD large", True), ("SRANDMEMBER small -9", True):
         with counting_calls(host) as calls:
             replies(conn, ["INCR n", read] * 10)
-        assert bool(calls["_trial_bytes"]) == has_trial, read
+        assert bool(calls["_Trial.reply_bytes"]) == has_trial, read
 
 
 def test_the_sizes_of_small_values_do_not_use_up_the_budget(host, start_leader, connect):
@@ -161,7 +162,7 @@ def test_the_sizes_of_small_values_do_not_use_up_the_budget(host, start_leader, 
     conn("SET", "k", bytes(8000))
     with counting_calls(host) as calls:
         replies(conn, ["INCR n", "STRLEN k"] * 150)
-    assert calls["_trial_bytes"] > 0
+    assert calls["_Trial.reply_bytes"] > 0
 
 
 def test_a_read_that_blocks_does_so_between_writes_too(start_leader, connect):
@@ -253,20 +254,43 @@ def test_a_transaction_behind_a_refused_write_does_not_commit_without_its_messag
     assert conn("EXISTS", "d") == b":1"
 
 
-def test_a_read_neither_waits_for_the_write_of_another_client_nor_pins_a_ttl(host, connect):
+@pytest.mark.parametrize(
+    "read", ["GET lock", "KEYS lo*", "SCAN 0", "RANDOMKEY", "EVAL_RO return(redis.call('GET','lock')) 0"]
+)
+def test_a_read_between_writes_does_not_prolong_a_lock(host, connect, read):
     cluster = Cluster(host, failover_ms=0, write_timeout_ms=60_000)
     try:
-        leader, expires_ms = cluster.leader, int(time.time() * 1000) + 1000
+        leader = cluster.leader
         conn, other = connect(leader), connect(leader)
-        conn("SET", "lock", "x", "PXAT", expires_ms)
+        replies(conn, [read, f"SET lock x PXAT {(expires_ms := int(time.time() * 1000) + 1000)}"])
         with cluster.holding_back():
-            other.send(encoded("INCR", "k") + encoded("GET", "lock") + encoded("INCR", "n"))
+            other.send(encoded("INCR", "k") + encoded(*read.split()) + encoded("INCR", "n"))
             wait_until(lambda: leader.node.replica.read_local("k"))
             assert replies(conn, ["PUBLISH c m", "GET k", "PUBLISH c m"]) == [b":0", b"$-1", b":0"]
             wait_until(lambda: time.time() * 1000 > expires_ms + 1)
             assert conn("GET", "lock") == b"$-1"
     finally:
         cluster.stop()
+
+
+@pytest.mark.parametrize("commands", [["GET {}", "INCR {}"], ["TTL {}", "SET {} 1 EX 3"]], ids=["limiter", "cache"])
+def test_a_read_of_a_key_that_expires_soon_shares_the_commit_of_its_next_write(start_leader, connect, commands):
+    served = start_leader(write_timeout_ms=60_000)
+    conn = connect(served)
+    replies(conn, [f"SET {number} 0 EX 50" for number in range(50)])
+    since = served.last_version
+    replies(conn, [command.format(number) for number in range(50) for command in commands])
+    assert served.last_version - since <= 2
+
+
+@pytest.mark.parametrize("listing", ["KEYS lock:*", "SCAN 0", "RANDOMKEY"])
+def test_a_listing_behind_many_uncommitted_keys_waits_instead_of_passing_over_them(
+    host, start_leader, connect, listing
+):
+    conn = connect(start_leader())
+    with counting_calls(host) as calls:
+        replies(conn, ["INCR n", "MSET" + "".join(f" {number} v" for number in range(300)), listing, "INCR n"])
+    assert (calls["_Trial.reply_bytes"], calls["PipelinedRead.run"]) == (1, 0)
 
 
 def test_a_read_does_not_tie_a_message_to_the_open_batch(fast_forward, connect):

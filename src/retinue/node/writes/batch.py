@@ -169,6 +169,7 @@ class State(msgspec.Struct):
     has_refusal: bool = False
     """One of the lane's commands was refused in this step."""
     has_listed_keys: bool = False
+    """One of the lane's commands has listed or counted the keys in this step."""
     has_read_batch: bool = False
     has_written: bool = False
     """After a write, or a read of the batch, the replies are valid only if the batch commits."""

@@ -37,9 +37,20 @@ from retinue.resp.commands import (  # noqa: F401
     strings,
     transactions,
 )
-from retinue.resp.commands.table import COMMANDS, SUBCOMMANDS, CommandSpec, find, find_for_script
+from retinue.resp.commands.table import COMMANDS, SUBCOMMANDS, WRITE, CommandSpec, find, find_for_script
 
-__all__ = ["COMMANDS", "NOT_IN_MULTI", "NOT_QUEUED", "SUBCOMMANDS", "CommandSpec", "find", "find_for_script"]
+__all__ = [
+    "COMMANDS",
+    "NOT_IN_MULTI",
+    "NOT_QUEUED",
+    "SUBCOMMANDS",
+    "WRITE_NAMES",
+    "CommandSpec",
+    "find",
+    "find_for_script",
+]
 
 NOT_IN_MULTI = frozenset(known.name for known in COMMANDS.values() if not known.in_multi)
 NOT_QUEUED = frozenset(known.name for known in COMMANDS.values() if not known.queued)
+WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
+"""The first words of the requests with which a write may begin."""

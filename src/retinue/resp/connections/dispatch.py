@@ -15,7 +15,8 @@ import msgspec
 from retinue import clock
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
-from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec, Work, find
+from retinue.resp.commands import WRITE_NAMES
+from retinue.resp.commands.table import WRITE, CommandSpec, Work, find
 from retinue.resp.connections.large_requests import check_request
 from retinue.resp.connections.read_gate import pass_gate
 from retinue.resp.connections.reply_estimates import read_estimate, transaction_estimate, write_estimate
@@ -37,12 +38,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("retinue.resp.connection")
 
 CHUNK_END = 16
-"""The last so many requests of a chunk expect that the next chunk has a write."""
+"""With fewer parsed requests left than this, a read assumes that the unparsed input has a write."""
 
 _NEED_NO_STATE = ("multi", "ping", "echo")
 """The replies of these commands depend on no write, so they start at once, and a circuit may repeat them."""
-
-_WRITE_NAMES = {b"multi", *(name for name, known in COMMANDS.items() if known.role is WRITE or known.may_write)}
 
 
 def start(connection: RespConnection, arguments: list[bytes]) -> bool:
@@ -164,14 +163,15 @@ def _run_read(connection: RespConnection, work: Work) -> None:
 def _submit_read(connection: RespConnection, command: CommandSpec, arguments: list[bytes]) -> bool:
     """Put a short read between two writes into the lane. False if it must wait for the earlier replies instead."""
     budget, scheduler, backlog = connection.reply_budget, connection.scheduler, connection.requests.backlog
-    if not command.reads_keyspace or scheduler.allowance <= 0 or connection.node.replica.leadership is None:
+    node, earlier = connection.node, connection.lane.commands
+    if not (command.reads_keyspace and earlier) or scheduler.allowance <= 0 or node.replica.leadership is None:
         return False
-    # A lane of `PUBLISH` commands may need no entry, but a read of the open batch would tie it to one.
-    if not any(map(attrgetter("keys"), reversed(connection.lane.commands))):
+    # Messages that are not logged need no entry, but a read of the open batch would tie them to one.
+    if not (any(map(attrgetter("keys"), reversed(earlier))) or node.circuits.logs_messages):
         return False
     # The reads behind the last write lose nothing by waiting, and cost less outside the lane.
     is_end_of_chunk = len(backlog) < CHUNK_END and connection.requests.unparsed
-    if not is_end_of_chunk and _WRITE_NAMES.isdisjoint(map(bytes.lower, map(itemgetter(0), backlog))):
+    if not is_end_of_chunk and WRITE_NAMES.isdisjoint(map(bytes.lower, map(itemgetter(0), backlog))):
         return False
     read = PipelinedRead(connection, command, arguments)
     if not budget.has_room_for(reply_bytes := read_estimate(connection, command, arguments, read.keys)):
@@ -183,7 +183,7 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
     if (proxied := connection.proxied) is not None:
         proxied.circuit.positions[read] = proxied.position
     connection.add_slot(read, is_barrier=False)
-    connection.node.submit(connection.lane, read, is_limited=False)
+    node.submit(connection.lane, read, is_limited=False)
     return True
 
 

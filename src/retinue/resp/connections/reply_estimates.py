@@ -11,13 +11,14 @@ from retinue import clock
 from retinue.core.entries import CollectionRow, Row
 from retinue.node.limits import StepLimits
 from retinue.node.tasks import SLICE_S
-from retinue.node.work import BYTES_PER_ITEM, COPIES_PER_ITEM, ITEM_S
+from retinue.node.work import ARGUMENTS_PER_ITEM, BYTES_PER_ITEM, COPIES_PER_ITEM, ITEM_S
 from retinue.node.writes.circuits import SMALL_RECORD_BYTES
+from retinue.resp.commands import WRITE_NAMES
 from retinue.resp.commands.table import WRITE, CommandSpec
 from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.execution.draft import Aborted, Draft
 from retinue.resp.execution.step_clock import StepClock
-from retinue.resp.keys import Pattern, View
+from retinue.resp.keys import View
 from retinue.resp.protocol.replies import CommandError
 
 if TYPE_CHECKING:
@@ -28,8 +29,10 @@ _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 _NEEDS_TRIAL = ("eval_ro", "evalsha_ro", "xread", "hrandfield", "srandmember", "zrandmember")
 """Even on a small value, these reads may take long, block, or repeat its elements any number of times."""
 
+_LISTINGS = ("keys", "scan", "randomkey")
+
 _FEW_ARGUMENTS = 32
-"""More arguments may also repeat an element too often."""
+"""A read with more arguments than this gets a trial, because it may name one element many times."""
 
 
 def write_estimate(connection: RespConnection, write: CommandSpec, arguments: list[bytes]) -> int:
@@ -46,14 +49,15 @@ def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list
     A trial doubles the work, so the size of small values stands in for it. That is far too much for a reply such as a
     rank, so it may use up only half of the budget.
     """
-    budget, reply_bytes = connection.reply_budget, 0
-    for key, row in connection.view.stored_rows(keys):
-        if row.expires_ms and _would_delay_expiry(connection, key, row):
-            return BUDGET_BYTES
-        reply_bytes += row.size_bytes
+    budget, rows = connection.reply_budget, connection.view.stored_rows(keys)
+    reply_bytes = sum([row.size_bytes for _, row in rows])
     is_bounded = keys and len(arguments) <= _FEW_ARGUMENTS and read.name not in _NEEDS_TRIAL
     if not is_bounded or reply_bytes > BYTES_PER_ITEM or not budget.has_room_for(BUDGET_BYTES // 2):
-        reply_bytes = _trial_bytes(connection, read, arguments)
+        trial = _Trial(connection)
+        reply_bytes, rows = trial.reply_bytes(read, arguments), trial.found
+    for key, row in rows:
+        if row.expires_ms and _would_delay_expiry(connection, key, row):
+            return BUDGET_BYTES
     if connection.proxied is not None and reply_bytes > SMALL_RECORD_BYTES:
         return BUDGET_BYTES  # A circuit records the replies of its lane, so every node would store this one.
     return max(reply_bytes, budget.largest_write_bytes)
@@ -66,39 +70,24 @@ def transaction_estimate(connection: RespConnection) -> int:
         if command.role is WRITE:
             total_bytes += write_estimate(connection, command, arguments)
         else:
-            total_bytes += max(_trial_bytes(connection, command, arguments), largest_write_bytes)
+            total_bytes += max(_Trial(connection).reply_bytes(command, arguments), largest_write_bytes)
         if total_bytes >= BUDGET_BYTES:
             break
     return total_bytes
 
 
 def _would_delay_expiry(connection: RespConnection, key: str, row: Row) -> bool:
-    """Whether a row expires within the write timeout, and no command of the lane uses its key.
+    """Whether a row expires within the write timeout, and no write around the read uses its key.
 
     A read in the lane pins its keys until the commit, and a mere read should not prolong a lock.
     """
-    is_due = row.expires_ms <= connection.view.now_ms() + connection.node.settings.write_timeout_ms
-    return is_due and not any(key in command.keys for command in reversed(connection.lane.commands))
-
-
-def _trial_bytes(connection: RespConnection, read: CommandSpec, arguments: list[bytes]) -> int:
-    """The size that the reply to a read has now, or `BUDGET_BYTES` if the read must wait.
-
-    A long read must wait, so that it can run in slices. So must any read once the turn has no time left for trials.
-    """
-    may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
-    if may_block or not read.reads_keyspace or connection.scheduler.trials_left_s <= 0:
-        return BUDGET_BYTES
-    view, trial = connection.view, _Trial(connection)
-    connection.view = trial
-    try:
-        trial.expect(len(arguments))
-        return len(trial.reply(read, arguments))
-    except Aborted:
-        return BUDGET_BYTES
-    finally:
-        connection.view = view
-        connection.scheduler.trials_left_s -= clock.cpu_s() - trial.begun_cpu_s
+    view = connection.view
+    if row.expires_ms > view.now_ms() + connection.node.settings.write_timeout_ms:
+        return False
+    if any(key in command.keys for command in reversed(connection.lane.commands)):
+        return False
+    later_writes = (request for request in connection.requests.backlog if request[0].lower() in WRITE_NAMES)
+    return not any(view.key_of(key) in write[1:2] for write in later_writes)
 
 
 def _value_bytes(view: View, raw_key: bytes) -> int:
@@ -128,26 +117,51 @@ class _Trial(Draft):
 
     def __init__(self, connection: RespConnection) -> None:
         super().__init__(connection)
-        self.begun_cpu_s = clock.cpu_s()
+        self.found: list[tuple[str, Row]] = []
+        """The names and rows that the read has used."""
+        self._connection = connection
+        self._begun_cpu_s = clock.cpu_s()
         """A trial counts CPU time, because on a busy machine the wall clock would make a short read look long."""
+
+    def reply_bytes(self, read: CommandSpec, arguments: list[bytes]) -> int:
+        """The size that the reply to a read has now, or `BUDGET_BYTES` if the read must wait.
+
+        A long read must wait, so that it can run in slices. So must any read once the turn has no time left for trials.
+        """
+        connection, view = self._connection, self._connection.view
+        may_block = read.name == "xread" and b"BLOCK" in map(bytes.upper, arguments)
+        if may_block or not read.reads_keyspace or connection.scheduler.trials_left_s <= 0:
+            return BUDGET_BYTES
+        connection.view = self
+        try:
+            self.expect(self._listing_items() if read.name in _LISTINGS else len(arguments) // ARGUMENTS_PER_ITEM)
+            return len(self.reply(read, arguments))
+        except Aborted:
+            return BUDGET_BYTES
+        finally:
+            connection.view = view
+            connection.scheduler.trials_left_s -= clock.cpu_s() - self._begun_cpu_s
+
+    def _listing_items(self) -> int:
+        """The work of a listing that no check sees: on the lane's keys, and without the index on other databases."""
+        rows = self._replica.log.rows
+        passed = 0 if rows.is_sorted else len(rows) - rows.count_of(self.database)
+        return passed // COPIES_PER_ITEM + sum([len(command.keys) for command in self._connection.lane.commands])
 
     @property
     def clock(self) -> StepClock:
-        return _TrialClock(self.limits, self.begun_cpu_s + SLICE_S)
-
-    def matching(self, pattern: Pattern) -> list[bytes]:
-        if not self._rows.is_sorted:  # Without the index, a pass over the keys of other databases has no check.
-            self.expect(len(self._rows) // COPIES_PER_ITEM)
-        return super().matching(pattern)
+        return _TrialClock(self.limits, self._begun_cpu_s + SLICE_S)
 
     def find(self, key: str) -> Row | None:
         """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""
-        return self._replica.read_local(key)
+        if (row := self._replica.read_local(key)) is not None:
+            self.found.append((key, row))
+        return row
 
     def expect(self, count: int, size_bytes: int = 0) -> None:
         if count * ITEM_S > SLICE_S:
             raise Aborted
 
     def check(self) -> None:
-        if clock.cpu_s() > self.begun_cpu_s + SLICE_S:
+        if clock.cpu_s() > self._begun_cpu_s + SLICE_S:
             raise Aborted

@@ -207,7 +207,8 @@ class Draft(View):
         The keys that other entries are about to write become keys of the work, so that it waits for those writes.
         """
         self.has_listed_keys = True
-        count, database, state = View(self._node, self.database).count(), self.database, self._state
+        database, state = self.database, self._state
+        count = View(self._node, database).count()  # A plain view shows the committed keys alone.
         if state is None:
             return count
         state.has_listed_keys = True
