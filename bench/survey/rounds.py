@@ -45,7 +45,7 @@ class Side:
             self.has_case = message != 0
             return response
         if response.is_missing and self.name not in (PEER, WORKING_TREE):
-            print(f"{self.name} seems to lack this feature: {response.text.splitlines()[-1]}", file=sys.stderr)
+            print(f"{self.name} seems to lack this feature: {response.text.rstrip().splitlines()[-1]}", file=sys.stderr)
             return None
         raise RowFailed(f"On {self.name}: {response.text}")
 
