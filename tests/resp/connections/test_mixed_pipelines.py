@@ -255,16 +255,20 @@ def test_a_transaction_behind_a_refused_write_does_not_commit_without_its_messag
 
 
 @pytest.mark.parametrize(
-    "read", ["GET lock", "KEYS lo*", "SCAN 0", "RANDOMKEY", "EVAL_RO return(redis.call('GET','lock')) 0"]
+    "read",
+    [
+        *("GET lock", "KEYS lo*", "SCAN 0", "RANDOMKEY", "EVAL_RO return(redis.call('GET','lock')) 0"),
+        *("GET lock; PUBLISH lock message", "GET lock; SELECT 1; SET lock 1; SELECT 0"),
+    ],
 )
 def test_a_read_between_writes_does_not_prolong_a_lock(host, connect, read):
     cluster = Cluster(host, failover_ms=0, write_timeout_ms=60_000)
     try:
         leader = cluster.leader
         conn, other = connect(leader), connect(leader)
-        replies(conn, [read, f"SET lock x PXAT {(expires_ms := int(time.time() * 1000) + 1000)}"])
+        replies(conn, [*read.split(";"), f"SET lock x PXAT {(expires_ms := int(time.time() * 1000) + 1000)}"])
         with cluster.holding_back():
-            other.send(encoded("INCR", "k") + encoded(*read.split()) + encoded("INCR", "n"))
+            other.send(b"".join(encoded(*each.split()) for each in f"INCR k; {read}; INCR n".split(";")))
             wait_until(lambda: leader.node.replica.read_local("k"))
             assert replies(conn, ["PUBLISH c m", "GET k", "PUBLISH c m"]) == [b":0", b"$-1", b":0"]
             wait_until(lambda: time.time() * 1000 > expires_ms + 1)
@@ -273,7 +277,11 @@ def test_a_read_between_writes_does_not_prolong_a_lock(host, connect, read):
         cluster.stop()
 
 
-@pytest.mark.parametrize("commands", [["GET {}", "INCR {}"], ["TTL {}", "SET {} 1 EX 3"]], ids=["limiter", "cache"])
+@pytest.mark.parametrize(
+    "commands",
+    [["GET {}", "INCR {}"], ["TTL {}", "SET {} 1 EX 3"], ["GET {}", "EVAL return(redis.call('INCR',KEYS[1])) 1 {}"]],
+    ids=["limiter", "cache", "script"],
+)
 def test_a_read_of_a_key_that_expires_soon_shares_the_commit_of_its_next_write(start_leader, connect, commands):
     served = start_leader(write_timeout_ms=60_000)
     conn = connect(served)
@@ -283,11 +291,12 @@ def test_a_read_of_a_key_that_expires_soon_shares_the_commit_of_its_next_write(s
     assert served.last_version - since <= 2
 
 
-@pytest.mark.parametrize("listing", ["KEYS lock:*", "SCAN 0", "RANDOMKEY"])
+@pytest.mark.parametrize("listing", ["KEYS lock:*", "SCAN 0", "RANDOMKEY", "EVAL_RO return(redis.call('KEYS','x')) 0"])
 def test_a_listing_behind_many_uncommitted_keys_waits_instead_of_passing_over_them(
     host, start_leader, connect, listing
 ):
     conn = connect(start_leader())
+    replies(conn, [listing])  # The first script loads Lua, which alone would end its trial.
     with counting_calls(host) as calls:
         replies(conn, ["INCR n", "MSET" + "".join(f" {number} v" for number in range(300)), listing, "INCR n"])
     assert (calls["_Trial.reply_bytes"], calls["PipelinedRead.run"]) == (1, 0)

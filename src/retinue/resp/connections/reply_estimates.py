@@ -4,6 +4,7 @@ A reply is expected to be as large as it would be now, or as the largest write i
 of a large value, a *trial* run gives the size. A command that must wait for the earlier replies gets `BUDGET_BYTES`.
 """
 
+from collections.abc import Iterable
 from itertools import product
 from typing import TYPE_CHECKING
 
@@ -14,11 +15,11 @@ from retinue.node.tasks import SLICE_S
 from retinue.node.work import ARGUMENTS_PER_ITEM, BYTES_PER_ITEM, COPIES_PER_ITEM, ITEM_S
 from retinue.node.writes.circuits import SMALL_RECORD_BYTES
 from retinue.resp.commands import WRITE_NAMES
-from retinue.resp.commands.table import WRITE, CommandSpec
+from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec
 from retinue.resp.connections.reply_budget import BUDGET_BYTES
 from retinue.resp.execution.draft import Aborted, Draft
 from retinue.resp.execution.step_clock import StepClock
-from retinue.resp.keys import View
+from retinue.resp.keys import PASSED_KEYS, Pattern, View
 from retinue.resp.protocol.replies import CommandError
 
 if TYPE_CHECKING:
@@ -28,8 +29,6 @@ _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 
 _NEEDS_TRIAL = ("eval_ro", "evalsha_ro", "xread", "hrandfield", "srandmember", "zrandmember")
 """Even on a small value, these reads may take long, block, or repeat its elements any number of times."""
-
-_LISTINGS = ("keys", "scan", "randomkey")
 
 _FEW_ARGUMENTS = 32
 """A read with more arguments than this gets a trial, because it may name one element many times."""
@@ -84,10 +83,18 @@ def _would_delay_expiry(connection: RespConnection, key: str, row: Row) -> bool:
     view = connection.view
     if row.expires_ms > view.now_ms() + connection.node.settings.write_timeout_ms:
         return False
-    if any(key in command.keys for command in reversed(connection.lane.commands)):
-        return False
-    later_writes = (request for request in connection.requests.backlog if request[0].lower() in WRITE_NAMES)
-    return not any(view.key_of(key) in write[1:2] for write in later_writes)
+    is_in_lane = any(key in command.keys for command in reversed(connection.lane.commands))
+    return not (is_in_lane or _has_write_of(view.key_of(key), connection.requests.backlog))
+
+
+def _has_write_of(raw_key: bytes, requests: Iterable[list[bytes]]) -> bool:
+    """Whether a write among these requests names a key, before any of them selects another database."""
+    for request in requests:
+        if (name := request[0].lower()) == b"select":
+            return False
+        if name in WRITE_NAMES and COMMANDS[name].takes(request) and raw_key in COMMANDS[name].keys_in(request):
+            return True
+    return False
 
 
 def _value_bytes(view: View, raw_key: bytes) -> int:
@@ -134,13 +141,21 @@ class _Trial(Draft):
             return BUDGET_BYTES
         connection.view = self
         try:
-            self.expect(self._listing_items() if read.name in _LISTINGS else len(arguments) // ARGUMENTS_PER_ITEM)
+            self.expect(len(arguments) // ARGUMENTS_PER_ITEM)
             return len(self.reply(read, arguments))
         except Aborted:
             return BUDGET_BYTES
         finally:
             connection.view = view
             connection.scheduler.trials_left_s -= clock.cpu_s() - self._begun_cpu_s
+
+    def matching(self, pattern: Pattern) -> list[bytes]:
+        self.expect(self._listing_items())
+        return super().matching(pattern)
+
+    def page(self, cursor: int, count: int, most_passed: int = PASSED_KEYS) -> tuple[int, list[str]]:
+        self.expect(self._listing_items())
+        return super().page(cursor, count, most_passed)
 
     def _listing_items(self) -> int:
         """The work of a listing that no check sees: on the lane's keys, and without the index on other databases."""
