@@ -65,12 +65,12 @@ def test_a_proxy_that_stops_answers_what_has_arrived():
         assert ask(popping, "RPUSH jobs 1 2 3") == ":3"
         send(blocked, "BLPOP empty 0")
         wait_until(lambda: "blocked_clients:1" in ask(idle, "INFO clients"))
-        send(popping, "PING; LPOP jobs; DBSIZE; LPOP jobs; DBSIZE; LPOP jobs")
+        send(popping, "PING; LPOP jobs; SELECT 0; LPOP jobs; SELECT 0; LPOP jobs")
         assert popping.line() == b"+PONG"
         proxy.process.terminate()
         assert blocked.rest() == b"", "it has not timed out"
         assert ask(recording, "PING") == "+PONG", "a worker has a moment to record its last job"
-        assert (read(popping, 5), popping.rest(), idle.rest()) == ("$1 1 :1 $1 2 :1 $1 3", b"", b"")
+        assert (read(popping, 5), popping.rest(), idle.rest()) == ("$1 1 +OK $1 2 +OK $1 3", b"", b"")
         assert (proxy.process.wait(), "closed the client" in proxy.log) == (0, False)
 
 

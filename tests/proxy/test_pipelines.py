@@ -16,7 +16,7 @@ PIPELINES = {
     "reads outside the lane": "GET n; INCR n; SELECT 1; KEYS m; SET m 1; SELECT 1; DBSIZE; DEL m; SELECT 0; INCR n",
     "transactions": "MULTI; INCR n; EXEC; MULTI; GET n; EXEC; WATCH n; MULTI; INCR n; GET n; EXEC; GET n; INCR n",
     "a broken watch": "WATCH n; INCR n; MULTI; INCR n; EXEC; GET n; INCR n",
-    "much input behind a pause": f"GET n; SET n {LARGE}; DBSIZE; SET m {LARGE}; STRLEN n; DEL n",
+    "much input behind a pause": f"GET n; SET n {LARGE}; SELECT 0; SET m {LARGE}; STRLEN n; DEL n",
     "large reads": f"SET large {LARGE}; " + "APPEND large x; GET large; " * 6 + "DEL large",
     "a recorded read behind a large reply": f"SET large {LARGE}; INCR n; SET large x GET; GET n; INCR n",
     "a rewind": f"RPUSH list {f'{LARGE} ' * 5}; LPOP list 4; INCR n; GET n; PING; MULTI; INCR n; EXEC; GET n; INCR n",

@@ -40,8 +40,8 @@ log = logging.getLogger("retinue.resp.connection")
 CHUNK_END = 16
 """With fewer parsed requests left than this, a read assumes that the unparsed input has a write."""
 
-_NEED_NO_STATE = ("multi", "ping", "echo")
-"""The replies of these commands depend on no write, so they start at once, and a circuit may repeat them."""
+_NEED_NO_STATE = ("ping", "echo")
+"""The replies of these commands depend on no write, so they start behind pending ones, and need no record."""
 
 
 def start(connection: RespConnection, arguments: list[bytes]) -> bool:
@@ -72,9 +72,9 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
         elif proxied is not None and command.reads_keyspace and proxied.is_recorded:
             connection.last_command = command.name
             connection.send_reply(proxied.replay() or b"")
-        elif command.name in _NEED_NO_STATE or (not connection.slots and _may_read(connection)):
+        elif command.name == "multi" or (command.name in _NEED_NO_STATE if slots else _may_read(connection)):
             connection.last_command = command.name
-            if proxied is not None and command.name not in _NEED_NO_STATE:
+            if proxied is not None and command.name != "multi" and not slots:
                 proxied.note_unrecorded()
             if isinstance(work := command.run(connection, arguments), bytes):
                 connection.send_reply(work)
