@@ -14,4 +14,6 @@ def packages(request, tmp_path_factory):
         return None
     folder = tmp_path_factory.mktemp("packages")
     subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--target", folder, *versions.split()], check=True)
+    # The scheduler of an older RQ needs fork, which was the default of the Pythons that it was made for.
+    (folder / "sitecustomize.py").write_text("import multiprocessing\nmultiprocessing.set_start_method('fork')\n")
     return folder
