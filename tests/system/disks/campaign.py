@@ -25,8 +25,6 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from tests.inherited import reset_environment
-from tests.releases.recorded import source_of
 from tests.system.disks.schedule import Schedule
 
 FAILED = "FAILED"
@@ -57,10 +55,14 @@ def main() -> int:
     parser.add_argument("--strings-only", action="store_true", help="for a release without collections")
     parser.add_argument("--keep", action="store_true", help="also keep the files of runs that pass")
     parsed = parser.parse_args()
+    if parsed.release != "":  # The process that runs a release has done this already, and that release may lack these.
+        from tests.inherited import reset_environment
+        from tests.releases.recorded import source_of
+
+        reset_environment()
     if parsed.release:
         variables = os.environ | {"PYTHONPATH": str(source_of(parsed.release))}
         return subprocess.call([sys.executable, "-m", __spec__.name, *sys.argv[1:], "--release="], env=variables)
-    reset_environment()
     began_s = time.monotonic()
     with ProcessPoolExecutor(parsed.jobs, multiprocessing.get_context("fork")) as pool:
         outcomes = Counter(pool.map(partial(_run, parsed), range(parsed.seed, parsed.seed + parsed.count)))
