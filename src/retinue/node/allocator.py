@@ -1,6 +1,7 @@
 """The C allocator: its options, and returning freed memory to the system. Only glibc needs either."""
 
 import ctypes
+import gc
 import mmap
 import resource
 import time
@@ -21,6 +22,12 @@ MIN_BYTES = 4 << 20
 
 FOLLOW_UPS_S = (2.0, 10.0, 40.0)
 """The heap is also trimmed this long after the last decrease: the log and buffers hold deleted values for a while."""
+
+COLLECTED_BYTES = 64 << 20
+"""With less data left, a follow-up begins with a full garbage collection, which is then short.
+
+That empties Python's free lists, of which a single object keeps a whole arena of deleted small values.
+"""
 
 PAUSE_FACTOR = 10
 """The pause after a trim, as a multiple of its duration."""
@@ -113,6 +120,8 @@ class Trimmer:
         if self._freed_bytes < STEP_BYTES and now_s < self._follow_ups_s[0]:
             return False
         began_s = time.thread_time()
+        if now_s >= self._follow_ups_s[0] and data_bytes < COLLECTED_BYTES:
+            gc.collect()
         if trim_step():
             self._freed_bytes = 0
             self._follow_ups_s = [due_s for due_s in self._follow_ups_s if due_s > now_s]
