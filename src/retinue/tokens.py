@@ -28,7 +28,7 @@ from retinue.parsing import unquoted
 from retinue.platforms import IS_WINDOWS, file_system_type
 from retinue.redaction import tokens_from_files
 
-log = logging.getLogger("retinue.tokens")
+log = logging.getLogger(__name__)
 
 RECHECK_INTERVAL_S = 1.0
 

@@ -12,7 +12,7 @@ from retinue.home import addresses, aside, process, systemd
 from retinue.home.files import Home
 from retinue.node.node import Node
 
-log = logging.getLogger("retinue.home")
+log = logging.getLogger(__name__)
 
 REFRESH_S = 1.0
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
     from retinue.node.admin.backups import BackupState
 
-log = logging.getLogger("retinue.http")
+log = logging.getLogger(__name__)
 
 STEP_ROWS = 256
 CHUNK_BYTES = 128 << 10

@@ -14,7 +14,7 @@ LASTING_S = 1.5
 CALLER_LIMIT = 32
 """Unauthenticated peers must not fill the memory or the log."""
 
-_logger = logging.getLogger("retinue.links.peers")
+log = logging.getLogger(__name__)
 
 
 class RefusedCallers:
@@ -33,7 +33,7 @@ class RefusedCallers:
         elif len(self._times) < CALLER_LIMIT:
             self._times[caller] = now_s, now_s
             if caller != self._logged:  # A monitor may come back less often than a dialer.
-                _logger.warning("Refused a peer connection from %s: %s", host, reason)
+                log.warning("Refused a peer connection from %s: %s", host, reason)
             self._logged = caller
 
     def forget(self, host: str) -> None:

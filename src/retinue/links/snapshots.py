@@ -15,7 +15,7 @@ from retinue.core.entries import Slice
 from retinue.core.messages import Snapshot
 from retinue.links.frames import FrameError, SnapshotFrame, SnapshotHead, SnapshotSlice
 
-_logger = logging.getLogger("retinue.links.peers")
+log = logging.getLogger(__name__)
 _decode_slice = msgspec.msgpack.Decoder(Slice).decode
 
 
@@ -77,7 +77,7 @@ class SnapshotAssembly:
         head, slices, crc = self._head.head, self._slices, self._crc
         self._begin(None)
         if (frame.count, frame.crc) != (len(slices), crc):
-            _logger.warning("Dropped an incomplete snapshot (%d of %d chunks).", len(slices), frame.count)
+            log.warning("Dropped an incomplete snapshot (%d of %d chunks).", len(slices), frame.count)
             return None
         return msgspec.structs.replace(head, slices=slices)
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 RESTART_S = 5.0
 """The least time between two starts."""
 
-_logger = logging.getLogger("retinue.links.peers")
+log = logging.getLogger(__name__)
 
 
 class Watcher:
@@ -48,7 +48,7 @@ class Watcher:
             self.stop()
             if self._problem != str(error):
                 self._problem = str(error)
-                _logger.warning(
+                log.warning(
                     "The watcher process does not run (%s). The node starts it again, and until then a long step may "
                     "cause an election.",
                     error.strerror or error,

@@ -15,7 +15,7 @@ from retinue import clock
 from retinue.errors import SettingsError
 from retinue.local_users import sockets
 
-log = logging.getLogger("retinue.local_users")
+log = logging.getLogger(__name__)
 
 SCAN_TTL_S, LOG_EVERY_S = 1.0, 60.0
 _PF_FORKNOEXEC = 0x40

@@ -14,7 +14,7 @@ from retinue import resolver
 from retinue.parsing import join_address
 from retinue.settings import Settings, is_loopback, peer_address
 
-log = logging.getLogger("retinue.node.advertising")
+log = logging.getLogger(__name__)
 
 _ANY_PORT = 9
 

@@ -22,7 +22,7 @@ from retinue.core.events import (
     StrongRead,
 )
 
-log = logging.getLogger("retinue.node.driver")
+log = logging.getLogger(__name__)
 
 CoreRequest = PromoteRequested | ConfigureRequested | MembersRequested | MetadataRequested | Injected
 """The events to which the core replies with a `Result`, apart from writes, which pass the executor."""

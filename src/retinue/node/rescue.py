@@ -31,7 +31,7 @@ from retinue.storage.damaged import DamagedStore
 from retinue.storage.directory import free_bytes
 from retinue.storage.wal import size_of
 
-log = logging.getLogger("retinue.storage")
+log = logging.getLogger(__name__)
 
 ASK_EVERY_S = 0.3
 CALLERS_WAIT_S = 2.0

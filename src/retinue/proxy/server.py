@@ -25,7 +25,7 @@ from retinue.resp.connections.lingering import LingeringSockets
 from retinue.resp.server import BACKLOG, NOT_ADMITTED, detect_dead_clients
 from retinue.settings import is_loopback
 
-log = logging.getLogger("retinue.proxy")
+log = logging.getLogger(__name__)
 
 DEFAULT_PORT = 6390
 TICK_S = 0.25

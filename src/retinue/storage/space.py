@@ -19,7 +19,7 @@ import time
 
 from retinue.storage.directory import Database, query_value
 
-log = logging.getLogger("retinue.storage")
+log = logging.getLogger(__name__)
 
 STEP_BYTES = 4 << 20
 STEP_CPU_S = 0.02

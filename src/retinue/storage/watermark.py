@@ -21,7 +21,7 @@ from retinue.core.entries import HardState
 from retinue.files import replace_file, sync_directory
 from retinue.platforms import boot_id, sync_descriptor, sync_path
 
-log = logging.getLogger("retinue.storage")
+log = logging.getLogger(__name__)
 
 WATERMARK_NAME = "watermark"
 SYNC_DELAY_S = 0.1

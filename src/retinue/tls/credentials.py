@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 RENEW_AFTER_S = 86_400
 
-log = logging.getLogger("retinue.tls")
+log = logging.getLogger(__name__)
 
 
 class Credentials:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
     from retinue.tls.envelope import Recipient
 
-log = logging.getLogger("retinue.node.keyring")
+log = logging.getLogger(__name__)
 
 
 def fingerprint(secret: bytes) -> bytes:

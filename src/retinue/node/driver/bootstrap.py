@@ -18,7 +18,7 @@ from retinue.settings import is_loopback
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
 
-log = logging.getLogger("retinue.node.bootstrap")
+log = logging.getLogger(__name__)
 
 LISTEN_S = 2.0
 """Members call a missing node once a second (`exclusion.ASK_EVERY_S`, `peers.MAX_BACKOFF_S`)."""

@@ -26,7 +26,7 @@ from retinue.node.driver.sync_times import LAST_COMMITS, TimedCommit, median_wai
 from retinue.storage.memory import AnyStore
 from retinue.storage.space import STEP_BYTES
 
-log = logging.getLogger("retinue.node.driver")
+log = logging.getLogger(__name__)
 
 SLOW_MS = 3.0
 """Commits run in a thread while their moving average is above this."""

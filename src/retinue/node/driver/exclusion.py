@@ -22,7 +22,7 @@ from retinue.links.inquiry import Inquiries
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
 
-log = logging.getLogger("retinue.node.exclusion")
+log = logging.getLogger(__name__)
 
 ASK_EVERY_S = 1.0
 START_WAIT_S = 1.0

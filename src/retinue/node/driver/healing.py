@@ -23,7 +23,7 @@ from retinue.storage.store import Store
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver
 
-log = logging.getLogger("retinue.storage")
+log = logging.getLogger(__name__)
 
 MIN_RETRY_S, MAX_RETRY_S = 0.5, 30.0
 

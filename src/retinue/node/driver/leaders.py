@@ -9,7 +9,7 @@ from retinue.core.takeover import Mode
 from retinue.node.naming import RECOVER, UNLABELLED, Naming
 from retinue.settings import START_GRACE_S
 
-log = logging.getLogger("retinue.node.leaders")
+log = logging.getLogger(__name__)
 
 NO_LEADER_GRACE_S = 2.0
 """A node reports why there is no leader only after this long: a normal election is faster."""

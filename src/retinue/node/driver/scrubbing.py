@@ -11,7 +11,7 @@ from retinue.node.driver.commits import GroupCommit
 from retinue.storage.scrub import Scrub
 from retinue.storage.store import Store
 
-log = logging.getLogger("retinue.storage")
+log = logging.getLogger(__name__)
 
 CPU_SHARE = 0.003
 BYTES_PER_S = 4 << 20

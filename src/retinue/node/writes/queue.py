@@ -15,7 +15,7 @@ from retinue.node.writes.confirmations import Confirmations
 from retinue.node.writes.host import Host
 from retinue.node.writes.linger import Linger
 
-log = logging.getLogger("retinue.node.executor")
+log = logging.getLogger(__name__)
 
 _UNDELIVERED = "a result could not be delivered"
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
     from retinue.resp.connections.leader_end import LeaderEnd
 
-log = logging.getLogger("retinue.resp.connection")
+log = logging.getLogger(__name__)
 
 CHUNK_END = 16
 """With fewer parsed requests left than this, a read assumes that the unparsed input has a write."""

@@ -13,7 +13,7 @@ from retinue.resp.connections.requests import CHUNK_BYTES, NO_INPUT, PEEK_BYTES
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
 
-log = logging.getLogger("retinue.resp.connection")
+log = logging.getLogger(__name__)
 
 QUEUE_LIMIT, INPUT_LIMIT_BYTES = 4096, 1 << 20
 """Above this many requests or bytes in flight, no more input is parsed."""

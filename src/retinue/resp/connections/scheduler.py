@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
     from retinue.resp.server import RespServer
 
-log = logging.getLogger("retinue.resp.scheduler")
+log = logging.getLogger(__name__)
 
 BUDGET_S = 0.005
 TURN_S = 0.002

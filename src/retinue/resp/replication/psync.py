@@ -21,7 +21,7 @@ from retinue.resp.replication.translation import Translator, command
 if TYPE_CHECKING:
     from retinue.resp.connections.connection import RespConnection
 
-log = logging.getLogger("retinue.resp.psync")
+log = logging.getLogger(__name__)
 
 MAX_FULL_SYNCS = 4
 """The limit on concurrent full syncs: for each, this node holds a copy of the key table."""

@@ -27,7 +27,7 @@ from retinue.core.stream_copy import StreamCopy
 from retinue.core.streams import CONSUMERS, CURSORS, ID_BYTES, OWNED, PENDING, Cursor, decode_words, prefix_of
 from retinue.resp.replication.translation import Translator
 
-log = logging.getLogger("retinue.resp.rdb")
+log = logging.getLogger(__name__)
 
 HEAD, GROUPS_HEAD = b"REDIS0009", b"REDIS0010"
 END = b"\xff" + bytes(8)  # without a checksum
