@@ -26,10 +26,10 @@ from redis.retry import Retry
 from bench.harness.running import at_least, console, new_table, run_command
 from bench.systems.contract import HOST, Tools
 from retinue import LocalCluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.valkey import ValkeyServers
+from retinue.plumbing.ports import free_ports
 
 RESETS = 5
 TIMEOUT_S = 60.0

@@ -35,12 +35,12 @@ if __name__ == "__main__":
 import retinue
 from bench.workloads.commands import COMMANDS, KEYS, SCRIPT, VALUE, Round, command, set_key
 from bench.workloads.jobs import JOBS
-from retinue.cluster.ports import free_ports
 from retinue.core import entries
 from retinue.links.link import Link
 from retinue.node.node import Node
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import load
 from retinue.server import NodeServer, open_store
-from retinue.settings import load
 
 SHARDED_KEYS, EXPIRING_KEYS = 20_000, 2000
 WORKLOADS = COMMANDS | JOBS
@@ -93,7 +93,7 @@ class StoppableLoop(uvloop.Loop):
         self._timers, self.longest_s = None, _LINGER_S
         stopped = itertools.repeat(time.monotonic()).__next__
         vars(time).update(monotonic=stopped, perf_counter=stopped, thread_time=stopped)
-        if clock := sys.modules.get("retinue.clock"):  # Old commits lack it.
+        if clock := sys.modules.get("retinue.plumbing.clock"):  # Old commits lack it.
             vars(clock).update(node_s=stopped, cpu_s=stopped)
         # Each reading of the wall clock is a millisecond later, so that renewing a TTL always changes it.
         vars(time).update(time_ns=itertools.count((int(time.time()) + 1) * 10**9, 10**6).__next__)

@@ -26,8 +26,8 @@ from bench.load.generator import run as run_load
 from bench.systems.contract import Tools
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError
+from retinue.plumbing.ports import free_ports
 
 KEYS = 1_000_000
 BYTES_PER_KEY, RESTART_S = 300, 1.5

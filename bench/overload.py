@@ -28,8 +28,8 @@ from bench.load.generator import Load, LoadResult, paced_number
 from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools, cpu_seconds
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError
+from retinue.plumbing.ports import free_ports
 
 MODES = {"resp": "resp-set", "http": "http-put"}
 PEAK_SHAPES = {"resp": ((64, 16), (16, 256), (4, 1000)), "http": ((64, 1), (256, 1))}

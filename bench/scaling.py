@@ -29,8 +29,8 @@ from bench.memory import fill
 from bench.systems.contract import Tools, cpu_seconds
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
+from retinue.plumbing.ports import free_ports
 
 KEYS = (1_000, 10_000, 100_000, 1_000_000)
 FOLLOWERS = (1, 2, 3, 5, 7, 9)

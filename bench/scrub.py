@@ -24,8 +24,8 @@ from bench.size import TIMEOUT_S
 from bench.systems.contract import Tools
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
+from retinue.plumbing.ports import free_ports
 
 POLL_S = 5.0
 

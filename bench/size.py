@@ -29,11 +29,11 @@ from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
 from bench.systems.retinue import resp_port
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.servers import Servers
 from retinue.lab.targets.redis import RedisConnection
+from retinue.plumbing.ports import free_ports
 
 SIZES = (100_000, 1_000_000, 10_000_000)
 TIMEOUT_S = 1200.0

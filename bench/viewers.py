@@ -27,8 +27,8 @@ from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import Tools, cpu_seconds
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, ClusterError
+from retinue.plumbing.ports import free_ports
 
 VIEWERS = (0, 1, 8)
 CONNECTIONS = 64

@@ -12,7 +12,7 @@ import time
 
 import uvloop
 
-from retinue import clock
+from retinue.plumbing import clock
 from tests.serving import Host
 
 TURNS = 10

@@ -4,8 +4,8 @@ import os
 import signal
 
 from retinue.cli.local_options import FOLLOWER_COUNT_NAMES
-from retinue.cluster.processes import restore_signals
-from retinue.settings import DEFINITIONS, PREFIX
+from retinue.plumbing.processes import restore_signals
+from retinue.plumbing.settings import DEFINITIONS, PREFIX
 
 UMASK = 0o022
 

@@ -13,7 +13,7 @@ from unittest import mock
 
 import pytest
 
-from retinue.cluster import processes
+from retinue.plumbing import processes
 
 BROKEN_INVARIANT = re.compile(r"(?m)^.*an invariant (of the replication protocol )?is broken")
 EXCERPT_CHARACTERS = 4000

@@ -24,15 +24,15 @@ from retinue.dashboard import server as dashboard
 from retinue.dashboard.process import DashboardRecord
 from retinue.http.connection import HttpConnection, UvicornConnection
 from retinue.node.writes.commands import Lane
+from retinue.plumbing.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
 from retinue.proxy.circuit import Circuit
 from retinue.proxy.relay import Link, Relay
 from retinue.proxy.server import ProxyServer
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.lua.collector import gc_paused
-from retinue.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
+from tests.plumbing.tls.encrypted import OTHER_CA, SECRET, plain, secure
 from tests.resp.serving import encoded
 from tests.serving import Nodes
-from tests.tls.encrypted import OTHER_CA, SECRET, plain, secure
 from tests.waiting import in_loop, wait_until
 
 PARTS = (asyncio.BaseProtocol, ssl.SSLObject, BlockingConnection, Lane)

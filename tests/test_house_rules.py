@@ -23,16 +23,22 @@ OTHER_TEST_FOLDERS |= {"bench", "forking", "promises"}
 MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/replication/psync.py"}
 MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel.py:poll"}
 
-# Files and functions that change files without `files.py`, and why they may.
+# Files and functions that change files without `plumbing/files.py`, and why they may.
 MAY_WRITE_PLAINLY = {
     "the file is empty, and a start does not need it": {"storage/wal.py:visible_close"},
     "it syncs by itself": {
-        *("files.py", "platforms.py", "backup/seeding.py:_move_database", "home/files.py:_claim", "tokens.py:create"),
+        *(
+            "plumbing/files.py",
+            "plumbing/platforms.py",
+            "backup/seeding.py:_move_database",
+            "home/files.py:_claim",
+            "tokens.py:create",
+        ),
         *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "storage/watermark.py"),
         "tokens.py:_overwrite",
     },
     "a lock, a log or the null device": {
-        *("cli/output.py", "cluster/processes.py:spawn", "cluster/state.py:locked", "embedded/temporary.py"),
+        *("cli/output.py", "plumbing/processes.py:spawn", "cluster/state.py:locked", "embedded/temporary.py"),
         "cluster/holders.py",
         *("home/process.py:kept_stopped", "lab/targets/engines/programs.py:_fetched", "storage/directory.py:__init__"),
     },
@@ -124,7 +130,7 @@ def test_files_are_written_durably() -> None:
                 needed |= (places := {path, f"{path}:{function}"})
                 if not places & allowed:
                     found.append(f"{path}:{function}: {line.strip()}")
-    assert found == [], "use files.py, so that this survives a power cut"
+    assert found == [], "use plumbing/files.py, so that this survives a power cut"
     assert allowed - needed == set(), "remove these from MAY_WRITE_PLAINLY"
 
 

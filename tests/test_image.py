@@ -13,10 +13,10 @@ import yaml
 
 from retinue import Client, cli
 from retinue.backup.seeding import STAGING_NAME
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
-from retinue.files import entries
-from retinue.settings import Settings, load, unknown_variables
+from retinue.plumbing.files import entries
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
+from retinue.plumbing.settings import Settings, load, unknown_variables
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 

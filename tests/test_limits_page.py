@@ -13,12 +13,12 @@ from retinue.live import feed
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.memory import data_bytes_within
 from retinue.node.writes.commands import LISTED_KEYS
+from retinue.plumbing.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from retinue.resp import keys, pubsub, server
 from retinue.resp.commands import keyspace
 from retinue.resp.execution import scripts
 from retinue.resp.protocol import parser
 from retinue.resp.replication import psync
-from retinue.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
 from tests.manual import marked_part, read_page, table_rows
 from tests.resp.serving import Raw, encoded
 

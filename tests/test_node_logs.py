@@ -19,8 +19,8 @@ import subprocess
 from contextlib import suppress
 
 from retinue import Client, LocalCluster
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from retinue.errors import RetinueError
 from tests.serving import Host, lone_leader
 from tests.waiting import wait_until

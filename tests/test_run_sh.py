@@ -21,9 +21,9 @@ import pytest
 import redis
 
 from retinue import Client
-from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY, ProxyRecord
 from retinue.dashboard.process import DashboardRecord, write
+from retinue.plumbing.ports import free_ports
 from tests.programs import fetched
 from tests.serving import ports_in_a_row
 
@@ -339,9 +339,11 @@ def test_the_integration_test_takes_options_of_the_plugins_of_pytest(tmp_path: P
 
 @pytest.mark.slow
 def test_a_path_adds_to_the_quick_tests(tmp_path: Path) -> None:
-    done = Shell(ROOT / "run.sh", tmp_path)("test", "--quick", "--collect-only", "tests/test_clock.py")
+    done = Shell(ROOT / "run.sh", tmp_path)("test", "--quick", "--collect-only", "tests/plumbing/test_clock.py")
     files = {line.partition("::")[0] for line in done.stdout.splitlines()}
-    assert {"tests/core/test_leader.py", "tests/http/test_keys.py", "tests/test_clock.py"} <= files, done.stderr
+    assert {"tests/core/test_leader.py", "tests/http/test_keys.py", "tests/plumbing/test_clock.py"} <= files, (
+        done.stderr
+    )
     assert "tests/http/test_watch.py" not in files
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from retinue import tokens
 from retinue.cli import main
-from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.home.joining import Ticket, parse_ticket, read_ticket
+from retinue.plumbing.ports import free_ports
 from retinue.tokens import Role
 from tests.backup.test_files import CONTENT
 

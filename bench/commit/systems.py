@@ -18,10 +18,10 @@ from bench.commit import floor
 from bench.harness.probes import cpu_clock_s
 from bench.systems.contract import HOST, started
 from bench.systems.proxy_process import POLL_S, START_TIMEOUT_S, own_environment
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 
 VALKEY, FLOOR = "Valkey", "the floor"
 NODES = ("leader", "follower 1", "follower 2")

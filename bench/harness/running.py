@@ -16,8 +16,8 @@ from rich.table import Table
 
 from bench.load.generator import build
 from bench.systems.contract import Tools
-from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_FAILED, ClusterError, RetinueError
+from retinue.plumbing.processes import restore_signals
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 BENCH_DIR = CHECKOUT / ".bench"

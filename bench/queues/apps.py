@@ -18,8 +18,8 @@ import msgspec
 import psutil
 
 from bench.queues import program, streams
-from retinue.cluster import processes
 from retinue.errors import ClusterError
+from retinue.plumbing import processes
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/reference/queues.md"

@@ -17,10 +17,10 @@ from bench.systems.proxy_process import Proxy, own_environment, running_proxy
 from retinue import __version__, tokens
 from retinue.client.blocking import call
 from retinue.client.cluster_url import ClusterUrl
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
-from retinue.tls.identity import ca_hash
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.tls.identity import ca_hash
 
 SAVE_S = 0.1
 """The time that followers get to read what a leader has sent, before its death resets their connections."""

@@ -17,10 +17,10 @@ from redis.retry import Retry
 
 from bench.queues.faults import POLL_S, UNANSWERED_S, Store, require
 from bench.systems.contract import HOST
-from retinue.cluster.ports import free_ports
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.servers import Servers
 from retinue.lab.targets.engines.valkey import SYNCED
+from retinue.plumbing.ports import free_ports
 
 PEER_HOST = "127.0.0.2"
 """The source address of Valkey's replicas and Sentinels, by which a proxy tells them from clients."""

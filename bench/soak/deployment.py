@@ -16,12 +16,12 @@ import psutil
 from bench.soak.growth import Usage
 from bench.systems.proxy_process import running_proxy
 from retinue.client.cluster_url import ClusterUrl
-from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, RetinueError
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.tls.identity import ca_hash
 from retinue.storage.wal import size_of
-from retinue.tls.identity import ca_hash
 
 NODES = 3
 TIMEOUT_S, POLL_S = 60.0, 0.05

@@ -13,7 +13,7 @@ import msgspec
 from bench.soak.clients import DIRECT, PROXIED, Client, WrongReply
 from bench.soak.deployment import Deployment
 from bench.systems.proxy_process import own_environment
-from retinue.cluster import processes
+from retinue.plumbing import processes
 
 FAILOVER_GRACE_S = 2.0
 """A failover may interrupt a request that began so long before it. For so long after it, a node may not know the new

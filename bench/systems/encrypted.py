@@ -11,9 +11,9 @@ from bench.load.generator import LoadResult, build
 from bench.systems.contract import Tools, Work
 from bench.systems.redis import REPLICAS, Redis
 from bench.systems.retinue import Retinue
-from retinue.cluster.ports import free_ports
 from retinue.lab.targets.engines.valkey import SYNCED, ValkeyServers
-from retinue.tls.certificates import Authority
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.tls.certificates import Authority
 
 
 def _with_tls_generator(tools: Tools) -> Tools:

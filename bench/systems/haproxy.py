@@ -11,9 +11,9 @@ from bench.systems.contract import HOST, Tools, Work
 from bench.systems.proxy_process import keep_until_listening
 from bench.systems.retinue import resp_port
 from bench.systems.three_nodes import ProxiedRetinues
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.lab.targets.engines.programs import ProgramMissing
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 
 PROXY, HAPROXY, DIRECT = "proxy", "HAProxy", "direct"
 

@@ -19,8 +19,8 @@ import msgspec
 
 from bench.load.generator import LoadResult
 from bench.systems.contract import HOST, Work, result_of
-from retinue.cluster import processes
 from retinue.errors import ClusterError
+from retinue.plumbing import processes
 
 LIBRARIES = ("celery", "rq")
 BURST, WARM_UP_JOBS = 100, 10

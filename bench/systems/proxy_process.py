@@ -9,9 +9,9 @@ from pathlib import Path
 import psutil
 
 from bench.systems.contract import HOST
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 
 START_TIMEOUT_S, POLL_S = 60.0, 0.05
 

@@ -16,10 +16,10 @@ import msgspec
 
 from bench.load.generator import LoadResult
 from bench.systems.contract import HOST, KEYS, Engine, Tools, Work, result_of
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.lab.targets.engines.programs import ProgramMissing
 from retinue.lab.targets.engines.servers import Servers
+from retinue.plumbing.ports import free_ports
 
 REQUIREMENT = "pysyncobj==0.3.17"
 NODES = 5

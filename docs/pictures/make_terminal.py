@@ -14,7 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 
 WIDTH = 108
 OUTPUT = Path(__file__).parent / "terminal.svg"

@@ -21,12 +21,12 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from retinue import clock
 from retinue.errors import SettingsError
-from retinue.files import read_at_most, replace_file, sync_directory, sync_stream
-from retinue.parsing import unquoted
-from retinue.platforms import IS_WINDOWS, file_system_type
-from retinue.redaction import tokens_from_files
+from retinue.plumbing import clock
+from retinue.plumbing.files import read_at_most, replace_file, sync_directory, sync_stream
+from retinue.plumbing.parsing import unquoted
+from retinue.plumbing.platforms import IS_WINDOWS, file_system_type
+from retinue.plumbing.redaction import tokens_from_files
 
 log = logging.getLogger(__name__)
 

@@ -19,9 +19,9 @@ from retinue.backup.format import Encoder
 from retinue.backup.saving import save
 from retinue.cli import main
 from retinue.cluster.local import Cluster
-from retinue.cluster.processes import RETINUE
 from retinue.core.entries import Row
 from retinue.errors import ConditionFailed, NoQuorum, NotServing
+from retinue.plumbing.processes import RETINUE
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 

@@ -16,7 +16,7 @@ from retinue import Client
 from retinue.backup import reading, saving
 from retinue.backup.format import BackupError, Encoder
 from retinue.cli import main
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.processes import RETINUE
 
 
 @pytest.fixture

@@ -20,8 +20,8 @@ from bench.survey.messages import Case
 from bench.survey.rounds import PEER, RowFailed, measure, running_side
 from bench.survey.row import BATCH, KEYS, SPREAD
 from bench.survey.table import lines_of, table, worst_first
-from retinue.cluster.processes import alive
 from retinue.errors import EXIT_FAILED
+from retinue.plumbing.processes import alive
 from tests.waiting import wait_until
 
 COMMAND = sys.executable, CHECKOUT / "bench" / "features.py"

@@ -13,8 +13,8 @@ from bench.load.generator import Load, build, paced_number, run
 from bench.overload import MODES, Plan, measure
 from bench.systems.contract import Tools
 from retinue import LocalCluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
+from retinue.plumbing.ports import free_ports
 from tests.resp.serving import Raw
 
 pytestmark = pytest.mark.skipif(

@@ -15,8 +15,8 @@ from bench.commit import timeline
 from bench.commit.systems import running_floor
 from bench.harness.running import CHECKOUT
 from bench.one_commit import preload_variables
-from retinue.cluster.processes import alive
 from retinue.errors import EXIT_FAILED, ClusterError
+from retinue.plumbing.processes import alive
 from tests.waiting import wait_until
 
 COMMAND = sys.executable, CHECKOUT / "bench" / "one_commit.py"

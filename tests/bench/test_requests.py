@@ -15,8 +15,8 @@ from bench.load.generator import build
 from bench.systems.contract import HOST, Tools, Work
 from bench.systems.haproxy import DIRECT, HAPROXY, PROXY, BothProxies, installed_haproxy
 from retinue import Client
-from retinue.cluster import processes
 from retinue.errors import ClusterError
+from retinue.plumbing import processes
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or not shutil.which("cc"), reason="these benchmarks need Linux and a C compiler"

@@ -13,7 +13,7 @@ from playwright.sync_api import expect
 
 import retinue
 from docs.tools.website import collect
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.manual import ROOT
 from tests.waiting import wait_until
 

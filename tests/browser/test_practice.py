@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.dashboard import process
+from retinue.plumbing.ports import free_ports
 from tests.browser.reading import Reader
 from tests.dashboard.conftest import Live, unchanging_facts
 from tests.dashboard.test_process import dashboard, start_apart

@@ -9,9 +9,9 @@ from retinue import LocalCluster
 from retinue.cli import destination, main
 from retinue.cluster import lookup
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.home.files import Home
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from tests.serving import ports_in_a_row
 
 SUBCOMMANDS = (

@@ -16,7 +16,7 @@ from retinue.cli import output
 from retinue.cli.local_options import ClusterOptions
 from retinue.cluster.local import Cluster
 from retinue.cluster.logs import read_end
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 
 
 def test_tokens_are_shown_once_and_stored_as_hashes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,10 +15,10 @@ import redis
 
 from retinue import Client, cli
 from retinue.cli import loading
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.http.record_format import ELEMENT_LIMIT
 from retinue.node.ttl import now_ms
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from tests.serving import Cluster, Served
 from tests.waiting import wait_until
 

@@ -4,7 +4,8 @@ import sys
 
 import pytest
 
-from retinue import Client, clock
+from retinue import Client
+from retinue.plumbing import clock
 from tests.serving import WAIT_S
 
 

@@ -53,7 +53,7 @@ class Strikes:
 
     def _is_traced(self, frame):
         while frame is not None:
-            if frame.f_globals.get("__name__", "").startswith(("retinue.client.", "retinue.resolver")):
+            if frame.f_globals.get("__name__", "").startswith(("retinue.client.", "retinue.plumbing.resolver")):
                 return True
             frame = frame.f_back if self._libraries else None
         return False

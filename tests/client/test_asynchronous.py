@@ -10,8 +10,8 @@ import pytest
 from retinue import Client
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
-from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
+from retinue.plumbing.ports import free_ports
 from tests.lab.serving import Rude, rude_server
 from tests.serving import WAIT_S
 from tests.waiting import until

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from retinue import AsyncClient, Client
-from retinue.cluster.ports import free_ports
 from retinue.errors import QuorumTimeout, RetinueError, Unreachable
+from retinue.plumbing.ports import free_ports
 from tests.serving import Cluster, Host, Served
 from tests.waiting import wait_until
 

@@ -6,9 +6,9 @@ import pytest
 import redis
 
 from retinue import redis_access
-from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError, Unauthorized, Unreachable
-from tests.tls.encrypted import application_url
+from retinue.plumbing.ports import free_ports
+from tests.plumbing.tls.encrypted import application_url
 
 
 @pytest.mark.retinue(tls=True, require_token=True)

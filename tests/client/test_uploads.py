@@ -10,7 +10,7 @@ import uvloop
 
 from retinue import AsyncClient, Client
 from retinue.errors import TooLarge, Unreachable
-from tests.tls.encrypted import CA, settings_in, wait_for_leader
+from tests.plumbing.tls.encrypted import CA, settings_in, wait_for_leader
 
 each_client = pytest.mark.parametrize("new_loop", [None, asyncio.new_event_loop, uvloop.new_event_loop])
 

@@ -11,8 +11,8 @@ import uvloop
 
 from retinue import AsyncClient, Client
 from retinue.client.watching import KeyChange
-from retinue.clock import now_s
 from retinue.errors import Compacted, Conflict, Unreachable
+from retinue.plumbing.clock import now_s
 from tests.serving import Cluster, Host, Served, StartLeader, lone_leader
 from tests.waiting import wait_until
 

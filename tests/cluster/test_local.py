@@ -14,9 +14,9 @@ from retinue.cli import main
 from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import addresses
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import started_s
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_USAGE, ClusterError, SettingsError, Unreachable
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import started_s
 from tests.system.cluster.verification import put, status
 from tests.waiting import wait_until
 

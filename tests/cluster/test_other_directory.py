@@ -15,13 +15,13 @@ from retinue.cli import main
 from retinue.client.exchange import parse_address
 from retinue.client.pool import Pools
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.cluster.proxy import PROXY, start_proxy
 from retinue.dashboard.nodes import PolledNodes
 from retinue.errors import Unreachable
-from retinue.files import directory_id
 from retinue.http.routes import ROUTES
+from retinue.plumbing.files import directory_id
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from tests.serving import lone_leader, wait_until
 
 REASON = "a node of another directory has this port"

@@ -6,8 +6,8 @@ import subprocess
 import psutil
 import pytest
 
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.waiting import wait_until
 
 COMMANDS = {"lab": ("lab quorum --followers=1 --writes=5000 --out=.", 2), "dashboard": ("dashboard --port={port}", 6)}

@@ -8,8 +8,8 @@ import redis
 
 from retinue import cli
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
+from retinue.plumbing.ports import free_ports
 from tests.waiting import wait_until
 
 

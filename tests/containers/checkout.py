@@ -7,7 +7,7 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.containers.compose import Project, docker
 from tests.containers.engine import ROOT
 from tests.test_docs_commands import Terminal

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.containers.compose import SERVICES, Project, docker
 from tests.containers.engine import ROOT, EngineMissingError, engine
 

@@ -12,7 +12,7 @@ import redis
 
 from retinue import Client
 from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.containers.compose import SERVICES, Project, docker, until
 from tests.containers.conftest import MAX_DELAY_MS, MIN_DELAY_MS
 from tests.containers.engine import ROOT

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from retinue.files import entries
+from retinue.plumbing.files import entries
 from tests.containers.checkout import OTHER_USER
 from tests.containers.compose import docker
 from tests.containers.engine import ROOT

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from retinue.cli import main
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.containers.compose import FOLLOWERS, SERVICES, Project, until
 from tests.manual import code_blocks, marked_part
 

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 import yaml
 
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.containers.compose import SERVICES, Project, docker, until
 
 pytestmark = pytest.mark.timeout(1500)

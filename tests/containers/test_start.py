@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
 from retinue.node.status.problems import POLL_S
-from retinue.settings import START_GRACE_S
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import START_GRACE_S
 from tests.containers.compose import SERVICES, Project, docker, until
 from tests.dashboard.watching import Watching
 

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.dashboard.test_process import dashboard
 from tests.serving import Client, lone_leader
 

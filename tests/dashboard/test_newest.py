@@ -4,8 +4,8 @@ import pytest
 
 from retinue import LocalCluster
 from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
 from retinue.dashboard.newest import may_miss_writes, newest_copy_of, newest_of, standing_of
+from retinue.plumbing.ports import free_ports
 from tests.dashboard.test_process import dashboard
 from tests.waiting import wait_until
 

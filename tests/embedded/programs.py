@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import psutil
 
-from retinue.cluster import processes
+from retinue.plumbing import processes
 from tests.waiting import wait_until
 
 HOLDER = """

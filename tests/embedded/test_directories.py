@@ -15,9 +15,9 @@ import pytest
 import redis
 
 from retinue import LocalCluster, cli
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.embedded.programs import processes_of, program
 from tests.selection import scaled
 from tests.waiting import wait_until

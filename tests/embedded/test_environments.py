@@ -9,8 +9,9 @@ import redis
 
 import retinue
 from retinue import LocalCluster
-from retinue.cluster import lifetime, processes
+from retinue.cluster import lifetime
 from retinue.cluster.local import Cluster
+from retinue.plumbing import processes
 from tests.embedded.programs import HOLDER, processes_of, program
 from tests.waiting import wait_until
 

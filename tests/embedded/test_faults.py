@@ -9,8 +9,8 @@ import psutil
 import pytest
 import redis
 
-from retinue.cluster import processes
 from retinue.errors import ClusterError, InvalidValue, NoQuorum, NotServing, QuorumTimeout, SettingsError
+from retinue.plumbing import processes
 from tests.waiting import wait_until
 
 

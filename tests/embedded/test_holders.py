@@ -16,10 +16,11 @@ import redis
 
 import retinue
 from retinue import LocalCluster
-from retinue.cluster import holders, processes
+from retinue.cluster import holders
 from retinue.cluster.local import Cluster
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.errors import RetinueError, SettingsError
+from retinue.plumbing import processes
 from tests.embedded.programs import HOLDER, crash, processes_of, program
 from tests.resp.serving import in_threads
 from tests.waiting import wait_until

@@ -15,11 +15,11 @@ import pytest
 import redis
 
 from retinue import LocalCluster
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY
 from retinue.errors import ClusterError, SettingsError, Unauthorized
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.waiting import wait_until
 
 

@@ -8,9 +8,9 @@ import subprocess
 import pytest
 
 from retinue import LocalCluster
-from retinue.cluster.ports import free_ports
 from retinue.cluster.served import MARKER
 from retinue.errors import ClusterError
+from retinue.plumbing.ports import free_ports
 from tests.embedded.programs import HOLDER, program, run_subcommand
 from tests.waiting import wait_until
 

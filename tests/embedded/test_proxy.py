@@ -11,9 +11,9 @@ import pytest
 import redis
 
 from retinue import LocalCluster
-from retinue.cluster import processes
 from retinue.cluster.proxy import PROXY
 from retinue.errors import ClusterError
+from retinue.plumbing import processes
 from tests.waiting import wait_until
 
 

@@ -15,12 +15,12 @@ import redis
 
 from retinue import LocalCluster
 from retinue.client.blocking import call
-from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.cluster.proxy import PROXY
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.errors import ClusterError, RetinueError, SettingsError
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.embedded.programs import HOLDER, crash, processes_of, program, run_subcommand
 from tests.waiting import wait_until
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 import psutil
 import pytest
 
-from retinue.local_users import sockets, users
-from tests.local_users.test_local_users import GROUP, USER, connect, directory, is_admitted  # noqa: F401
+from retinue.plumbing.local_users import sockets, users
+from tests.plumbing.local_users.test_local_users import GROUP, USER, connect, directory, is_admitted  # noqa: F401
 from tests.system.cluster.test_disk_full import may_mount
 
 # ruff: noqa: F811
@@ -26,7 +26,7 @@ print(flush=True), sys.stdin.read()
 
 USES_THE_LAST_DESCRIPTOR = """
 import asyncio, contextlib, os, resource, socket, sys
-from retinue.local_users import gate, users
+from retinue.plumbing.local_users import gate, users
 
 class Greeter(asyncio.Protocol):
     def connection_made(self, transport):
@@ -49,7 +49,7 @@ asyncio.run(main())
 
 ASKS_FOR_NOBODY = """
 import os, sys
-from retinue.local_users.users import Users
+from retinue.plumbing.local_users.users import Users
 print(Users(os.open(sys.argv[1], os.O_PATH), names_orphans=True)._may_use(65534))
 """
 

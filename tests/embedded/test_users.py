@@ -16,11 +16,11 @@ import pytest
 
 import retinue
 from retinue import LocalCluster
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.errors import RetinueError
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.embedded.programs import HOLDER, processes_of, program
-from tests.local_users.test_local_users import is_admitted
+from tests.plumbing.local_users.test_local_users import is_admitted
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the user of a connection")

@@ -18,8 +18,8 @@ import pytest
 import redis
 from hatchling.builders.wheel import WheelBuilder
 
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.embedded.programs import processes_of
 from tests.platforms.test_installing import ROOT, run
 from tests.waiting import wait_until

@@ -25,7 +25,7 @@ PRELOADED = (
     "retinue.cli",
     "retinue.server",
     "retinue.home.serving",
-    "retinue.tls.certificates",
+    "retinue.plumbing.tls.certificates",
     "retinue.cli.role",
     "retinue.embedded.addresses",
     "retinue.proxy.server",

@@ -18,7 +18,7 @@ import threading
 from collections import deque
 from pathlib import Path
 
-from retinue.cluster.interpreter import real_python, with_import_path
+from retinue.plumbing.interpreter import real_python, with_import_path
 
 SERVER = Path(__file__).with_name("server.py")
 SERVERS = 3

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.forking.spawning import ForkServers, can_fork, real_posix_spawn
 from tests.waiting import wait_until
 

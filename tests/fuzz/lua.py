@@ -5,8 +5,8 @@ from collections import defaultdict
 import hiredis
 
 from retinue.node.limits import StepLimits
+from retinue.plumbing.settings import Settings
 from retinue.resp.lua import Sandbox
-from retinue.settings import Settings
 from tests.resp.lua.lua_scripts import evaluate
 
 # Adds a line hook to the sandbox's count hook. The result lists the jumps between lines since its last call.

@@ -15,10 +15,10 @@ from retinue import Client
 from retinue.cli import build_parser, main
 from retinue.cli.destination import chosen_home
 from retinue.client.blocking import call
-from retinue.cluster import processes
 from retinue.errors import Conflict
 from retinue.home import addresses, joining, systemd
 from retinue.home.files import Home
+from retinue.plumbing import processes
 from tests.waiting import wait_until
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from retinue.cli import main
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.errors import DataDirError
 from retinue.home import files, process, systemd
 from retinue.home.files import Home, Identity
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from tests.waiting import wait_until
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from retinue import cli, tokens
 from retinue.errors import EXIT_USAGE, DataDirError, SettingsError
-from retinue.files import entries
 from retinue.home.files import Home, Identity, image_home
-from retinue.tls.certificates import Authority
+from retinue.plumbing.files import entries
+from retinue.plumbing.tls.certificates import Authority
 from retinue.tokens import Role
 
 USER = 54321

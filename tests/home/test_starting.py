@@ -8,8 +8,8 @@ import subprocess
 import pytest
 
 from retinue.cli import main
-from retinue.cluster.processes import RETINUE
 from retinue.home import process
+from retinue.plumbing.processes import RETINUE
 from tests.waiting import wait_until
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from retinue import Client, tokens
 from retinue.cli import main
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.processes import RETINUE
 from tests.home.test_starting import advice
 from tests.waiting import wait_until
 

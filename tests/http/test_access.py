@@ -9,7 +9,7 @@ from retinue import tokens
 from retinue.errors import BadRequest, Forbidden, Misdirected, SettingsError
 from retinue.http.access import Guard
 from retinue.http.routes import ROUTES, HttpRoute
-from retinue.settings import Settings, load
+from retinue.plumbing.settings import Settings, load
 from retinue.tokens import Role
 from tests.serving import Secured, Served, StartLeader, make_request
 from tests.waiting import wait_until

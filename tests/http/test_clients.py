@@ -13,8 +13,8 @@ import pytest
 
 from retinue import tokens
 from tests.http.one_key import count_in_uvicorn, tour
+from tests.plumbing.tls.encrypted import CA, settings_in, wait_for_leader
 from tests.serving import Cluster, Host, Served, lone_leader, read_all, wait_until
-from tests.tls.encrypted import CA, settings_in, wait_for_leader
 
 CURL = b"User-Agent: curl/7.88.1\r\nAccept: */*\r\n"
 CURL_HTTP2 = (

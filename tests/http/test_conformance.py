@@ -11,7 +11,7 @@ from retinue import tokens
 from retinue.core.collection import HASH
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
-from retinue.settings import peer_address
+from retinue.plumbing.settings import peer_address
 from tests.http.patches import put_patch
 from tests.serving import PEER_SECRET, WAIT_S, wait_until
 

@@ -18,7 +18,7 @@ from retinue.http.fast_path import HEAD_BYTES, FastPathError, first_line_pattern
 from retinue.http.outbox import RESPONSE_BYTES
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.http.server import HttpServer
-from retinue.settings import KEY_LIMIT_BYTES, Settings
+from retinue.plumbing.settings import KEY_LIMIT_BYTES, Settings
 from retinue.tokens import Role
 from tests.http.one_key import ONE_KEY_ROUTES, count_in_uvicorn, requests_of, tour
 from tests.http.sockets import accepted, next_status

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from retinue import AsyncClient, Client, tokens
-from retinue.cluster.ports import free_ports
-from retinue.settings import MIB, Settings
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import MIB, Settings
 from tests.lab.serving import responding
 from tests.serving import PEER_SECRET, Cluster, Host, lone_leader
 from tests.waiting import wait_until

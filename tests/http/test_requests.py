@@ -12,7 +12,7 @@ from retinue.core.events import Condition
 from retinue.errors import BadRequest
 from retinue.http.etags import matches
 from retinue.http.schemas import ListQuery, ReadQuery, ReplicaQuery, WriteQuery
-from retinue.parsing import acknowledgements
+from retinue.plumbing.parsing import acknowledgements
 from tests.serving import Served, make_request
 
 

@@ -22,7 +22,7 @@ from retinue.http.requests import NodeRequest
 from retinue.http.responses import problem
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.http.server import HttpServer
-from retinue.settings import Settings
+from retinue.plumbing.settings import Settings
 from retinue.tokens import Role
 from tests.serving import Client, Host, Served
 

@@ -6,7 +6,7 @@ import pytest
 
 from retinue.errors import SettingsError
 from retinue.http.server import HttpServer
-from retinue.settings import Settings
+from retinue.plumbing.settings import Settings
 from tests.serving import Host, Served
 
 

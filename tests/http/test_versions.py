@@ -6,9 +6,9 @@ from contextlib import closing
 import pytest
 
 from retinue import Client
-from retinue.cluster.ports import free_ports
 from retinue.errors import BadRequest, ConditionFailed
-from retinue.settings import Settings
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from tests.serving import Cluster, Host, Served, StartLeader, event_stream
 from tests.waiting import wait_until
 

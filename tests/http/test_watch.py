@@ -14,13 +14,13 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from retinue import tokens
-from retinue.cluster.ports import free_ports
 from retinue.core.entries import Row
 from retinue.http.openapi import describe
 from retinue.http.routes import ROUTES
 from retinue.http.watch import _encoded
 from retinue.node.watches import BOOKMARK_S, RECENT_BYTES, WatchUpdate
-from retinue.settings import Settings
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from tests.fast_forward import FastForwardHost
 from tests.serving import PEER_SECRET, Cluster, EventReader, Host, Served, StartLeader, event_stream, lone_leader
 from tests.waiting import wait_until

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 
 
 @pytest.fixture(scope="module")

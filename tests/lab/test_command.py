@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 
 from retinue import cli
-from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.lab.experiments import EXPERIMENTS
 from retinue.lab.options import PRESETS, parse
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 from tests.lab.plots import without_rendering
 from tests.waiting import wait_until
 

@@ -16,13 +16,13 @@ import pytest
 
 from retinue import cli
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
 from retinue.lab.experiments.contract import Report
 from retinue.lab.experiments.quorum import Quorum, QuorumSample, QuorumSettings
 from retinue.lab.measuring import Plan, measure
 from retinue.lab.reports import folder as folders
 from retinue.lab.targets.opening import Where
+from retinue.plumbing.ports import free_ports
 from tests.lab.plots import without_rendering
 from tests.lab.serving import RouteResult, proxy, serving, store_routes
 

@@ -23,7 +23,7 @@ from retinue.lab.theory import (
     stale_probability,
 )
 from retinue.links.network import LinkConditions
-from retinue.settings import Distribution
+from retinue.plumbing.settings import Distribution
 
 N = 5
 QUORUMS = range(1, N + 1)

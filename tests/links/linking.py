@@ -14,8 +14,8 @@ from retinue.links.frames import FrameReader, encode_frame
 from retinue.links.handshake import Hello, Member, PeerIdentity, decode_handshake, make_welcome, new_challenge
 from retinue.links.network import LinkConditions, Network, NetworkPatch
 from retinue.links.peers import Peers
-from retinue.settings import Settings
-from retinue.tls.credentials import Credentials
+from retinue.plumbing.settings import Settings
+from retinue.plumbing.tls.credentials import Credentials
 from tests.waiting import until
 
 SECRET = b"a secret of the test"

@@ -9,7 +9,7 @@ import pytest
 
 from retinue.errors import InvalidValue, SettingsConflict
 from retinue.links.network import LinkConditions, LinkPatch, Network, NetworkPatch
-from retinue.settings import Distribution
+from retinue.plumbing.settings import Distribution
 
 PEERS = ("follower1", "follower2")
 

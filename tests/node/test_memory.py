@@ -18,7 +18,7 @@ from retinue.node.memory import (
     data_bytes_within,
     default_max_data_bytes,
 )
-from retinue.settings import MIB, Settings, load
+from retinue.plumbing.settings import MIB, Settings, load
 from tests.manual import ROOT
 
 V2 = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw\n"

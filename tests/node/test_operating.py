@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from retinue import cli
-from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
 from retinue.node.advertising import with_reachable_address
 from retinue.node.node import Node
 from retinue.node.status.tolerance import failures_survivable
-from retinue.settings import load
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import load
 from retinue.storage.memory import MemoryStore
 from tests.serving import Cluster, Host, StartLeader
 from tests.waiting import wait_until

@@ -5,10 +5,11 @@ from contextlib import closing
 
 import pytest
 
-from retinue import Client, clock
+from retinue import Client
 from retinue.errors import ConditionFailed
 from retinue.lab.targets.engines.proxies import DelayProxy
-from retinue.settings import PEER_PORT_OFFSET
+from retinue.plumbing import clock
+from retinue.plumbing.settings import PEER_PORT_OFFSET
 from tests.lab.engines import at_distances
 from tests.resp.serving import Raw, encoded
 from tests.serving import Cluster, Nodes

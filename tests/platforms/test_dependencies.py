@@ -11,8 +11,8 @@ import pytest
 import redis
 
 from retinue.client.cluster_url import parse_cluster_url
-from retinue.cluster.ports import free_ports
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.platforms.test_installing import ROOT, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from retinue import Client
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from retinue.storage.directory import configure
 from tests.platforms.systems import System
 from tests.serving import ports_in_a_row
@@ -118,7 +118,7 @@ def test_syncs_flush_the_cache_of_the_drive(tmp_path: Path) -> None:
 
 ROTATION = """
 import fcntl, os, pathlib
-from retinue.tls import secret_files
+from retinue.plumbing.tls import secret_files
 
 def flush(descriptor, command):
     assert command == fcntl.F_FULLFSYNC

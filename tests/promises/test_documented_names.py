@@ -20,7 +20,7 @@ from retinue import errors
 from retinue.cli import LABORATORY, build_parser
 from retinue.dashboard import process
 from retinue.lab.command import EXPERIMENTS
-from retinue.settings import DEFINITIONS
+from retinue.plumbing.settings import DEFINITIONS
 from tests.manual import ROOT, read_page
 from tests.promises.documented_names import LIST, parse_names
 from tests.promises.signatures import broken_arguments, parameters_of, parse_parameters

@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.processes import RETINUE
 from tests.resp.serving import Raw
 
 

@@ -9,13 +9,13 @@ import pytest
 import redis
 
 from retinue import LocalCluster
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.core.events import DiskLow
 from retinue.core.names import HORIZONS_NAME
 from retinue.errors import InvalidValue
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from retinue.proxy.server import RESERVED_FILES
-from retinue.settings import Settings
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import Proxied, ask, read, send
 from tests.resp.serving import Raw, encoded

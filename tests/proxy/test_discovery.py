@@ -13,11 +13,11 @@ import pytest
 
 from retinue import LocalCluster
 from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
+from retinue.plumbing.settings import START_GRACE_S, Settings
+from retinue.plumbing.tls.identity import ca_hash
 from retinue.proxy.discovery import LOCATE_S, Discovery
-from retinue.settings import START_GRACE_S, Settings
-from retinue.tls.identity import ca_hash
 from tests.fast_forward import is_silent
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import read, send

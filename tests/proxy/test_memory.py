@@ -12,9 +12,9 @@ import psutil
 import pytest
 
 from retinue import LocalCluster
+from retinue.plumbing.settings import MIB
 from retinue.proxy.relay import OUTAGE_S
 from retinue.proxy.server import TICK_S
-from retinue.settings import MIB
 from tests.proxy.process import ProxyProcess
 from tests.proxy.serving import ask
 from tests.resp.serving import encoded

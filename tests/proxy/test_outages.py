@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from retinue import LocalCluster
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from retinue.proxy.relay import OUTAGE_S
 from tests.fast_forward import is_silent
 from tests.proxy.process import ProxyProcess

@@ -8,8 +8,8 @@ import sys
 import pytest
 
 from retinue import Client, cli
-from retinue.cluster.processes import RETINUE
 from retinue.links.handshake import BYTES_PROTOCOL, UPGRADE_STEP
+from retinue.plumbing.processes import RETINUE
 from retinue.storage.rows import BYTES_FORMAT, FORMAT
 from tests.releases.record_groups import observe_groups
 from tests.releases.recorded import PREVIOUS, previous_cluster, running, serving, unpack

@@ -7,7 +7,7 @@ import redis
 
 from retinue import LocalCluster
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.releases.record_databases import observe_databases
 from tests.releases.record_embedded import NODE_COUNTS
 from tests.releases.recorded import releases_with, store_addresses, unpack

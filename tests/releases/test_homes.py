@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from retinue import Client, cli
-from retinue.cluster.ports import free_ports
 from retinue.home.files import Home
+from retinue.plumbing.ports import free_ports
 from tests.releases.recorded import releases_with, unpack
 
 pytestmark = pytest.mark.parametrize("release", releases_with("home.tar.xz"))

@@ -6,9 +6,9 @@ import pytest
 
 from retinue import Client, __version__, cli
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.links.handshake import UPGRADE_STEP
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from tests.releases.recorded import PREVIOUS, running
 from tests.system.cluster.verification import led, put, status, wait_for_agreement
 from tests.waiting import wait_until

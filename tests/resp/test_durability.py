@@ -13,14 +13,14 @@ import pytest
 import uvloop
 from prometheus_client import CollectorRegistry
 
-from retinue.cluster.ports import free_ports
 from retinue.core.events import Save, SaveEntries
 from retinue.core.standing import Standing
 from retinue.links.inquiry import Inquiries
 from retinue.node.node import Node
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from retinue.resp import RespServer
 from retinue.resp.keys import View
-from retinue.settings import Settings
 from retinue.storage.store import Store
 from tests.links.linking import LinkedNode
 from tests.resp.serving import encoded

@@ -14,8 +14,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from retinue.cluster.ports import free_ports
-from retinue.settings import PEER_PORT_OFFSET
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import PEER_PORT_OFFSET
 from tests.manual import code_blocks, marked_part
 from tests.resp.psync import VALKEY, everything, external_server, path_of
 from tests.resp.serving import Connect, Raw

@@ -12,8 +12,8 @@ from retinue.cli import main
 from retinue.resp.commands import SUBCOMMANDS
 from retinue.resp.unknown_commands import MAX_NAMES
 from tests.manual import marked_part
+from tests.plumbing.tls.encrypted import application_url
 from tests.resp.psync import VALKEY, external_server, port_of
-from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 

@@ -15,8 +15,8 @@ from bench.survey.servers import TIMEOUT_S
 from bench.survey.trial import Trial, run
 from bench.systems.contract import started
 from bench.workloads.commands import command
-from retinue.cluster.processes import RETINUE
 from retinue.lab.targets.engines.etcd import EtcdServers, in_base64
+from retinue.plumbing.processes import RETINUE
 
 Program = Callable[..., bytes]
 """It takes further arguments, and returns the output."""

@@ -14,8 +14,8 @@ from bench.survey.rows.command_line import retinue, valkey_cli
 from bench.survey.servers import connect, local_url, nodes, serving, valkeys, wait_until
 from bench.survey.trial import Trial, run
 from bench.systems.contract import HOST
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 
 IDLE_S = 0.5
 NODE_OPTIONS = "--synchronous", "OFF", "--min-free-bytes", 0, "--log-level", "error"

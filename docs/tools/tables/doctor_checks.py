@@ -5,9 +5,9 @@ import inspect
 import re
 
 from docs.tools.markup import table
-from retinue import status
 from retinue.cli.doctor import availability, risks
 from retinue.cli.doctor.checks import Check
+from retinue.plumbing import status
 
 
 def render() -> str:

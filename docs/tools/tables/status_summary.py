@@ -3,7 +3,7 @@
 import msgspec
 
 from docs.tools.markup import table
-from retinue.status import Summary
+from retinue.plumbing.status import Summary
 
 
 def render() -> str:

@@ -34,7 +34,7 @@ from retinue.backup.format import (
 )
 from retinue.core.entries import Row
 from retinue.core.names import Names, new_mark
-from retinue.settings import MIB, VALUE_BYTES_MAX
+from retinue.plumbing.settings import MIB, VALUE_BYTES_MAX
 
 STDIN = Path("-")
 

@@ -19,8 +19,8 @@ from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
 from retinue.core.streams import LAST_ID, Head
 from retinue.errors import DataDirError, DiskFull
-from retinue.files import delete_file, move
-from retinue.platforms import sync_path
+from retinue.plumbing.files import delete_file, move
+from retinue.plumbing.platforms import sync_path
 from retinue.storage.directory import DATABASE_NAME
 from retinue.storage.store import Store
 from retinue.storage.wal import has_active_wal

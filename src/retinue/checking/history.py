@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.files import write_output
+from retinue.plumbing.files import write_output
 
 PRESENT = -1
 """Value of `Operation.expected`: the key must exist, with any version."""

@@ -35,10 +35,10 @@ from retinue.cli import (
     up,
 )
 from retinue.cli.options import Parser, Subparsers
-from retinue.cluster.processes import restore_signals
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
-from retinue.files import sync_stream
-from retinue.platforms import IS_WINDOWS, require_posix
+from retinue.plumbing.files import sync_stream
+from retinue.plumbing.platforms import IS_WINDOWS, require_posix
+from retinue.plumbing.processes import restore_signals
 
 EXIT_INTERRUPTED = 130
 SHELLS = ("bash", "zsh", "fish")

@@ -16,8 +16,8 @@ from retinue.client.exchange import quoted
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import data_dir_from, running_cluster
 from retinue.errors import ClusterError, Conflict, SettingsError
-from retinue.parsing import path
-from retinue.platforms import require_posix
+from retinue.plumbing.parsing import path
+from retinue.plumbing.platforms import require_posix
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:

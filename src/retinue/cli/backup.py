@@ -23,7 +23,6 @@ from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add
 from retinue.cli.progress import key_progress, spinner
 from retinue.cluster.health import START_TIMEOUT_S
 from retinue.cluster.local import Cluster
-from retinue.cluster.processes import interruptible
 from retinue.cluster.state import Application
 from retinue.errors import (
     BadRequest,
@@ -37,7 +36,8 @@ from retinue.errors import (
 )
 from retinue.home.addresses import new_identity
 from retinue.home.files import NEW_SETTINGS, default_home, named_home
-from retinue.settings import Settings, collect
+from retinue.plumbing.processes import interruptible
+from retinue.plumbing.settings import Settings, collect
 
 if TYPE_CHECKING:
     from retinue.backup.restoring import Restored, Source

@@ -16,10 +16,10 @@ from msgspec import Meta
 from retinue import tokens
 from retinue.client.blocking import call
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
-from retinue.parsing import node_url
-from retinue.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
-from retinue.redaction import redacted_errors
-from retinue.settings import DEFAULT_WRITE_QUORUM, MIB
+from retinue.plumbing.parsing import node_url
+from retinue.plumbing.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
+from retinue.plumbing.redaction import redacted_errors
+from retinue.plumbing.settings import DEFAULT_WRITE_QUORUM, MIB
 
 if TYPE_CHECKING:
     from retinue.lab.experiments.throughput import Case, LoadSample

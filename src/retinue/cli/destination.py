@@ -29,9 +29,9 @@ from retinue.cluster.statuses import best_informed, read_statuses
 from retinue.errors import SettingsError, Unreachable
 from retinue.home import process
 from retinue.home.files import ROOT_HOME, Home, default_home, named_home
-from retinue.parsing import cleaned
-from retinue.platforms import IS_WINDOWS
-from retinue.settings import PREFIX
+from retinue.plumbing.parsing import cleaned
+from retinue.plumbing.platforms import IS_WINDOWS
+from retinue.plumbing.settings import PREFIX
 
 _PROBE_TIMEOUT_S = 2.0
 

@@ -25,8 +25,8 @@ from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.home import joining, process
 from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
 from retinue.home.files import Home, default_home, named_home
-from retinue.parsing import integer, seconds
-from retinue.settings import ignored_protections
+from retinue.plumbing.parsing import integer, seconds
+from retinue.plumbing.settings import ignored_protections
 
 FIRST_TICKET_USES = 2
 TIMEOUT_S = 30.0

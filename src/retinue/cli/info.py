@@ -8,7 +8,7 @@ from retinue._version import __version__
 from retinue.cli import output
 from retinue.cli.options import Subparsers, add_subcommand, warn_of_unknown_variables
 from retinue.errors import EXIT_DONE
-from retinue.settings import DEFINITIONS, Setting
+from retinue.plumbing.settings import DEFINITIONS, Setting
 
 _INTRODUCTION = """\
 # Settings

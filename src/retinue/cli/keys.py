@@ -22,9 +22,9 @@ from retinue.client.results import KeyValue, WriteReceipt
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.watching import KeyChange
 from retinue.errors import EXIT_DONE, BadRequest, KeyNotFound, TooLarge, Unreachable
-from retinue.files import read_at_most
-from retinue.parsing import SECONDS, quantity
-from retinue.settings import VALUE_BYTES_MAX, named
+from retinue.plumbing.files import read_at_most
+from retinue.plumbing.parsing import SECONDS, quantity
+from retinue.plumbing.settings import VALUE_BYTES_MAX, named
 
 PROMOTE_TIMEOUT_S = 30.0
 COUNT_TIMEOUT_S = 30.0

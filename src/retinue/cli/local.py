@@ -50,8 +50,8 @@ from retinue.embedded.addresses import settle_closed_store
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
 from retinue.home import process, systemd
 from retinue.home.files import Home, default_home, image_home, named_home
-from retinue.parsing import acknowledgements, cleaned, quorum
-from retinue.settings import (
+from retinue.plumbing.parsing import acknowledgements, cleaned, quorum
+from retinue.plumbing.settings import (
     HTTP_PORT_MAX,
     PREFIX,
     selecting_settings,

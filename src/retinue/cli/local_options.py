@@ -20,8 +20,8 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS
 from retinue.cluster.supervisor import PER_NODE
 from retinue.errors import SettingsError
-from retinue.parsing import cleaned, integer, path
-from retinue.settings import (
+from retinue.plumbing.parsing import cleaned, integer, path
+from retinue.plumbing.settings import (
     DEFINITIONS,
     HTTP_PORT_MAX,
     PREFIX,

@@ -14,14 +14,15 @@ import psutil
 from retinue.cli import output
 from retinue.cli.destination import ChosenCluster
 from retinue.client.trust import PROCESS_DIRECTORIES
-from retinue.cluster import holders, processes
+from retinue.cluster import holders
 from retinue.cluster.lifetime import Lifetime
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import taken_port
 from retinue.cluster.proxy import HOST, PROXY, ProxyRecord
 from retinue.errors import ClusterError, RetinueError
-from retinue.local_users.users import users_of
-from retinue.log_output import log_to_stderr
+from retinue.plumbing import processes
+from retinue.plumbing.local_users.users import users_of
+from retinue.plumbing.log_output import log_to_stderr
+from retinue.plumbing.ports import taken_port
 from retinue.proxy.server import run
 
 

@@ -8,9 +8,9 @@ from typing import Any
 from retinue.cli import output
 from retinue.cluster.lookup import DEFAULT_URL
 from retinue.errors import SettingsError
-from retinue.parsing import quorum
-from retinue.redaction import RedactingParser
-from retinue.settings import DEFINITIONS, unknown_variables
+from retinue.plumbing.parsing import quorum
+from retinue.plumbing.redaction import RedactingParser
+from retinue.plumbing.settings import DEFINITIONS, unknown_variables
 
 Subparsers = argparse._SubParsersAction
 Run = Callable[[argparse.Namespace], int]

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from retinue.errors import EXIT_DONE, RetinueError, SettingsError
-from retinue.platforms import json_for_stdout
+from retinue.plumbing.platforms import json_for_stdout
 
 if TYPE_CHECKING:
     from rich.table import Table

@@ -8,7 +8,7 @@ from retinue.backup.reading import open_backup
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_DATA_DIR
 from retinue.errors import RetinueError
-from retinue.files import delete_file, replace_file
+from retinue.plumbing.files import delete_file, replace_file
 
 _MARKER = "precedes-home"
 """An empty file in a local cluster that a plain `stop` has stopped, so that a plain `start` starts it again."""

@@ -8,8 +8,8 @@ from retinue.cli import destination, output
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.cluster.proxy import HOST
 from retinue.errors import EXIT_DONE, SettingsError
-from retinue.log_output import log_to_stderr
-from retinue.settings import PORT_MAX
+from retinue.plumbing.log_output import log_to_stderr
+from retinue.plumbing.settings import PORT_MAX
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
@@ -35,7 +35,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 
 def _proxy(parsed: argparse.Namespace) -> int:
-    from retinue.local_users.users import users_of
+    from retinue.plumbing.local_users.users import users_of
     from retinue.proxy.server import run
 
     if parsed.port is not None and not 0 <= parsed.port <= PORT_MAX:

@@ -15,8 +15,8 @@ from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.cli.progress import key_progress
 from retinue.cli.record_files import FAILED_EXPORT, PARTIAL_EXPORT, error_line, open_records
 from retinue.client.records import TIMEOUT_S, Page, RecordsClient
-from retinue.cluster.processes import interruptible
 from retinue.errors import EXIT_DONE, RetinueError
+from retinue.plumbing.processes import interruptible
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from retinue.errors import DataDirError, StoreDamaged
-from retinue.settings import DATA_PARENT, Settings, collect
+from retinue.plumbing.settings import DATA_PARENT, Settings, collect
 from retinue.storage.inspecting import stored_state
 
 

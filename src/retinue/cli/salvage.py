@@ -16,11 +16,11 @@ from retinue.cli.options import Subparsers, add_home_option, add_subcommand, opt
 from retinue.cli.progress import spinner
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import data_dir_from
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import interruptible
 from retinue.errors import BadRequest, DataDirError, RetinueError
 from retinue.home.files import Home
-from retinue.parsing import path
+from retinue.plumbing.parsing import path
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import interruptible
 
 if TYPE_CHECKING:
     from retinue.backup.salvage.saving import Salvaged

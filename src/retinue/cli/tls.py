@@ -9,7 +9,7 @@ from retinue.client.dialing import wait_for_names
 from retinue.client.exchange import NotSent, explained, parse_address
 from retinue.client.trust import download_cas
 from retinue.errors import RetinueError, SettingsError, Unreachable
-from retinue.tls.identity import ca_hash, split_certificates
+from retinue.plumbing.tls.identity import ca_hash, split_certificates
 
 TIMEOUT_S = 5.0
 

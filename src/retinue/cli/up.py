@@ -17,11 +17,11 @@ from retinue.cli.local import load_for_start, new_cluster
 from retinue.cli.local_options import add_cluster_options, read_options
 from retinue.cli.local_output import json_role
 from retinue.cli.options import Subparsers, add_subcommand
-from retinue.cluster import processes
 from retinue.cluster.health import NodeStatus
 from retinue.cluster.local import Cluster
 from retinue.cluster.state import has_had_data
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
+from retinue.plumbing import processes
 
 REFRESH_S = 0.25
 COLUMNS = ("", "node", "role", "state", "T", "lag", "url", "pid")

@@ -4,8 +4,8 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 
-from retinue.clock import now_s
 from retinue.errors import RetinueError, Unreachable
+from retinue.plumbing.clock import now_s
 
 
 class Admission:

@@ -14,7 +14,7 @@ from typing import Any, Literal, get_args
 from retinue.client.exchange import Address, is_visible, parse_address
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.errors import BadRequest, SettingsError
-from retinue.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
+from retinue.plumbing.parsing import TTL_LIMIT_S, TTL_MIN_S, switch
 
 ReadLevel = Literal["strong", "committed", "session", "local"]
 READ_LEVELS = get_args(ReadLevel)

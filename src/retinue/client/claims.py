@@ -15,7 +15,7 @@ from retinue.client.blocks import Block
 from retinue.client.interruptions import suppress_own
 from retinue.client.lease import CHECK_S, Lease, LockSteps, Pause
 from retinue.client.wakeup import Wakeup
-from retinue.clock import now_s
+from retinue.plumbing.clock import now_s
 
 _competitors: dict[object, ClaimQueue] = {}
 """The queue of each process, event loop, client and name that is in use."""

@@ -11,8 +11,8 @@ from retinue.client.arguments import access_token, addresses
 from retinue.client.exchange import parse_address
 from retinue.client.trust import Ca, Directories, Trust
 from retinue.errors import SettingsError
-from retinue.parsing import unquoted
-from retinue.tls.identity import parse_hashes
+from retinue.plumbing.parsing import unquoted
+from retinue.plumbing.tls.identity import parse_hashes
 
 SCHEME = "retinue://"
 DEFAULT_PORT = 8000

@@ -7,7 +7,7 @@ from msgspec import structs
 
 from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.retries import Steps
-from retinue.clock import now_s
+from retinue.plumbing.clock import now_s
 
 MIN_REQUEST_S = 0.005
 """No request is sent with less time left."""

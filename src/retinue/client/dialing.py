@@ -6,11 +6,11 @@ import socket
 from collections.abc import Iterable
 from contextlib import ExitStack
 
-from retinue import resolver
 from retinue.client.exchange import Address, parse_address
 from retinue.client.interruptions import reraise_interruption, suppress_own
-from retinue.clock import now_s
 from retinue.errors import SettingsError
+from retinue.plumbing import resolver
+from retinue.plumbing.clock import now_s
 
 CONNECT_TO: dict[tuple[str, int], str] = {}
 """For a host and port, the host that this process connects to instead, like curl's `--connect-to`."""

@@ -34,8 +34,8 @@ from retinue.client.results import WriteReceipt
 from retinue.client.retries import MAX_BACKOFF_S, MIN_BACKOFF_S, Steps
 from retinue.client.router import Router
 from retinue.client.sse import EventParser
-from retinue.clock import now_s
 from retinue.errors import UNKNOWN, CollectionTooLarge, ConditionFailed, LockError, QuorumTimeout, RetinueError
+from retinue.plumbing.clock import now_s
 
 log = logging.getLogger("retinue.client")
 

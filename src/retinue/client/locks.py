@@ -26,8 +26,8 @@ from retinue.client.interruptions import suppress_own
 from retinue.client.lease import Lease, LockSteps, log
 from retinue.client.router import Router
 from retinue.client.wakeup import Wakeup
-from retinue.clock import now_s
 from retinue.errors import BadRequest, LockError, LockLost, LockTimeout
+from retinue.plumbing.clock import now_s
 
 DEFAULT_TTL_S = 10.0
 

@@ -44,7 +44,6 @@ from retinue.client.exchange import (
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.node_choice import STALE_HEADER, NodeChoice
 from retinue.client.session import CLUSTER_HEADER, Session
-from retinue.clock import now_s
 from retinue.core.origin import supersedes
 from retinue.errors import (
     NOT_WRITTEN,
@@ -65,6 +64,7 @@ from retinue.errors import (
     Unauthorized,
     Unreachable,
 )
+from retinue.plumbing.clock import now_s
 
 log = logging.getLogger("retinue.client")
 

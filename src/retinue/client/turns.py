@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from retinue.client.interruptions import suppress_own
 from retinue.client.wakeup import Wakeup
-from retinue.clock import now_s
 from retinue.errors import RetinueError
+from retinue.plumbing.clock import now_s
 
 
 @dataclass(eq=False)

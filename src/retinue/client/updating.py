@@ -16,8 +16,8 @@ from retinue.client.router import Router
 from retinue.client.turns import Turn
 from retinue.client.values import exactly, parsed, plain, typed
 from retinue.client.writing import NO_TAG
-from retinue.clock import now_s
 from retinue.errors import BadRequest, ConditionFailed, WrongType
+from retinue.plumbing.clock import now_s
 
 
 class Update:

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import psutil
 
-from retinue.cluster import holders, processes
+from retinue.cluster import holders
 from retinue.cluster.health import Health
 from retinue.cluster.supervisor import STOP_TIMEOUT_S, Supervisor
+from retinue.plumbing import processes
 
 
 class FaultInjection:

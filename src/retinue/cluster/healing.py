@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from retinue.clock import now_s
+from retinue.plumbing.clock import now_s
 
 NO_SOURCE_S = 4.0
 """How long a node may lack a source. Members that have just started need this long to call it, and to elect."""

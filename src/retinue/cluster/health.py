@@ -13,10 +13,10 @@ from retinue import tokens
 from retinue.client.blocking import call
 from retinue.client.exchange import Response, parse_address
 from retinue.client.trust import Directories
-from retinue.clock import now_s
 from retinue.cluster.healing import HealingDeadline, blocking_damage
 from retinue.cluster.supervisor import Supervisor
 from retinue.errors import ClusterError, RetinueError, SettingsError
+from retinue.plumbing.clock import now_s
 
 START_TIMEOUT_S = 30.0
 HEALTH_TIMEOUT_S = 2.0

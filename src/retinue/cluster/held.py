@@ -11,11 +11,12 @@ from pathlib import Path
 
 import psutil
 
-from retinue.cluster import holders, lifetime, processes
+from retinue.cluster import holders, lifetime
 from retinue.cluster import state as cluster_state
 from retinue.cluster.local import Cluster
 from retinue.errors import ClusterError
-from retinue.files import directory_id
+from retinue.plumbing import processes
+from retinue.plumbing.files import directory_id
 
 
 def temporary_directory() -> Path:

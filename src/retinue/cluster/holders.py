@@ -15,10 +15,10 @@ from pathlib import Path
 
 import psutil
 
-from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
 from retinue.errors import ClusterError
-from retinue.files import PRIVATE, PRIVATE_DIRECTORY
+from retinue.plumbing import processes
+from retinue.plumbing.files import PRIVATE, PRIVATE_DIRECTORY
 
 FOLDER = "holders"
 LOCK_FILE = "holders.lock"

@@ -16,9 +16,9 @@ from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.local import Cluster
 from retinue.cluster.statuses import StatusBody, best_informed, read_statuses
 from retinue.errors import RetinueError, SettingsError, Unreachable
-from retinue.parsing import cleaned, join_address, path, unquoted
-from retinue.platforms import IS_WINDOWS
-from retinue.settings import PEER_PORT_OFFSET, PREFIX
+from retinue.plumbing.parsing import cleaned, join_address, path, unquoted
+from retinue.plumbing.platforms import IS_WINDOWS
+from retinue.plumbing.settings import PEER_PORT_OFFSET, PREFIX
 
 DEFAULT_FOLLOWERS = 5
 DEFAULT_URL = f"http://127.0.0.1:{DEFAULT_PORT}"

@@ -6,10 +6,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from retinue.cluster.health import START_TIMEOUT_S, Health
-from retinue.cluster.ports import next_free_port
 from retinue.cluster.supervisor import Supervisor
 from retinue.errors import ClusterError, RetinueError
-from retinue.parsing import QUORUM_RULES
+from retinue.plumbing.parsing import QUORUM_RULES
+from retinue.plumbing.ports import next_free_port
 
 
 class Members:

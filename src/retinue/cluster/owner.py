@@ -11,8 +11,8 @@ from pathlib import Path
 
 import psutil
 
-from retinue.cluster import interpreter, processes
-from retinue.files import GIT_RULES, replacing
+from retinue.plumbing import interpreter, processes
+from retinue.plumbing.files import GIT_RULES, replacing
 
 LOCK_FILE = "cluster.lock"
 

@@ -7,7 +7,7 @@ from retinue.cluster import state as cluster_state
 from retinue.cluster.identity import STATE_FILE
 from retinue.cluster.supervisor import SECRET_FILE, Supervisor
 from retinue.errors import SettingsError
-from retinue.settings import DEFINITIONS, FILES_BY_PROTECTION, PROTECTIONS
+from retinue.plumbing.settings import DEFINITIONS, FILES_BY_PROTECTION, PROTECTIONS
 
 
 def check_known(data_dir: Path, given: Set[str], turn_on: str, turn_off: str) -> None:

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from retinue.cluster.interpreter import PYTHON
 from retinue.cluster.sidecars import Sidecar
 from retinue.cluster.supervisor import Supervisor
+from retinue.plumbing.interpreter import PYTHON
 
 HOST = "127.0.0.1"
 

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from retinue.client.blocking import call
-from retinue.clock import now_s
 from retinue.errors import RetinueError
+from retinue.plumbing.clock import now_s
 
 TIMEOUT_S = 1.0
 LINK_TIMEOUT_S = 3.0

@@ -11,22 +11,23 @@ import msgspec
 import psutil
 
 from retinue import tokens
-from retinue.clock import now_s
-from retinue.cluster import holders, owner, processes, served
+from retinue.cluster import holders, owner, served
 from retinue.cluster import state as cluster_state
 from retinue.cluster.identity import STATE_FILE
-from retinue.cluster.interpreter import PYTHON
 from retinue.cluster.logs import read_end
-from retinue.cluster.ports import PortClaims, taken_port
 from retinue.cluster.sidecars import SUPERVISOR, ProcessRecord
 from retinue.cluster.state import Application, ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, RetinueError, SettingsError
-from retinue.files import delete_file, directory_id, make_directory, move, replace_file
-from retinue.parsing import join_address, switch
-from retinue.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, names_of
-from retinue.tls.credentials import Credentials
-from retinue.tls.secret_files import CA_FILE, read_rotation, trusted_secrets
+from retinue.plumbing import processes
+from retinue.plumbing.clock import now_s
+from retinue.plumbing.files import delete_file, directory_id, make_directory, move, replace_file
+from retinue.plumbing.interpreter import PYTHON
+from retinue.plumbing.parsing import join_address, switch
+from retinue.plumbing.ports import PortClaims, taken_port
+from retinue.plumbing.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, names_of
+from retinue.plumbing.tls.credentials import Credentials
+from retinue.plumbing.tls.secret_files import CA_FILE, read_rotation, trusted_secrets
 
 SECRET_FILE = "peer-secret"  # noqa: S105 - a name
 

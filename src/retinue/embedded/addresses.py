@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from retinue.cluster import holders, lifetime
 from retinue.cluster import state as cluster_state
-from retinue.cluster.ports import are_free, free_ports, taken_port
 from retinue.cluster.proxy import HOST, PROXY, ProxyRecord, start_proxy
 from retinue.cluster.sidecars import SUPERVISOR
 from retinue.cluster.state import Application
 from retinue.cluster.supervisor import Supervisor
 from retinue.embedded.options import ClusterArguments
 from retinue.errors import ClusterError, SettingsError
+from retinue.plumbing.ports import are_free, free_ports, taken_port
 
 log = logging.getLogger("retinue")
 

@@ -14,7 +14,7 @@ from retinue.embedded.exiting import AfterExitHandlers
 from retinue.embedded.node import LocalNode
 from retinue.embedded.options import cluster_arguments, runtime_changes
 from retinue.errors import ClusterError
-from retinue.platforms import require_posix
+from retinue.plumbing.platforms import require_posix
 
 if TYPE_CHECKING:
     from retinue.client.arguments import ReadLevel

@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 import psutil
 
-from retinue.cluster import processes
 from retinue.cluster.healing import HealingDeadline
 from retinue.cluster.health import START_TIMEOUT_S, poll
 from retinue.cluster.held import HeldCluster
@@ -16,7 +15,8 @@ from retinue.embedded import network
 from retinue.embedded.access import EmbeddedCluster
 from retinue.embedded.network import SimulatedNetwork
 from retinue.errors import ClusterError, Conflict, RetinueError
-from retinue.status import Status
+from retinue.plumbing import processes
+from retinue.plumbing.status import Status
 
 log = logging.getLogger("retinue")
 

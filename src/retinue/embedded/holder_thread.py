@@ -9,8 +9,9 @@ import os
 import signal
 import threading
 
-from retinue.cluster import lifetime, processes
+from retinue.cluster import lifetime
 from retinue.cluster.held import HeldCluster
+from retinue.plumbing import processes
 
 DAEMON_DELAY_S = 3.0
 """A new daemon closes all descriptors, so its thread waits this long before it opens any."""

@@ -9,7 +9,7 @@ from urllib.parse import urlencode, urlsplit
 from retinue.client.arguments import ReadLevel
 from retinue.client.blocking import Client
 from retinue.errors import ClusterError
-from retinue.parsing import join_address
+from retinue.plumbing.parsing import join_address
 
 if TYPE_CHECKING:
     from retinue.embedded.control import ControlledCluster

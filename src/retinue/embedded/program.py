@@ -21,7 +21,7 @@ from retinue.cluster import holders, lifetime, owner
 from retinue.cluster import state as cluster_state
 from retinue.embedded import network
 from retinue.errors import EXIT_DONE, RetinueError
-from retinue.settings import load
+from retinue.plumbing.settings import load
 
 if TYPE_CHECKING:
     from retinue.node.node import Node

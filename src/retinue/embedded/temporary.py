@@ -8,15 +8,15 @@ from contextlib import ExitStack, suppress
 
 import psutil
 
-from retinue.cluster import processes
 from retinue.cluster import state as cluster_state
 from retinue.cluster.held import HeldCluster, temporary_directory
-from retinue.cluster.ports import release_ports, reserve_ports
 from retinue.cluster.proxy import PROXY, ProxyRecord, start_proxy
 from retinue.embedded import program
 from retinue.embedded.control import ControlledCluster
 from retinue.embedded.options import ClusterArguments, worded_as_keywords
 from retinue.errors import EXIT_DONE, ClusterError
+from retinue.plumbing import processes
+from retinue.plumbing.ports import release_ports, reserve_ports
 
 _RESET_TIMEOUT_S = 3.0
 _INTENDED_EXITS = (EXIT_DONE, -signal.SIGTERM, -signal.SIGKILL, -program.RESET_SIGNAL, None)

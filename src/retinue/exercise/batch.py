@@ -14,9 +14,9 @@ from retinue.exercise.grading import Grading
 from retinue.exercise.result import Checked
 from retinue.exercise.running import check_folder
 from retinue.exercise.screen import progress_of
-from retinue.files import make_directory, move
 from retinue.lab.reports.folder import not_writable, write_file
 from retinue.lab.targets.dialects import Dialect
+from retinue.plumbing.files import make_directory, move
 
 PROJECTS = "projects"
 TABLE = "results.csv"

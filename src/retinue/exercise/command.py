@@ -16,7 +16,6 @@ from msgspec import Meta
 
 from retinue import tokens
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_UNDECIDED, EXIT_VIOLATION, SettingsError
-from retinue.files import sync_directory, write_output
 from retinue.lab.experiments import packages_missing
 from retinue.lab.options import Count, parse
 from retinue.lab.reports import folder as folders
@@ -24,8 +23,9 @@ from retinue.lab.targets.dialects import named_dialect
 from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.links.network import Delay
-from retinue.platforms import require_posix
-from retinue.redaction import redacted_errors
+from retinue.plumbing.files import sync_directory, write_output
+from retinue.plumbing.platforms import require_posix
+from retinue.plumbing.redaction import redacted_errors
 
 if TYPE_CHECKING:
     from retinue.exercise.batch import ClassCheck

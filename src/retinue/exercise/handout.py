@@ -12,9 +12,9 @@ import retinue
 from retinue.exercise import graders, page
 from retinue.exercise.compose import scratch
 from retinue.exercise.result import Checked
-from retinue.files import make_directory
 from retinue.lab.reports.folder import not_writable, write_file
 from retinue.lab.reports.text import safe
+from retinue.plumbing.files import make_directory
 
 LOGS = "logs"
 NAME_CHARS = 60

@@ -15,8 +15,8 @@ import msgspec
 from retinue import lab
 from retinue.exercise.handout import absolute
 from retinue.exercise.result import Checked
-from retinue.files import make_directory
 from retinue.lab.reports.folder import not_writable, write_file
+from retinue.plumbing.files import make_directory
 
 FINISHED = ".finished"
 HASHED_BYTES = 64 << 20

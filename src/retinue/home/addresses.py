@@ -7,12 +7,12 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-from retinue import resolver
 from retinue.core.quorum import is_member_name
 from retinue.errors import SettingsError
 from retinue.home.files import Identity
-from retinue.parsing import host_name, integer, is_ip_address
-from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, RESP_PORT_OFFSET, is_loopback
+from retinue.plumbing import resolver
+from retinue.plumbing.parsing import host_name, integer, is_ip_address
+from retinue.plumbing.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, RESP_PORT_OFFSET, is_loopback
 
 DEFAULT_PORT = 8000
 MIN_PORT = RESP_PORT_OFFSET + 1024

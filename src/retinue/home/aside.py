@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from retinue.errors import DataDirError
-from retinue.files import entries, make_directory, move
+from retinue.plumbing.files import entries, make_directory, move
 
 _INSIDE = "retinue.aside-"
 _UNFINISHED = ".retinue-aside"

@@ -13,9 +13,9 @@ from pathlib import Path
 import msgspec
 
 from retinue import tokens
-from retinue.cluster.processes import interruptible
 from retinue.errors import DataDirError, SettingsError
-from retinue.files import (
+from retinue.home import aside
+from retinue.plumbing.files import (
     GIT_RULES,
     delete_file,
     entries,
@@ -25,11 +25,11 @@ from retinue.files import (
     replace_file,
     sync_directory,
 )
-from retinue.home import aside
-from retinue.parsing import cleaned, join_address, path
-from retinue.platforms import IS_WINDOWS
-from retinue.settings import HOME_IDENTITY_FILE, Settings, collect, load, selecting_settings
-from retinue.tls import secret_files
+from retinue.plumbing.parsing import cleaned, join_address, path
+from retinue.plumbing.platforms import IS_WINDOWS
+from retinue.plumbing.processes import interruptible
+from retinue.plumbing.settings import HOME_IDENTITY_FILE, Settings, collect, load, selecting_settings
+from retinue.plumbing.tls import secret_files
 
 HOME_VARIABLE = "RETINUE_HOME"
 ROOT_HOME = Path("/var/lib/retinue")

@@ -14,9 +14,9 @@ from retinue.home.addresses import check_ports
 from retinue.home.files import NEW_SETTINGS, Home, Identity
 from retinue.node.driver.addresses import members_of
 from retinue.node.node import Node
+from retinue.plumbing.settings import Settings
+from retinue.plumbing.tls.certificates import Authority
 from retinue.server import open_store
-from retinue.settings import Settings
-from retinue.tls.certificates import Authority
 
 _POLL_S = 0.005
 

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from retinue import tokens
 from retinue.errors import SettingsError
-from retinue.files import PRIVATE_DIRECTORY, entries, hide_from_git, make_directory, replace_file
 from retinue.home.files import locked
-from retinue.tls.certificates import Authority
-from retinue.tls.secret_files import CA_FILE, has_only_cluster_cas
+from retinue.plumbing.files import PRIVATE_DIRECTORY, entries, hide_from_git, make_directory, replace_file
+from retinue.plumbing.tls.certificates import Authority
+from retinue.plumbing.tls.secret_files import CA_FILE, has_only_cluster_cas
 
 SECRET_FILE, HASHES_FILE = "peer-secret", "tokens"
 READABLE = 0o644

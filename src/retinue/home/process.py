@@ -11,13 +11,13 @@ from typing import Any, Literal
 import psutil
 
 from retinue.client.blocking import call
-from retinue.cluster import processes
 from retinue.cluster.healing import HealingDeadline, blocking_damage
 from retinue.cluster.logs import read_end
 from retinue.errors import ClusterError, DataDirError, SettingsError, Unreachable
 from retinue.home import addresses, systemd
 from retinue.home.files import Home, default_home, locked
-from retinue.parsing import join_address
+from retinue.plumbing import processes
+from retinue.plumbing.parsing import join_address
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0

@@ -10,10 +10,10 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from retinue.cluster.processes import OPEN_FILES, RETINUE
 from retinue.errors import ClusterError, SettingsError
-from retinue.files import delete_file, make_directory, sync_directory, write_output
 from retinue.home.files import Home, default_home
+from retinue.plumbing.files import delete_file, make_directory, sync_directory, write_output
+from retinue.plumbing.processes import OPEN_FILES, RETINUE
 
 _CONFINEMENT = (
     *("ProtectSystem=strict", "ProtectHome=read-only", "ProtectProc=invisible", "PrivateDevices=yes", "PrivateIPC=yes"),

@@ -10,14 +10,14 @@ from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from retinue.errors import BadRequest, Forbidden, Misdirected, OtherDirectory, Unauthorized
-from retinue.files import directory_id
-from retinue.parsing import is_ip_address
-from retinue.tls.credentials import Credentials
+from retinue.plumbing.files import directory_id
+from retinue.plumbing.parsing import is_ip_address
+from retinue.plumbing.tls.credentials import Credentials
 from retinue.tokens import Authenticator, Role, read_secret
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
-    from retinue.settings import Settings
+    from retinue.plumbing.settings import Settings
 
 
 _STATE_CHANGING = frozenset(("POST", "PUT", "PATCH", "DELETE"))

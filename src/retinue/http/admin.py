@@ -27,7 +27,7 @@ from retinue.http.schemas import (
 from retinue.http.values import without_fraction
 from retinue.node.status import reports as node_status
 from retinue.node.status.reachability import check_links
-from retinue.settings import named
+from retinue.plumbing.settings import named
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

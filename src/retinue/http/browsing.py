@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from msgspec import UNSET, Meta, Struct
 
-from retinue import clock
 from retinue.errors import BadRequest
 from retinue.http.lists import PAGE_DEFAULT
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, NodeRole
 from retinue.live.canvas import PAINTED
 from retinue.node.status import contents, keyspace, previews
+from retinue.plumbing import clock
 
 if TYPE_CHECKING:
     from starlette.responses import Response

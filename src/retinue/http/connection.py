@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from uvicorn.server import ServerState
 
     from retinue.http.app import HttpApp
-    from retinue.settings import Settings
+    from retinue.plumbing.settings import Settings
 
 HEADER_LIMIT_BYTES = 16_384
 RESERVE_CONNECTIONS = 32

@@ -11,7 +11,7 @@ from retinue.errors import NOT_WRITTEN, InvalidValue
 from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
-from retinue.tls.identity import ca_hash, split_certificates
+from retinue.plumbing.tls.identity import ca_hash, split_certificates
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest

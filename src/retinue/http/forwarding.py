@@ -13,7 +13,6 @@ from urllib.parse import quote, urlencode
 import msgspec
 from starlette.responses import Response
 
-from retinue import clock
 from retinue.client import exchange
 from retinue.client.exchange import NotSent, ResponseLost, parse_address
 from retinue.client.pool import CONNECT_TIMEOUT_S, Pool
@@ -24,6 +23,7 @@ from retinue.http.responses import LINES
 from retinue.http.schemas import BatchBody, CountQuery, ListQuery, ReadQuery, StateQuery
 from retinue.http.values import ENVELOPE_BYTES, ESCAPE_FACTOR
 from retinue.node.forwarding import Upstream, upstream
+from retinue.plumbing import clock
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

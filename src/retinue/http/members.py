@@ -13,8 +13,8 @@ from retinue.http.admin import read_document
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
 from retinue.node.status.tolerance import failures_survivable
-from retinue.parsing import acknowledgements, node_url
-from retinue.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
+from retinue.plumbing.parsing import acknowledgements, node_url
+from retinue.plumbing.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, PORT_MAX, peer_address
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue import status as status_schemas
 from retinue._version import __version__
 from retinue.client.exchange import JSON_LINES
 from retinue.http.examples import GROUPS, Example
@@ -17,7 +16,8 @@ from retinue.http.responses import BYTES, EVENTS, LINES, encode_json
 from retinue.http.schemas import ChangeAnswer, PageAnswer, ProblemBody, ReceiptAnswer, Version
 from retinue.http.values import DEPTH_LIMIT
 from retinue.live.events import LiveEvent
-from retinue.settings import KEY_LIMIT_BYTES
+from retinue.plumbing import status as status_schemas
+from retinue.plumbing.settings import KEY_LIMIT_BYTES
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

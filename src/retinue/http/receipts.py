@@ -12,7 +12,7 @@ from retinue.http import expiry
 from retinue.http.etags import entity_tag, provisional_tag
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import AckedBy, ReceiptAnswer
-from retinue.parsing import acknowledgements
+from retinue.plumbing.parsing import acknowledgements
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest

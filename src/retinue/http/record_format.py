@@ -28,7 +28,7 @@ from retinue.http.values import (
     value_too_large,
     without_fraction,
 )
-from retinue.settings import MIB
+from retinue.plumbing.settings import MIB
 
 ELEMENT_LIMIT = 50_000
 """The elements of all records in one request. A node converts them in one step, while other requests wait."""

@@ -29,7 +29,7 @@ from retinue.http.values import ENVELOPE_BYTES, parse_json
 from retinue.node.node import PAGE_BYTES
 from retinue.node.status.previews import key_text
 from retinue.node.ttl import now_ms
-from retinue.settings import KEY_LIMIT_BYTES
+from retinue.plumbing.settings import KEY_LIMIT_BYTES
 
 if TYPE_CHECKING:
     from starlette.responses import Response

@@ -32,7 +32,7 @@ from retinue.live.assets import PAGE
 from retinue.live.events import LiveEvent
 from retinue.node.status.contents import ValuePage
 from retinue.node.status.previews import PreviewPage
-from retinue.status import Links, Status
+from retinue.plumbing.status import Links, Status
 from retinue.tokens import Role
 
 if TYPE_CHECKING:

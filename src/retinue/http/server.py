@@ -16,14 +16,14 @@ from retinue.http.connection import HttpConnection
 from retinue.http.responses import last_response
 from retinue.http.routes import ROUTES, HttpRoute
 from retinue.http.tls import plain_text_refusal
-from retinue.local_users.gate import REFUSAL, Gate, PortProtocols, Wrap, without_tls
-from retinue.local_users.users import Users, own_users
-from retinue.parsing import join_address
-from retinue.tls.layer import TlsPort
+from retinue.plumbing.local_users.gate import REFUSAL, Gate, PortProtocols, Wrap, without_tls
+from retinue.plumbing.local_users.users import Users, own_users
+from retinue.plumbing.parsing import join_address
+from retinue.plumbing.tls.layer import TlsPort
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.settings import Settings
+    from retinue.plumbing.settings import Settings
 
 BACKLOG = 2048
 STOP_GRACE_S = 5

@@ -12,12 +12,12 @@ from retinue.http.admin import read_document
 from retinue.http.members import Label, checked_label, checked_url
 from retinue.http.responses import JsonResponse
 from retinue.http.schemas import validate
-from retinue.tls.identity import ca_hash, split_certificates
-from retinue.tls.secret_files import Rotation
+from retinue.plumbing.tls.identity import ca_hash, split_certificates
+from retinue.plumbing.tls.secret_files import Rotation
 
 if TYPE_CHECKING:
     from retinue.http.requests import NodeRequest
-    from retinue.settings import Settings
+    from retinue.plumbing.settings import Settings
 
 Hex128 = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}$(?!\n)")]
 _SETTING = Meta(description="As in `GET /config`; `write_quorum` may also be `majority` or `all`.")

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from retinue.http.requests import NodeRequest
-    from retinue.tls.credentials import Credentials
+    from retinue.plumbing.tls.credentials import Credentials
 
 
 async def ca_certificates(request: NodeRequest) -> Response:

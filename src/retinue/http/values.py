@@ -14,7 +14,7 @@ from retinue.core.entries import Change, Encoding
 from retinue.core.events import Condition
 from retinue.core.names import is_internal
 from retinue.errors import BadRequest, InvalidValue, TooLarge
-from retinue.settings import KEY_LIMIT_BYTES
+from retinue.plumbing.settings import KEY_LIMIT_BYTES
 
 # JSON may escape one byte of a value as six characters (\u0041), and a body also has a key and field names.
 ESCAPE_FACTOR = 6

@@ -47,8 +47,8 @@ from retinue.lab.reports.text import (
 from retinue.lab.results import ResultTable, Summary
 from retinue.lab.tasks import run_client, run_here
 from retinue.lab.urls import http_url, http_urls, refusal
-from retinue.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
-from retinue.redaction import redacted_errors
+from retinue.plumbing.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
+from retinue.plumbing.redaction import redacted_errors
 
 if TYPE_CHECKING:
     from retinue.lab.experiments.contract import Experiment

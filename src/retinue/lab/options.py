@@ -17,8 +17,8 @@ from msgspec import Meta
 
 from retinue.errors import SettingsError
 from retinue.links.network import LARGEST_DRAW, Delay, LinkConditions, NetworkPatch, fixed_delays
-from retinue.parsing import BYTES, MILLISECONDS, SECONDS, number_items, quantity
-from retinue.settings import Distribution
+from retinue.plumbing.parsing import BYTES, MILLISECONDS, SECONDS, number_items, quantity
+from retinue.plumbing.settings import Distribution
 
 # An entry still missing this long after the longest delay is lost, not late.
 SETTLING_MARGIN_MS = 1000.0

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager, contextmanager
 from types import FrameType
 from typing import Any
 
-from retinue.cluster import processes
 from retinue.lab.windows_loop import new_proactor_loop, new_selector_loop
-from retinue.platforms import IS_WINDOWS
+from retinue.plumbing import processes
+from retinue.plumbing.platforms import IS_WINDOWS
 
 
 def run_here[T](experiment: Coroutine[Any, Any, T]) -> T:

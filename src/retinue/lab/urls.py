@@ -4,7 +4,7 @@ import re
 from urllib.parse import SplitResult, urlsplit
 
 from retinue.errors import SettingsError
-from retinue.redaction import has_misplaced_token, redact_arguments
+from retinue.plumbing.redaction import has_misplaced_token, redact_arguments
 
 
 def refusal(option: str, url: str, remedy: str) -> SettingsError:

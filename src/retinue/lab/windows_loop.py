@@ -4,7 +4,7 @@ import asyncio
 import ctypes
 from typing import Any
 
-from retinue import resolver
+from retinue.plumbing import resolver
 
 _TIMER_PERIOD_MS = 1
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Protocol
 
-from retinue import clock
+from retinue.plumbing import clock
 
 
 class Alarm(Protocol):

@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from retinue import clock
 from retinue.core.entries import Entry
 from retinue.core.messages import Append
 from retinue.links.alarms import new_alarm
 from retinue.links.frames import append_frame, append_frames, encode_entry, encode_frame
 from retinue.links.link import Link
 from retinue.links.network import LinkConditions, Network
+from retinue.plumbing import clock
 
 # Memory overhead of a delayed entry: heap slot, tuples, object headers.
 WAITING_ENTRY_BYTES = 300

@@ -29,7 +29,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from retinue.errors import InvalidValue, SettingsConflict
-from retinue.settings import DELAY_MAX_MS, Distribution
+from retinue.plumbing.settings import DELAY_MAX_MS, Distribution
 
 # Standard deviation of the logarithm of a lognormal delay. 0.5 gives a tail typical of round trips on shared networks:
 # p99 is 3.2 times the median.

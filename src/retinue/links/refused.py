@@ -2,8 +2,8 @@
 
 import logging
 
-from retinue import clock
-from retinue.status import RefusedPeer
+from retinue.plumbing import clock
+from retinue.plumbing.status import RefusedPeer
 
 REFUSAL_TTL_S = 5.0
 """A refused dialer retries every second, so an older refusal is stale."""

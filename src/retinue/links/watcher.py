@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import psutil
 
-from retinue import clock
 from retinue.links import watcher_program
-from retinue.platforms import python_of
+from retinue.plumbing import clock
+from retinue.plumbing.platforms import python_of
 
 if TYPE_CHECKING:
     from retinue.core.messages import LongStep

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from retinue import clock
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Reply, Result, Write
 from retinue.core.leader import Leadership
@@ -19,6 +18,7 @@ from retinue.links.delays import DrawnDelays
 from retinue.live.canvas import Canvas, shade_at
 from retinue.live.events import Latencies, Tally, WriteEvent
 from retinue.node.requests import CoreResult
+from retinue.plumbing import clock
 
 PER_TICK, BURST = 2, 5
 """Token bucket for traced writes: the refill per tick, and the burst size."""

@@ -10,9 +10,9 @@ import os
 import socket
 from contextlib import suppress
 
-from retinue import resolver
-from retinue.parsing import join_address
-from retinue.settings import Settings, is_loopback, peer_address
+from retinue.plumbing import resolver
+from retinue.plumbing.parsing import join_address
+from retinue.plumbing.settings import Settings, is_loopback, peer_address
 
 log = logging.getLogger(__name__)
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from retinue import clock
 from retinue.core.events import ReadResult, Reason, StrongRead
 from retinue.core.lease import RENEW_MS
 from retinue.core.standing import Verdict
@@ -13,6 +12,7 @@ from retinue.node.refusals import read_error, unconfirmed
 from retinue.node.requests import CoreRead
 from retinue.node.versions import check_not_before_restore, wait_until_trusted
 from retinue.node.view import ClusterView
+from retinue.plumbing import clock
 
 POLL_S = 0.02
 MAX_SNAPSHOTS = 4

@@ -15,7 +15,6 @@ from functools import partial
 
 import msgspec
 
-from retinue import clock
 from retinue.core.entries import Configuration
 from retinue.core.events import SendSnapshot
 from retinue.core.messages import Snapshot
@@ -26,6 +25,7 @@ from retinue.links.handshake import Hello
 from retinue.links.inquiry import Inquiries
 from retinue.node.driver.driver import Driver
 from retinue.node.driver.healing import MAX_RETRY_S, MIN_RETRY_S
+from retinue.plumbing import clock
 from retinue.storage.copies import is_failing
 from retinue.storage.damaged import DamagedStore
 from retinue.storage.directory import free_bytes

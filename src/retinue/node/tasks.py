@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Any
 
-from retinue import clock
+from retinue.plumbing import clock
 
 SLICE_S = 0.002
 

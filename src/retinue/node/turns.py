@@ -7,7 +7,7 @@ sliced task (`tasks.py`).
 import asyncio
 from collections import OrderedDict
 
-from retinue import clock
+from retinue.plumbing import clock
 
 
 class Turns:

@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from retinue import clock
 from retinue.core.collection import HASH
 from retinue.core.entries import ROW_BYTES, Entry, Row
 from retinue.core.names import is_internal
@@ -24,6 +23,7 @@ from retinue.errors import Compacted, NotServing, StorageError, StoreDamaged
 from retinue.node.driver.driver import Driver
 from retinue.node.turns import Turns
 from retinue.node.versions import wait_until_trusted
+from retinue.plumbing import clock
 
 BOOKMARK_S = 5.0
 """After this long without a change, a watcher gets a bookmark with its current version.

@@ -9,21 +9,21 @@ from contextlib import suppress
 
 import uvloop
 
-from retinue import clock
-from retinue.cluster.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.errors import SettingsError
-from retinue.local_users.gate import Gate, PortProtocols, listen
-from retinue.local_users.users import Users
 from retinue.node.allocator import MIN_BYTES, Trimmer
 from retinue.node.memory import usable_bytes
 from retinue.node.writes.pop_receipts import DRAIN_HOLD_MS
-from retinue.parsing import join_address
+from retinue.plumbing import clock
+from retinue.plumbing.local_users.gate import Gate, PortProtocols, listen
+from retinue.plumbing.local_users.users import Users
+from retinue.plumbing.parsing import join_address
+from retinue.plumbing.processes import TERMINATION_SIGNALS, raise_open_file_limit
+from retinue.plumbing.settings import is_loopback
 from retinue.proxy.dialer import Dialer
 from retinue.proxy.discovery import Access, Discovery
 from retinue.proxy.relay import OUTAGE_S, Relay
 from retinue.resp.connections.lingering import LingeringSockets
 from retinue.resp.server import BACKLOG, NOT_ADMITTED, detect_dead_clients
-from retinue.settings import is_loopback
 
 log = logging.getLogger(__name__)
 

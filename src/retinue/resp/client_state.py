@@ -3,8 +3,8 @@
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
-from retinue import clock
 from retinue.node.limits import StepLimits
+from retinue.plumbing import clock
 from retinue.resp.execution.transactions import TransactionState
 from retinue.resp.pubsub import Subscriptions
 from retinue.tokens import Role

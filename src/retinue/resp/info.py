@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from retinue import clock
 from retinue._version import __version__
 from retinue.core.names import DATABASES
-from retinue.platforms import IS_MACOS
+from retinue.plumbing import clock
+from retinue.plumbing.platforms import IS_MACOS
 from retinue.resp.protocol.replies import array, integer, leader_address, strings, text
 
 if TYPE_CHECKING:

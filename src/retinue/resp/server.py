@@ -8,11 +8,12 @@ import socket
 from collections import deque
 from typing import TYPE_CHECKING
 
-from retinue import clock
 from retinue.errors import NotServing, SettingsError
-from retinue.local_users.gate import REFUSAL, Gate, PortProtocols, listen, without_tls
-from retinue.local_users.users import own_users
 from retinue.node.admin.tokens import is_cluster_token
+from retinue.plumbing import clock
+from retinue.plumbing.local_users.gate import REFUSAL, Gate, PortProtocols, listen, without_tls
+from retinue.plumbing.local_users.users import own_users
+from retinue.plumbing.tls.layer import TlsPort
 from retinue.resp.commands import COMMANDS, find_for_script
 from retinue.resp.connections.circuits import CircuitConnection
 from retinue.resp.connections.connection import RespConnection
@@ -28,14 +29,13 @@ from retinue.resp.protocol.replies import OK, CommandError, error
 from retinue.resp.pubsub import PubSub
 from retinue.resp.replication.sentinel import SentinelEvents
 from retinue.resp.slowlog import SlowLog
-from retinue.tls.layer import TlsPort
 from retinue.tokens import Authenticator, Role
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
 
     from retinue.node.node import Node
-    from retinue.settings import Settings
+    from retinue.plumbing.settings import Settings
 
 log = logging.getLogger(__name__)
 

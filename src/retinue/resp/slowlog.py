@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue import clock
+from retinue.plumbing import clock
 from retinue.resp.protocol.replies import array, bulk, integer, text
 from retinue.tokens import Role
 
 if TYPE_CHECKING:
+    from retinue.plumbing.settings import Settings
     from retinue.resp.client_state import ClientState
     from retinue.resp.commands import CommandSpec
     from retinue.resp.execution.transactions import TransactionState
-    from retinue.settings import Settings
 
 Origin = tuple["CommandSpec", list[bytes], "TransactionState", float]
 """A command, its arguments, its client's transaction, and when it started."""

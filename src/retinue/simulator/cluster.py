@@ -17,7 +17,7 @@ from retinue.links.network import NetworkPatch
 from retinue.node.driver.driver import RANGE_LIMIT_BYTES
 from retinue.node.driver.ticker import TICK_S
 from retinue.node.writes.commands import FIRST_ATTEMPT, Attempt, Lane, SoloWrite
-from retinue.settings import Settings
+from retinue.plumbing.settings import Settings
 from retinue.simulator.network import Calls, NetworkFaults, Pairs, Query, SimulatedNetwork
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.oracle import Oracle

@@ -17,7 +17,7 @@ from rich.progress import track
 
 from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_USAGE, EXIT_VIOLATION
-from retinue.platforms import require_posix
+from retinue.plumbing.platforms import require_posix
 
 if TYPE_CHECKING:
     from retinue.simulator.faults import SeedPlan

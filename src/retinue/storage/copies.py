@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.files import make_directory, replace_file, replacing
+from retinue.plumbing.files import make_directory, replace_file, replacing
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, STORE_FILES, DataDirectory
 from retinue.storage.wal import HEADER_BYTES, is_empty, size_of, wal_of
 from retinue.storage.watermark import WATERMARK_NAME

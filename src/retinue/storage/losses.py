@@ -5,7 +5,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from retinue.errors import StorageError, StoreDamaged
-from retinue.platforms import boot_id
+from retinue.plumbing.platforms import boot_id
 from retinue.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged, mapped_errors
 from retinue.storage.manifest import weigh
 from retinue.storage.reading import Head, check_database, check_structure, read_head

@@ -18,8 +18,8 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import HardState
-from retinue.files import replace_file, sync_directory
-from retinue.platforms import boot_id, sync_descriptor, sync_path
+from retinue.plumbing.files import replace_file, sync_directory
+from retinue.plumbing.platforms import boot_id, sync_descriptor, sync_path
 
 log = logging.getLogger(__name__)
 

@@ -23,9 +23,9 @@ from retinue.backup.importing.source import RedisSource
 from retinue.backup.importing.url import parse_url
 from retinue.backup.restoring import has_data, restore_into
 from retinue.cli import main
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.processes import RETINUE
+from retinue.plumbing.settings import RESP_PORT_OFFSET, Settings
 from retinue.resp.protocol.replies import array, bulk
-from retinue.settings import RESP_PORT_OFFSET, Settings
 from tests.backup.test_interrupted import options  # noqa: F401
 from tests.fuzz.redis_replies import first_reply
 from tests.home.test_starting import advice

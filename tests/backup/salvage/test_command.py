@@ -16,10 +16,10 @@ import redis
 from retinue import Client
 from retinue.cli import main
 from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
 from retinue.errors import Unreachable
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from retinue.storage.store import Store
 from tests.backup.salvage.stores import DATABASE, WAL, files_in, overwritten, stored
 from tests.backup.salvage.test_damage import MANY

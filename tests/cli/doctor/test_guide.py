@@ -6,7 +6,7 @@ import shlex
 import subprocess
 
 from retinue.cli import main
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.processes import RETINUE
 from tests.manual import ROOT, code_blocks, marked_part
 from tests.serving import ports_in_a_row
 

@@ -11,7 +11,6 @@ from dataclasses import replace
 
 import pytest
 
-from retinue.cluster.ports import free_ports
 from retinue.exercise.probes import recipes
 from retinue.exercise.probes.snippets import WIDTH, Access, preparation, snippet
 from retinue.exercise.probes.starting import discover_with_retries
@@ -19,6 +18,7 @@ from retinue.exercise.probes.subject import Subject
 from retinue.lab.targets.dialects import DIALECTS, Dialect, Route, named_dialect
 from retinue.lab.targets.foreign.discovery import Api, DiscoveryOptions
 from retinue.lab.targets.foreign.schemas import DumpSchema, ReadRoute, ValueSchema
+from retinue.plumbing.ports import free_ports
 from tests.exercise.processes import running
 from tests.exercise.variants import draw
 from tests.lab.serving import serving

@@ -9,8 +9,8 @@ import pytest
 from retinue import cli, tokens
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.lab.experiments.delay_variables import read_delays
+from retinue.plumbing.ports import free_ports
 from tests.lab.plots import without_rendering
 
 PERF = "retinue lab quorum --preset=classic --writes=3 --warm-up=0 --quorums=1"

@@ -9,9 +9,9 @@ import pytest
 
 from retinue import LocalCluster
 from retinue.client.blocking import call
-from retinue.cluster.processes import RETINUE
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.opening import Where, open_target
+from retinue.plumbing.processes import RETINUE
 from tests.inherited import default_sighup
 from tests.waiting import wait_until
 

@@ -13,14 +13,14 @@ from retinue import tokens
 from retinue.checking.replicas import Cell
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import spawn
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, InvalidValue, RetinueError, SettingsError, Unreachable
 from retinue.lab.options import Delivery, ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Action, Target
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.retinue import local_cluster
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import spawn
 from tests.lab.serving import rude_server, serving, store_routes
 from tests.waiting import in_loop, until, wait_until
 

@@ -6,7 +6,7 @@ from retinue.core.entries import HardState
 from retinue.errors import SettingsError
 from retinue.links.handshake import Member
 from retinue.node.driver.addresses import known_members, members_of, refuse_members, refuse_roster, with_own_url
-from retinue.settings import load
+from retinue.plumbing.settings import load
 
 
 def test_a_nodes_own_advertise_url_overrides_the_leaders() -> None:

@@ -6,8 +6,8 @@ import os
 import pytest
 
 from retinue import tokens
-from retinue.cluster import processes
 from retinue.node.driver import exclusion
+from retinue.plumbing import processes
 from tests.serving import WAIT_S, wait_until
 
 

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from retinue.cluster.ports import free_ports
-from retinue.settings import PEER_PORT_OFFSET, unknown_variables
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import PEER_PORT_OFFSET, unknown_variables
 from tests.serving import wait_until
 
 NAMES = ("leader", "follower1", "follower2", "follower3")

@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from retinue.core.streams import DELIVERY_BYTES, MAX_DELIVERIES
-from retinue.settings import MIB
+from retinue.plumbing.settings import MIB
 from tests.resp.counting import counting_calls
 from tests.resp.execution.test_blocking import block, fail_over, three  # noqa: F401
 from tests.resp.serving import encoded

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from retinue import tokens
-from retinue.cluster.ports import free_ports
 from retinue.errors import SettingsError
+from retinue.plumbing.ports import free_ports
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.connections.pipelines import QUEUE_LIMIT
 from retinue.resp.server import BUFFER_LIMIT_BYTES

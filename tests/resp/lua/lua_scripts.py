@@ -4,10 +4,10 @@ import hashlib
 from collections.abc import Callable, Sequence
 
 from retinue.node.limits import StepLimits
+from retinue.plumbing.settings import Settings
 from retinue.resp.execution.step_clock import StepClock
 from retinue.resp.lua import Sandbox
 from retinue.resp.protocol.replies import CommandError, bulk, error
-from retinue.settings import Settings
 
 
 def new_sandbox(**sizes: int) -> Sandbox:

@@ -11,9 +11,9 @@ import redis
 
 from retinue import LocalCluster, tokens
 from retinue.client.blocking import call
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from retinue.resp.replication.psync import MAX_FULL_SYNCS
-from retinue.settings import Settings
 from tests.resp.psync import REDIS, VALKEY, everything, external_server
 from tests.resp.serving import Connect, Raw, encoded, in_threads
 from tests.serving import Cluster, Host, Served, StartLeader, read_all, wait_until

@@ -8,9 +8,9 @@ from itertools import pairwise
 import pytest
 import redis
 
-from retinue.cluster.ports import free_ports
 from retinue.core.events import Paced
-from retinue.settings import Settings
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from tests.fast_forward import FastForwardHost
 from tests.resp.serving import Connect, Raw, encoded
 from tests.serving import WAIT_S, Cluster, Host, Served

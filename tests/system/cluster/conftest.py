@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from retinue.cluster.ports import free_ports
+from retinue.plumbing.ports import free_ports
 from tests.clusters import RecordedCluster
 from tests.system.cluster.verification import verify
 

@@ -10,9 +10,9 @@ from retinue import Client, tokens
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import Unauthorized, Unreachable
-from retinue.settings import RESP_PORT_OFFSET
-from retinue.tls.certificates import Authority
-from retinue.tls.identity import ca_hash
+from retinue.plumbing.settings import RESP_PORT_OFFSET
+from retinue.plumbing.tls.certificates import Authority
+from retinue.plumbing.tls.identity import ca_hash
 from tests.system.cluster.verification import led, put, verify, wait_for_agreement
 from tests.system.cluster.workload import Load
 from tests.waiting import wait_until

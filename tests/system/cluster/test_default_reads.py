@@ -20,9 +20,9 @@ from retinue.checking.history import Level, Operation, OperationKind, OperationO
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import KeyNotFound, RetinueError
+from tests.plumbing.tls.encrypted import application_url
 from tests.resp.serving import Raw, encoded
 from tests.selection import IS_LONG
-from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.main

@@ -13,7 +13,7 @@ from redis.retry import Retry
 
 from retinue import LocalCluster
 from retinue.client.blocking import call
-from retinue.cluster import processes
+from retinue.plumbing import processes
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)

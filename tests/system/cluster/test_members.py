@@ -12,12 +12,12 @@ import pytest
 import redis
 
 from retinue import cli, tokens
-from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.dashboard import process as dashboard
 from retinue.errors import RetinueError
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.dashboard.watching import Watching, states
 from tests.system.cluster.verification import dump, led, put, verify, wait_for_agreement
 from tests.system.cluster.workload import Load

@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
-from retinue.settings import MIB
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import MIB
 from tests.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 

@@ -12,7 +12,7 @@ import pytest
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 

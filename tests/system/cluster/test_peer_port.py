@@ -9,7 +9,6 @@ import pytest
 from retinue import tokens
 from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.messages import Ack, Append, Fetch, Heartbeat, Snapshot
 from retinue.links.frames import FrameReader, Ping, SnapshotHead, encode_frame
@@ -24,7 +23,8 @@ from retinue.links.handshake import (
     decode_handshake,
     make_hello,
 )
-from retinue.settings import PEER_PORT_OFFSET
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import PEER_PORT_OFFSET
 from tests.waiting import wait_until
 
 

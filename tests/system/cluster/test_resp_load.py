@@ -18,7 +18,7 @@ from retinue.lab.results import YES
 from retinue.lab.targets.opening import Where
 from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.verify import verify
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.clusters import RecordedCluster, StartCluster
 from tests.system.cluster.verification import follower, wait_for_agreement
 from tests.system.cluster.workload import Load

@@ -20,7 +20,7 @@ from retinue.checking.transactions import KeyEvent, Transaction, check_transacti
 from retinue.client.blocking import call
 from retinue.errors import RetinueError
 from retinue.node.writes.commands import LARGE_BYTES
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.system.cluster.verification import status
 from tests.waiting import wait_until
 

@@ -10,7 +10,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from retinue.settings import RESP_PORT_OFFSET
+from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.system.disks.nodes import Node
 
 Value = tuple[str, ...]

@@ -17,7 +17,7 @@ import retinue.server  # noqa: F401 - so that no fork has to import it
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import RetinueError
-from retinue.platforms import boot_id
+from retinue.plumbing.platforms import boot_id
 from tests.system.disks.damages import Files, read_files
 from tests.waiting import wait_until
 

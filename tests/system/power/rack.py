@@ -10,12 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 from retinue import Client
-from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import RetinueError
-from retinue.files import replace_file
-from retinue.platforms import boot_id, sync_path
+from retinue.plumbing import processes
+from retinue.plumbing.files import replace_file
+from retinue.plumbing.platforms import boot_id, sync_path
+from retinue.plumbing.ports import free_ports
 from tests.system.cluster.verification import status, wait_for_agreement
 from tests.waiting import wait_until
 

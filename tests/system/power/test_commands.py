@@ -13,12 +13,12 @@ import pytest
 from retinue import Client
 from retinue.backup.format import Encoder
 from retinue.backup.restoring import restore_into
-from retinue.cluster import processes
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
-from retinue.cluster.processes import RETINUE
-from retinue.files import delete_file, make_directory, move, replace_file, sync_tree, write_output
 from retinue.home import process
+from retinue.plumbing import processes
+from retinue.plumbing.files import delete_file, make_directory, move, replace_file, sync_tree, write_output
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.processes import RETINUE
 from tests.backup.test_interrupted import BACKUP, KEYS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

@@ -13,8 +13,8 @@ import redis
 
 from bench.queues.apps import App
 from retinue.errors import ClusterError
+from tests.plumbing.tls.encrypted import application_url
 from tests.system.queues.versions import OLDER_VERSIONS
-from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 RECOVERY_TIMEOUT_S = 300

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 import redis
 
-from retinue.settings import MIB
+from retinue.plumbing.settings import MIB
 from tests.system.queues.test_full_store import count_accepted
 
 LIMIT_BYTES = MIB

@@ -11,7 +11,7 @@ import redis.asyncio
 
 from bench.queues.apps import App
 from tests.manual import code_blocks, marked_part
-from tests.tls.encrypted import application_url
+from tests.plumbing.tls.encrypted import application_url
 
 
 def ports(sentinel):

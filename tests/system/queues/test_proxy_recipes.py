@@ -9,7 +9,7 @@ import pytest
 from bench.queues.apps import PROXY, App
 from bench.systems.proxy_process import running_proxy
 from tests.manual import code_blocks, marked_part
-from tests.tls.encrypted import application_url
+from tests.plumbing.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 LIBRARIES = ["celery", "rq", "dramatiq"]

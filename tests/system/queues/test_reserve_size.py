@@ -19,10 +19,10 @@ from rq.scheduler import RQScheduler
 from retinue import LocalCluster
 from retinue.cli import main
 from retinue.node.limits import JOB_S
-from retinue.settings import MIB
-from retinue.status import JOBS_PAUSED
+from retinue.plumbing.settings import MIB
+from retinue.plumbing.status import JOBS_PAUSED
+from tests.plumbing.tls.encrypted import application_url
 from tests.system.queues.test_full_store import count_accepted
-from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 JOB_BYTES = 200_000

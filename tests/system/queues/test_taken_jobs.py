@@ -15,8 +15,8 @@ from huey.exceptions import RetryTask
 from bench.queues.apps import App
 from retinue import LocalCluster, database_url
 from retinue.errors import ClusterError
+from tests.plumbing.tls.encrypted import application_url
 from tests.system.queues.test_full_store import LIMIT_BYTES, count_accepted
-from tests.tls.encrypted import application_url
 from tests.waiting import wait_until
 
 PADDING = "x" * 5000

@@ -11,7 +11,7 @@ from retinue.checking.checks import check_history
 from retinue.checking.history import Level, Operation, OperationKind, OperationOutcome
 from retinue.core.origin import base_version
 from retinue.errors import UNKNOWN, RetinueError
-from retinue.tls.identity import split_certificates
+from retinue.plumbing.tls.identity import split_certificates
 from tests.system.repair.machines import Site
 from tests.waiting import wait_until
 

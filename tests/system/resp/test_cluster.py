@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from retinue import LocalCluster, LocalNode
-from retinue.cluster.ports import free_ports
-from retinue.settings import Settings
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import Settings
 from tests.resp.serving import Raw, encoded
 from tests.serving import Host
 from tests.waiting import wait_until

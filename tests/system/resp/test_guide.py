@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from retinue.cluster.processes import RETINUE
+from retinue.plumbing.processes import RETINUE
 from tests.manual import FENCE, marked_part, shows
 from tests.serving import ports_in_a_row
 

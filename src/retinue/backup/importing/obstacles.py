@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from retinue.core.names import DATABASES, KEY_BYTES
-from retinue.settings import VALUE_BYTES_MAX
+from retinue.plumbing.settings import VALUE_BYTES_MAX
 
 _SHOWN_KEYS, _SHOWN_BYTES = 20, 200
 

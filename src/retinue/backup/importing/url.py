@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
 from retinue.errors import SettingsError
-from retinue.redaction import has_misplaced_token
+from retinue.plumbing.redaction import has_misplaced_token
 
 DEFAULT_PORT = 6379
 PASSWORD_VARIABLES = ("REDISCLI_AUTH", "VALKEYCLI_AUTH")

@@ -7,7 +7,6 @@ import time
 
 import msgspec
 
-from retinue import parsing
 from retinue.cli import destination, output, precedence
 from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step
@@ -23,6 +22,7 @@ from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.lookup import DEFAULT_URL, running_cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION, Unreachable
+from retinue.plumbing import parsing
 
 DEFAULT_WAIT_S = 300.0
 MAX_WAIT_S = 86_400

@@ -12,7 +12,7 @@ from retinue.cli.doctor.damage import check_damage, salvage_beyond
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure, Machine, Report
 from retinue.home import addresses
-from retinue.status import FollowerStatus, MemberStatus, Status
+from retinue.plumbing.status import FollowerStatus, MemberStatus, Status
 
 MAX_LAG_MS = 5000
 MAX_LAG_VERSIONS = 10_000

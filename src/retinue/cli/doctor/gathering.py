@@ -22,7 +22,7 @@ from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized,
 from retinue.home import addresses, process
 from retinue.home.files import Home
 from retinue.links.handshake import PROTOCOLS, UPGRADE_STEP
-from retinue.status import Links, MemberStatus, Status
+from retinue.plumbing.status import Links, MemberStatus, Status
 
 TIMEOUT_S = 2.0
 MAX_ROUNDS = 4

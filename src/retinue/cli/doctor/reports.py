@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from retinue.status import Probe, RefusedPeer, Status
+from retinue.plumbing.status import Probe, RefusedPeer, Status
 
 
 class Report(Struct, frozen=True):

@@ -17,7 +17,7 @@ from retinue.exercise.probes.recipes import Recipe
 from retinue.lab.targets.dialects import Route
 from retinue.lab.targets.foreign.discovery import Api
 from retinue.lab.targets.foreign.schemas import DumpSchema, ReadRoute
-from retinue.redaction import MASK, redact
+from retinue.plumbing.redaction import MASK, redact
 
 WIDTH = 84
 """Longer lines do not fit on a printed page."""

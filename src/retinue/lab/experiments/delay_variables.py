@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from retinue.lab.options import PRESETS, option_name
-from retinue.settings import DEFINITIONS, RANDOM_DELAYS, Settings, collect
+from retinue.plumbing.settings import DEFINITIONS, RANDOM_DELAYS, Settings, collect
 
 PERF_PRESET = "classic"
 """The only preset that variables override. A user who names another preset has chosen its delays."""

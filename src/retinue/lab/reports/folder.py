@@ -19,11 +19,11 @@ import psutil
 
 from retinue._version import __version__
 from retinue.errors import SettingsError
-from retinue.files import make_directory, replace_file
 from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings
 from retinue.lab.results import Attachment, QuorumProbe, Summary
-from retinue.platforms import IS_WINDOWS, cpu_model, usable_cores
-from retinue.redaction import redact, redact_command
+from retinue.plumbing.files import make_directory, replace_file
+from retinue.plumbing.platforms import IS_WINDOWS, cpu_model, usable_cores
+from retinue.plumbing.redaction import redact, redact_command
 
 RECORDED_PACKAGES = ("httptools", "matplotlib", "msgspec", "numpy", "scipy", *([] if IS_WINDOWS else ["uvloop"]))
 """Packages whose versions are recorded with a run."""

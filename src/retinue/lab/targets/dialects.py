@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from retinue.client.exchange import Response, quoted
 from retinue.errors import SettingsError
-from retinue.redaction import redact
+from retinue.plumbing.redaction import redact
 
 MS = 1000.0
 EXCERPT_CHARS = 300

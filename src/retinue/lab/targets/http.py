@@ -13,7 +13,7 @@ from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError, Unreachable
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.dialects import MS, Dialect, Route
-from retinue.redaction import redact
+from retinue.plumbing.redaction import redact
 
 PROBE_TIMEOUT_S = 5.0
 TIMEOUT_S = 30.0

@@ -7,9 +7,9 @@ from typing import Self, cast
 
 import hiredis
 
-from retinue import resolver
 from retinue.client.exchange import reason_of, tls_context
 from retinue.errors import ClusterError
+from retinue.plumbing import resolver
 
 
 class RedisConnection(asyncio.Protocol):

@@ -20,9 +20,7 @@ from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.held import HeldCluster
 from retinue.cluster.local import Cluster
-from retinue.cluster.ports import free_ports
 from retinue.errors import NotLeader, RetinueError, SettingsError
-from retinue.files import make_directory
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.cleaning import delete_keys
 from retinue.lab.targets.contract import Action, Seen, Written
@@ -38,7 +36,9 @@ from retinue.lab.targets.retinue_discovery import (
     newest_leader,
 )
 from retinue.lab.targets.retinue_responses import cell_from, cells_from, written_from
-from retinue.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
+from retinue.plumbing.files import make_directory
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
 
 if TYPE_CHECKING:
     from retinue.lab.targets.redis import RedisConnection

@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 
-from retinue import resolver
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool, Pools
 from retinue.client.trust import Trust
@@ -18,6 +17,7 @@ from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.dialects import error_message
 from retinue.lab.targets.http import fetch
 from retinue.links.network import Network, NetworkPatch
+from retinue.plumbing import resolver
 
 RESPONSE_TIMEOUT_S = 2.0
 """Request timeout for a node that may be down."""

@@ -31,7 +31,7 @@ from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.contract import Acknowledgement, Action, Seen, Target, Written
 from retinue.node.admin.control import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
 from retinue.node.refusals import read_error, takeover_error, write_error
-from retinue.settings import DEFAULT_WRITE_QUORUM, Settings
+from retinue.plumbing.settings import DEFAULT_WRITE_QUORUM, Settings
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.network import Call, CallResult, NoResponse, Query
 from retinue.simulator.virtual_time import VirtualLoop

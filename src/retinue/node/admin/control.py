@@ -16,7 +16,7 @@ from retinue.node.memory import MemoryMonitor
 from retinue.node.naming import epoch_note
 from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error
 from retinue.node.view import ClusterView
-from retinue.parsing import acknowledgements
+from retinue.plumbing.parsing import acknowledgements
 
 CONFIGURE_TIMEOUT_MS = 10_000.0
 PROMOTE_TIMEOUT_MS = 5_000.0

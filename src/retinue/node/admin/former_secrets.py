@@ -38,7 +38,7 @@ class FormerSecrets:
 
     def keep_for(self, new: bytes, metadata: dict[str, str]) -> dict[str, str]:
         """The metadata with a record for the secret `new`, and without those for secrets that are out of use."""
-        from retinue.tls.envelope import encrypt
+        from retinue.plumbing.tls.envelope import encrypt
 
         cluster_id, trusted, records = self._replica.cluster_id, self._credentials.trusted, self._records(metadata)
         if all(record.cluster_id != cluster_id for record in records):  # This is the first rotation since a recovery.
@@ -58,7 +58,7 @@ def _key(secret: bytes) -> str:
 
 def _read(metadata: dict[str, str], secret: bytes) -> _Record | None:
     if text := metadata.get(_key(secret)):
-        from retinue.tls.envelope import decrypt
+        from retinue.plumbing.tls.envelope import decrypt
 
         with suppress(ValueError, msgspec.MsgspecError):
             return msgspec.json.decode(decrypt(base64.b64decode(text), secret), type=_Record)

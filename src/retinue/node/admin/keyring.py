@@ -13,13 +13,13 @@ import msgspec
 from retinue.core.quorum import is_member_name, number_of, owner_of
 from retinue.errors import Conflict, RetinueError
 from retinue.links.frames import RotationReply, RotationRequest, RotationStep
-from retinue.tls import secret_files
-from retinue.tls.secret_files import Rotation
+from retinue.plumbing.tls import secret_files
+from retinue.plumbing.tls.secret_files import Rotation
 
 if TYPE_CHECKING:
     from retinue.links.link import Link
     from retinue.node.driver.driver import Driver
-    from retinue.tls.envelope import Recipient
+    from retinue.plumbing.tls.envelope import Recipient
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +109,7 @@ class Keyring:
         link.reply(reply)
 
     async def _take_step(self, link: Link, request: RotationRequest) -> RotationReply:
-        from retinue.tls.envelope import Recipient
+        from retinue.plumbing.tls.envelope import Recipient
 
         if request.step is RotationStep.REPORT:
             self._recipient = Recipient()

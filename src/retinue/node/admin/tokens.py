@@ -13,12 +13,12 @@ from collections.abc import Callable
 
 import msgspec
 
-from retinue import clock
 from retinue.errors import NOT_WRITTEN, Conflict, NotFound, NotServing, QuorumTimeout
 from retinue.node.admin.members import MemberRequests
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import Reads
 from retinue.node.view import ClusterView
+from retinue.plumbing import clock
 from retinue.tokens import TOKEN_BYTES, TOKEN_LENGTH, Role
 
 MAX_TOKENS = 1000

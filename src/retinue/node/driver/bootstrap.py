@@ -13,7 +13,7 @@ from retinue.core.events import ClusterFound
 from retinue.core.standing import Standing
 from retinue.errors import NotServing
 from retinue.links.handshake import Hello, RosterOffer, printable, split_address
-from retinue.settings import is_loopback
+from retinue.plumbing.settings import is_loopback
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue import clock
 from retinue.core.events import Renounced, SendSnapshot, ShutOut
 from retinue.core.standing import Standing, Verdict, judge, judge_address, standing_of, was_rolled_back
 from retinue.errors import DiskFull, NotServing, StorageError
 from retinue.links.handshake import Hello, printable
 from retinue.links.inquiry import Inquiries
+from retinue.plumbing import clock
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver

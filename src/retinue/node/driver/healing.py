@@ -13,7 +13,7 @@ from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.rewriting import Rewrite
 from retinue.node.driver.scrubbing import scrub
 from retinue.node.refusals import ACCEPT_LOSS
-from retinue.status import Damage
+from retinue.plumbing.status import Damage
 from retinue.storage.copies import MAX_HEALINGS, has_copy, is_failing, last_damage
 from retinue.storage.damaged import DamagedStore
 from retinue.storage.directory import COPY_NAME, Rollback, salvage_advice

@@ -2,12 +2,12 @@
 
 import logging
 
-from retinue import clock
 from retinue.core.quorum import WIDE_EPOCHS
 from retinue.core.replica import Replica
 from retinue.core.takeover import Mode
 from retinue.node.naming import RECOVER, UNLABELLED, Naming
-from retinue.settings import START_GRACE_S
+from retinue.plumbing import clock
+from retinue.plumbing.settings import START_GRACE_S
 
 log = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from retinue.core.entries import Location
 from retinue.core.events import MetadataRequested, Result
 from retinue.errors import StorageError
 from retinue.links.handshake import split_address
-from retinue.parsing import join_address
-from retinue.settings import peer_address
+from retinue.plumbing.parsing import join_address
+from retinue.plumbing.settings import peer_address
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver

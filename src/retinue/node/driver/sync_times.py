@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from statistics import median
 
-from retinue.settings import MIB
+from retinue.plumbing.settings import MIB
 
 LAST_COMMITS, MIN_COMMITS = 9, 5
 """The median is taken of the `LAST_COMMITS`. Fewer than `MIN_COMMITS` say nothing about the disk."""

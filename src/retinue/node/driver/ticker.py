@@ -7,10 +7,10 @@ timer fires only if one is missing. The checks of the links run in the same wake
 import asyncio
 from collections.abc import Callable
 
-from retinue import clock
 from retinue.core.idle import idle_ms
 from retinue.core.replica import Replica
 from retinue.links.peers import Peers
+from retinue.plumbing import clock
 
 TICK_S = 0.05
 

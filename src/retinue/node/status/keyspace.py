@@ -8,12 +8,12 @@ import asyncio
 import heapq
 from collections.abc import Generator, Iterable
 
-from retinue import clock
 from retinue.core.collection import LIST
 from retinue.core.entries import CollectionRow
 from retinue.core.names import INTERNAL_NAMES, is_internal
 from retinue.node.node import Node
 from retinue.node.ttl import alive
+from retinue.plumbing import clock
 
 REMEMBERED = 200
 PAUSE_FACTOR = 20

@@ -3,12 +3,12 @@
 import asyncio
 import logging
 
-from retinue import clock
 from retinue.node.node import Node
 from retinue.node.status.reports import are_jobs_paused, link_problems, why_not_serving
 from retinue.node.status.tolerance import failures_survivable
-from retinue.settings import START_GRACE_S
-from retinue.status import JOBS_PAUSED
+from retinue.plumbing import clock
+from retinue.plumbing.settings import START_GRACE_S
+from retinue.plumbing.status import JOBS_PAUSED
 
 log = logging.getLogger("retinue")
 

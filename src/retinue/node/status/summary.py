@@ -8,7 +8,7 @@ from retinue.links.network import LinkConditions
 from retinue.node.node import Node
 from retinue.node.refusals import write_error
 from retinue.node.writes.confirmations import not_leading
-from retinue.status import JOBS_PAUSED, Status, Summary, Tolerance
+from retinue.plumbing.status import JOBS_PAUSED, Status, Summary, Tolerance
 
 
 def summarize(node: Node, status: Status) -> Summary:

@@ -2,8 +2,8 @@
 
 from retinue.core.quorum import promises_needed, replicas_needed
 from retinue.node.node import Node
-from retinue.parsing import acknowledgements
-from retinue.status import Tolerance
+from retinue.plumbing.parsing import acknowledgements
+from retinue.plumbing.status import Tolerance
 
 
 def failures_survivable(node: Node) -> Tolerance | None:

@@ -5,12 +5,12 @@ from collections.abc import Callable, Iterable
 from functools import partial, wraps
 from typing import Any, NamedTuple
 
-from retinue import clock
 from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
 from retinue.node.integers import INTEGER_MAX
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import COMPARISONS_PER_ITEM, COPIES_PER_ITEM, LONG_ITEMS
+from retinue.plumbing import clock
 from retinue.resp.client_state import ClientState
 from retinue.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_between, integer_of, word_of
 from retinue.resp.commands.keyspace import SCAN_COUNT, cursor_of, start_read

@@ -14,9 +14,9 @@ from contextlib import suppress
 from types import MethodType
 from typing import TYPE_CHECKING, cast
 
-from retinue import clock
 from retinue.node.writes.commands import Lane
-from retinue.parsing import join_address
+from retinue.plumbing import clock
+from retinue.plumbing.parsing import join_address
 from retinue.resp.client_state import ClientState
 from retinue.resp.connections import fast_path
 from retinue.resp.connections.read_gate import ReadWait

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue import clock
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
+from retinue.plumbing import clock
 from retinue.resp.commands import WRITE_NAMES
 from retinue.resp.commands.table import WRITE, CommandSpec, Work, find
 from retinue.resp.connections.large_requests import check_request

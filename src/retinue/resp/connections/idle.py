@@ -9,9 +9,9 @@ import socket
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from retinue.plumbing.tls.layer import TlsLayer
 from retinue.resp.connections.connection import RespConnection
 from retinue.resp.protocol.replies import CommandError
-from retinue.tls.layer import TlsLayer
 
 if TYPE_CHECKING:
     from retinue.resp.server import RespServer

@@ -12,7 +12,7 @@ import re
 import select
 from typing import TYPE_CHECKING
 
-from retinue import clock
+from retinue.plumbing import clock
 from retinue.resp.execution.transactions import ExecCommand
 
 if TYPE_CHECKING:

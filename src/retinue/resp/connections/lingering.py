@@ -14,7 +14,7 @@ import termios
 from collections.abc import Callable
 from contextlib import suppress
 
-from retinue import clock
+from retinue.plumbing import clock
 
 LINGER_S = 30.0
 

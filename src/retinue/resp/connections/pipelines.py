@@ -4,7 +4,7 @@ import logging
 import math
 from typing import TYPE_CHECKING
 
-from retinue import clock
+from retinue.plumbing import clock
 from retinue.resp.commands.table import WRITE
 from retinue.resp.connections import dispatch
 from retinue.resp.connections.fast_path import GET_NAMES, SET_START_BYTES, SET_STARTS, try_gets, try_sets

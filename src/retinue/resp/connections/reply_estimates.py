@@ -8,12 +8,12 @@ from collections.abc import Iterable
 from itertools import product
 from typing import TYPE_CHECKING
 
-from retinue import clock
 from retinue.core.entries import CollectionRow, Row
 from retinue.node.limits import StepLimits
 from retinue.node.tasks import SLICE_S
 from retinue.node.work import ARGUMENTS_PER_ITEM, BYTES_PER_ITEM, COPIES_PER_ITEM, ITEM_S
 from retinue.node.writes.circuits import SMALL_RECORD_BYTES
+from retinue.plumbing import clock
 from retinue.resp.commands import WRITE_NAMES
 from retinue.resp.commands.table import COMMANDS, WRITE, CommandSpec
 from retinue.resp.connections.reply_budget import BUDGET_BYTES

@@ -16,8 +16,8 @@ import re
 from collections import deque
 from typing import TYPE_CHECKING
 
-from retinue import clock
 from retinue.node.work import WINDOW_ITEMS
+from retinue.plumbing import clock
 from retinue.resp.connections.pipelines import take_turn
 from retinue.resp.connections.slots import DeferredSlot
 

@@ -8,11 +8,11 @@ import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from retinue import clock
 from retinue.core.events import Result
 from retinue.node.writes.batch import State
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, NO_ROOM, Found, Waiter
+from retinue.plumbing import clock
 from retinue.resp.connections.slots import DeferredSlot
 from retinue.resp.execution.draft import Atomic, Draft
 from retinue.resp.keys import ReplyTask

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue import clock
 from retinue.core.collection import ELEMENT_BYTES
 from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
@@ -24,6 +23,7 @@ from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.jobs.workers import is_worker_step
 from retinue.node.writes.messages import Message
+from retinue.plumbing import clock
 from retinue.resp.execution.step_clock import LONG_S, StepClock
 from retinue.resp.execution.writes import (
     Changes,

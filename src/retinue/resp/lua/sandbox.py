@@ -16,9 +16,9 @@ from typing import NoReturn
 
 from lupa import lua51
 
-from retinue import clock
 from retinue.node.allocator import trim_step
 from retinue.node.limits import LONG_BYTES, StepLimits
+from retinue.plumbing import clock
 from retinue.resp.execution.step_clock import StepClock
 from retinue.resp.info import REDIS_VERSION
 from retinue.resp.lua.bytecode import without_tail_calls

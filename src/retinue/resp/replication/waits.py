@@ -3,7 +3,7 @@
 import math
 from typing import TYPE_CHECKING
 
-from retinue import clock
+from retinue.plumbing import clock
 from retinue.resp.protocol.replies import UNBLOCKED, error
 
 if TYPE_CHECKING:

@@ -10,12 +10,12 @@ import pytest
 
 from retinue import cli
 from retinue.client.exchange import parse_address, tls_context
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.advice.quorums import advise, table_of
 from retinue.lab.targets.engines import etcd
 from retinue.lab.targets.engines.etcd import EtcdServers, Gateway, in_base64
 from retinue.lab.targets.engines.programs import program
+from retinue.plumbing.ports import free_ports
 from tests.lab.engines import NOISE_MS, at_distances, errors_ms, listens, started
 from tests.waiting import in_loop, until
 

@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError
 from retinue.lab.advice.probes import postgresql
 from retinue.lab.advice.quorums import advise, summary_of
 from retinue.lab.targets.engines.postgres import PostgresServers, connect, execute
 from retinue.lab.targets.engines.programs import ProgramMissing
+from retinue.plumbing.ports import free_ports
 from tests.lab.engines import listens
 from tests.waiting import in_loop, until
 

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from retinue.core.events import DiskLow
-from retinue.settings import MIB
+from retinue.plumbing.settings import MIB
 from tests.serving import lone_leader
 from tests.waiting import wait_until
 

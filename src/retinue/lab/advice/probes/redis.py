@@ -22,7 +22,7 @@ from retinue.lab.advice.probes import (
     probe_each,
 )
 from retinue.lab.targets.redis import RedisConnection, info
-from retinue.redaction import redact
+from retinue.plumbing.redaction import redact
 
 CHANNEL = "retinue-lab-advice"
 DEFAULT_PORT = 6379

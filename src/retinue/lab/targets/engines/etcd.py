@@ -14,14 +14,14 @@ from typing import Any
 from retinue.checking.replicas import Cell
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool
-from retinue.cluster.ports import free_ports
 from retinue.errors import ClusterError, QuorumTimeout, RetinueError, Unauthorized, Unreachable
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST, DelayProxy
 from retinue.lab.targets.engines.servers import EngineTarget, Servers
 from retinue.links.network import Network
-from retinue.redaction import redact
+from retinue.plumbing.ports import free_ports
+from retinue.plumbing.redaction import redact
 
 TIMEOUT_S = 5.0
 

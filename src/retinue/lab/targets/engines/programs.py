@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from retinue.errors import EXIT_USAGE, RetinueError
-from retinue.files import make_directory, replace_file, sync_tree
+from retinue.plumbing.files import make_directory, replace_file, sync_tree
 
 PACKAGES: Final = {
     "valkey-server": "valkey-server 9.1.*",

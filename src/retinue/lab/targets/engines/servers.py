@@ -17,14 +17,14 @@ import psutil
 
 from retinue.checking.diagnosis import counted
 from retinue.checking.replicas import Cell
-from retinue.cluster import processes
-from retinue.cluster.ports import free_ports
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError
 from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.engines.proxies import DelayProxy
 from retinue.links.network import Network
+from retinue.plumbing import processes
+from retinue.plumbing.ports import free_ports
 
 START_TIMEOUT_S = 60.0
 TIMEOUT_MS = 30_000.0

@@ -3,7 +3,7 @@
 import logging
 import math
 
-from retinue import clock
+from retinue.plumbing import clock
 
 log = logging.getLogger(__name__)
 

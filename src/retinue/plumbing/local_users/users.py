@@ -1,0 +1,144 @@
+"""The users who may use a directory: root, those who may write to it, and those whose processes hold its store."""
+
+import logging
+import math
+import os
+import socket
+import stat
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+import psutil
+
+from retinue.errors import SettingsError
+from retinue.plumbing import clock
+from retinue.plumbing.local_users import sockets
+
+log = logging.getLogger(__name__)
+
+SCAN_TTL_S, LOG_EVERY_S = 1.0, 60.0
+_PF_FORKNOEXEC = 0x40
+_ALL_IDS = ["0", "0", "4294967295"]
+
+
+def own_users() -> Users | None:
+    """The users of the private cluster that has started this process; `None` for everyone. Raises `SettingsError`."""
+    return users_of(os.environ.get("RETINUE_PRIVATE_DIRECTORY", ""))
+
+
+@cache
+def users_of(directory: str) -> Users | None:
+    """`None` without a directory, and if this system cannot name the user of a connection. Raises `SettingsError`."""
+    if not directory:
+        return None
+    names_orphans = None
+    with suppress(OSError):  # WSL 1 and some sandboxes lack sock_diag.
+        names_orphans = sockets.names_orphans() if hasattr(socket, "AF_NETLINK") else None
+    if names_orphans is None:
+        log.info("This system cannot name the user of a connection, so only require_token keeps other users out.")
+        return None
+    try:
+        descriptor = os.open(directory, os.O_PATH)  # type: ignore[attr-defined, unused-ignore]
+        return Users(descriptor, names_orphans=names_orphans)
+    except OSError as error:
+        raise SettingsError(f"The private directory {directory} cannot be used: {error.strerror}.") from None
+
+
+class Users:
+    """The users of one directory. Its descriptor stays valid when the directory is moved."""
+
+    def __init__(self, descriptor: int, *, names_orphans: bool) -> None:
+        self._directory, self.names_orphans = Path(f"/proc/self/fd/{descriptor}"), names_orphans
+        self._scans: dict[int, tuple[float, bool, set[int]]] = {}
+        self._logged_s: dict[bool, float] = {}
+
+    def user_of(self, sock_diag: socket.socket, client: sockets.Address, server: sockets.Address) -> int | None:
+        """The user at the other end of a connection; `None` if that is unknown. Any thread may call this."""
+        with suppress(OSError):
+            found = sockets.find_client(sock_diag, client, server)
+            if found is not None and (self.names_orphans or not found.is_orphan):
+                return found.uid
+        return None
+
+    def admits(self, uid: int | None) -> bool:
+        """Whether a user may connect. A refusal is logged."""
+        if uid in (0, os.geteuid()) or self._may_use(uid):
+            return True
+        if clock.node_s() >= self._logged_s.get(uid is None, -math.inf) + LOG_EVERY_S:
+            self._logged_s[uid is None] = clock.node_s()
+            who = f"user {uid}"
+            cure = "To admit that user, let it write to the directory, with chgrp and chmod, or set require_token"
+            if uid is None:
+                who = "an unknown user"
+                cure = (
+                    "Its client has closed before the store could see its user. Let it wait for a reply, or set "
+                    "require_token and give it a token"
+                )
+            log.warning("Refused a connection of %s, because %s is private. %s.", who, self._directory.resolve(), cure)
+        return False
+
+    def _may_use(self, uid: int | None) -> bool:
+        found = self._directory.stat()
+        if uid is None:
+            return bool(found.st_mode & stat.S_IWOTH)
+        if uid == found.st_uid and found.st_mode & stat.S_IWUSR:
+            return True
+        if uid not in self._scans or clock.node_s() >= self._scans[uid][0]:
+            self._scans[uid] = (clock.node_s() + SCAN_TTL_S, *_scan(uid, self._directory.resolve() / "holders"))
+        _, holds, groups = self._scans[uid]
+        return holds or bool(found.st_mode & (stat.S_IWGRP if found.st_gid in groups else stat.S_IWOTH))
+
+
+def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
+    """Whether a process of this user holds the store, and if none does, the groups of the user and its processes."""
+    groups = set(_groups_of_account(uid))  # /proc may hide the user's processes.
+    for pid in psutil.pids():
+        with suppress(OSError, psutil.Error):
+            if (process := Path(f"/proc/{pid}")).stat().st_uid == uid:
+                status = dict(line.split(b":", 1) for line in (process / "status").read_bytes().split(b"\n") if line)
+                groups.update(map(int, [status[b"Gid"].split()[0], *status[b"Groups"].split()]))
+                if _holds(process, list(holders.iterdir())):
+                    return True, groups
+    return False, groups
+
+
+def _groups_of_account(uid: int) -> list[int]:
+    """Empty in a user namespace, where all users and groups from outside appear as the same account, `nobody`."""
+    import pwd  # not at the top, because Windows lacks it
+
+    id_map = Path("/proc/self/uid_map")
+    if id_map.exists() and id_map.read_text().split() != _ALL_IDS:
+        return []
+    try:
+        account = pwd.getpwuid(uid)
+    except KeyError:  # The user of a container may have only a number.
+        return []
+    return os.getgrouplist(account.pw_name, account.pw_gid)
+
+
+def _holds(process: Path, holds: list[Path]) -> bool:
+    """Whether a process has one of these files mapped or open."""
+    try:
+        maps = (process / "maps").read_bytes()
+    except PermissionError:  # In a container, even root usually may not inspect the processes of other users.
+        return _has_inherited(psutil.Process(int(process.name)), holds)
+    if any(b" %s\n" % bytes(hold) in maps for hold in holds):
+        return True
+    for link in (process / "fd").iterdir():
+        with suppress(FileNotFoundError):
+            if link.readlink() in holds and link.lstat().st_mode & stat.S_IRUSR:  # O_PATH needs no permission.
+                return True
+    return False
+
+
+def _has_inherited(process: psutil.Process | None, holds: list[Path]) -> bool:
+    """Whether a process has made one of these files, whose names begin with its id, or is a fork of that process."""
+    while process is not None:
+        if any(
+            each.name.startswith(f"{process.pid}-") and process.create_time() <= each.stat().st_mtime for each in holds
+        ):
+            return True
+        flags = int(Path(f"/proc/{process.pid}/stat").read_bytes().rpartition(b")")[2].split()[6])
+        process = process.parent() if flags & _PF_FORKNOEXEC else None
+    return False
