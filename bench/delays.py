@@ -40,7 +40,7 @@ from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.results import Latency
 from retinue.lab.targets.contract import Written
 from retinue.lab.targets.retinue import StartedCluster, local_cluster
-from retinue.links.delays import DeadlineTimer
+from retinue.node.links.delays import DeadlineTimer
 
 QUORUM, FOLLOWERS = 3, 5
 WARM_UP_SHARE = 0.2

@@ -36,7 +36,7 @@ import retinue
 from bench.workloads.commands import COMMANDS, KEYS, SCRIPT, VALUE, Round, command, set_key
 from bench.workloads.jobs import JOBS
 from retinue.core import entries
-from retinue.links.link import Link
+from retinue.node.links.link import Link
 from retinue.node.node import Node
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import load
@@ -155,7 +155,7 @@ class Lockstep:
         """Start the nodes, write so many keys, and stop the time. Without a folder for `data` they run in memory."""
         vars(entries)["CACHED_BATCHES"] *= nodes  # In processes of their own, each would have this cache.
         if data:  # The thread that syncs the watermark is a timer too. Old commits lack it.
-            vars(importlib.import_module("retinue.storage.watermark"))["SYNC_DELAY_S"] = 86_400
+            vars(importlib.import_module("retinue.node.storage.watermark"))["SYNC_DELAY_S"] = 86_400
         first, *others = free_ports(nodes)
         shared = {"failover_ms": 0, "peer_timeout_ms": 600_000, "write_timeout_ms": 60_000}
         followers = ",".join(f"http://127.0.0.1:{port}" for port in others)

@@ -26,7 +26,7 @@ from retinue.core.events import Event, LinkUp, Proposed, Received, SaveEntries, 
 from retinue.core.messages import Ack, Append, Promise, Seal
 from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
-from retinue.storage.store import Store
+from retinue.node.storage.store import Store
 
 NAMES = founder_names(6)
 GROUPS = (1, 16, 64)

@@ -9,7 +9,7 @@ import pytest
 from retinue import LocalCluster, cli
 from retinue.errors import StorageError
 from retinue.home.files import Home
-from retinue.storage.directory import DataDirectory
+from retinue.node.storage.directory import DataDirectory
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 

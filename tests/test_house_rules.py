@@ -25,7 +25,7 @@ MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel
 
 # Files and functions that change files without `plumbing/files.py`, and why they may.
 MAY_WRITE_PLAINLY = {
-    "the file is empty, and a start does not need it": {"storage/wal.py:visible_close"},
+    "the file is empty, and a start does not need it": {"node/storage/wal.py:visible_close"},
     "it syncs by itself": {
         *(
             "plumbing/files.py",
@@ -34,13 +34,17 @@ MAY_WRITE_PLAINLY = {
             "home/files.py:_claim",
             "tokens.py:create",
         ),
-        *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "storage/watermark.py"),
+        *("home/files.py:_restrict", "home/mounted_secrets.py:_restrict", "node/storage/watermark.py"),
         "tokens.py:_overwrite",
     },
     "a lock, a log or the null device": {
         *("cli/output.py", "plumbing/processes.py:spawn", "cluster/state.py:locked", "embedded/temporary.py"),
         "cluster/holders.py",
-        *("home/process.py:kept_stopped", "lab/targets/engines/programs.py:_fetched", "storage/directory.py:__init__"),
+        *(
+            "home/process.py:kept_stopped",
+            "lab/targets/engines/programs.py:_fetched",
+            "node/storage/directory.py:__init__",
+        ),
     },
     "it is deleted after the run": {
         *("exercise/compose/mounts.py", "exercise/compose/scratch.py", "exercise/compose/stack.py"),

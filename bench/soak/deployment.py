@@ -18,10 +18,10 @@ from bench.systems.proxy_process import running_proxy
 from retinue.client.cluster_url import ClusterUrl
 from retinue.cluster.local import Cluster
 from retinue.errors import ClusterError, RetinueError
+from retinue.node.storage.wal import size_of
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.tls.identity import ca_hash
-from retinue.storage.wal import size_of
 
 NODES = 3
 TIMEOUT_S, POLL_S = 60.0, 0.05

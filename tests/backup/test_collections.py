@@ -15,7 +15,7 @@ from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Change, CollectionRow, Kind, Row
 from retinue.core.log import Log
 from retinue.core.names import POP_RECEIPTS_NAME
-from retinue.storage.store import Store
+from retinue.node.storage.store import Store
 from tests.collection_rows import collection_row, patch_row, stream_row
 from tests.resp.serving import Raw
 from tests.serving import Host, StartLeader

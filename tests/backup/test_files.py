@@ -16,7 +16,7 @@ from retinue.core.entries import Row
 from retinue.core.log import Log
 from retinue.core.origin import base_version
 from retinue.errors import DataDirError
-from retinue.storage.store import Store
+from retinue.node.storage.store import Store
 from tests.fuzz.packets import reader_of
 
 pytestmark = pytest.mark.main

@@ -10,9 +10,9 @@ import pytest
 from retinue.cli.role import load_with_role
 from retinue.client.blocking import call
 from retinue.errors import DataDirError, RetinueError
+from retinue.node.storage.store import Store
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
-from retinue.storage.store import Store
 from tests.waiting import wait_until
 
 LOG = Path("nodes.log")

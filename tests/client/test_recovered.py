@@ -9,7 +9,7 @@ from retinue import AsyncClient, Client
 from retinue.backup.seeding import seed
 from retinue.core.entries import Configuration
 from retinue.core.origin import successor_id
-from retinue.storage.store import Store
+from retinue.node.storage.store import Store
 from tests.serving import wait_until
 
 

@@ -12,7 +12,7 @@ from retinue.core.origin import base_version, restored_cluster_id, successor_id,
 from retinue.core.progress import Progress
 from retinue.core.replica import Limits
 from retinue.node.refusals import takeover_error
-from retinue.storage.memory import MemoryStore
+from retinue.node.storage.memory import MemoryStore
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, L
 

@@ -15,9 +15,9 @@ from retinue.http.connection import BODY_WAIT_S, HttpConnection
 from retinue.http.outbox import Outbox
 from retinue.http.server import HttpServer
 from retinue.node.node import Node
+from retinue.node.storage.memory import MemoryStore
 from retinue.plumbing.settings import Settings
 from retinue.simulator.virtual_time import run_virtually
-from retinue.storage.memory import MemoryStore
 from tests.fuzz.packets import splits
 from tests.http.one_key import ONE_KEY_ROUTES, requests_of
 from tests.http.raw_requests import REQUESTS

@@ -14,11 +14,11 @@ from pathlib import Path
 from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice, merge_changes
 from retinue.core.events import SaveEntries, SaveEpoch, SaveSlice, SaveState
-from retinue.storage.wal import HEADER_BYTES, RecoveredWal, _checksum
+from retinue.node.storage.wal import HEADER_BYTES, RecoveredWal, _checksum
 from tests.backup.salvage.histories import keys_after
 from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, salvaged, stored, wrong_keys
 
-MODULES = {"retinue.storage.wal", "retinue.storage.rows"}
+MODULES = {"retinue.node.storage.wal", "retinue.node.storage.rows"}
 MODULES |= {f"retinue.backup.salvage.{name}" for name in ("pages", "remains", "guessing", "history", "replay")}
 UNTRACED = {_checksum}
 MAX_BYTES = 32 << 10

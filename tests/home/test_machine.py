@@ -73,7 +73,7 @@ def test_a_store_opens_without_a_directory_for_temporary_files(tmp_path) -> None
     fill = "create table pad(x); insert into pad values (zeroblob(5e6)), (zeroblob(2e7)); delete from pad where rowid=2"
     program = f"""
 import sqlite3, pathlib
-from retinue.storage.space import Space
+from retinue.node.storage.space import Space
 db = sqlite3.connect('/mnt/test.db', isolation_level=None)
 db.executescript({fill!r})
 Space(db).rebuild('It')"""

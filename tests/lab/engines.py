@@ -11,7 +11,7 @@ import pytest
 
 from retinue.lab.advice.quorums import advise
 from retinue.lab.targets.engines.programs import ProgramMissing
-from retinue.links.network import LinkPatch, Network, NetworkPatch
+from retinue.node.links.network import LinkPatch, Network, NetworkPatch
 
 FEWEST_TURNS, IN_A_TURN, TIMEOUT_S = 3, 3, 40
 

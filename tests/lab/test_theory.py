@@ -22,7 +22,7 @@ from retinue.lab.theory import (
     simulated,
     stale_probability,
 )
-from retinue.links.network import LinkConditions
+from retinue.node.links.network import LinkConditions
 from retinue.plumbing.settings import Distribution
 
 N = 5

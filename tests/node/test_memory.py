@@ -8,9 +8,9 @@ import sys
 import pytest
 import yaml
 
-from retinue.links.handshake import Member
 from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, STEP_BYTES, Trimmer, trim_step
 from retinue.node.driver.addresses import members_of, with_own_url
+from retinue.node.links.handshake import Member
 from retinue.node.memory import (
     MAPPED_BYTES,
     cgroup_limits,

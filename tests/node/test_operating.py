@@ -13,9 +13,9 @@ from retinue.errors import SettingsError
 from retinue.node.advertising import with_reachable_address
 from retinue.node.node import Node
 from retinue.node.status.tolerance import failures_survivable
+from retinue.node.storage.memory import MemoryStore
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import load
-from retinue.storage.memory import MemoryStore
 from tests.serving import Cluster, Host, StartLeader
 from tests.waiting import wait_until
 

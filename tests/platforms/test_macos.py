@@ -11,8 +11,8 @@ import pytest
 import redis
 
 from retinue import Client
+from retinue.node.storage.directory import configure
 from retinue.plumbing.settings import RESP_PORT_OFFSET
-from retinue.storage.directory import configure
 from tests.platforms.systems import System
 from tests.serving import ports_in_a_row
 
@@ -63,7 +63,7 @@ def test_an_experiment(macos: System, tmp_path: Path) -> None:
 
 TIMER = """
 import asyncio, random, time, uvloop
-from retinue.links.delays import DeadlineTimer
+from retinue.node.links.delays import DeadlineTimer
 
 async def main():
     fired, done = [], asyncio.Event()

@@ -11,7 +11,7 @@ from tests.serving import lone_leader
 from tests.waiting import wait_until
 
 SOURCE = Path(__file__).parents[2] / "src" / "retinue"
-PACKAGES = ("http", "links", "live", "node", "proxy", "resp")
+PACKAGES = ("http", "live", "node", "proxy", "resp")
 
 CLOCKS = {"clock_gettime", "monotonic", "perf_counter", "process_time", "thread_time", "time"}
 
@@ -25,20 +25,26 @@ OTHER_CLOCKS = {
         *("live/traces.py:time.time", "node/admin/tokens.py:time.time", "node/status/reports.py:time.time"),
         *("resp/info.py:time.time_ns", "resp/slowlog.py:time.time"),
     },
+    "the value is stored, and compared after a restart": {
+        *("node/storage/copies.py:time.time", "node/storage/manifest.py:time.time_ns"),
+        "node/storage/rollback.py:time.time_ns",
+    },
     "it measures how long a request or a commit really takes": {
         *("http/app.py:time.perf_counter", "node/driver/commits.py:time.perf_counter"),
+        "node/storage/store.py:time.perf_counter",
     },
     "a ping carries whole nanoseconds, which its response echoes": {
-        *("links/link.py:time.monotonic_ns", "links/peers.py:time.monotonic_ns"),
+        *("node/links/link.py:time.monotonic_ns", "node/links/peers.py:time.monotonic_ns"),
     },
     "it shares out the real CPU time": {
         *("node/allocator.py:time.thread_time", "node/driver/commits.py:time.thread_time"),
-        "node/driver/scrubbing.py:time.thread_time",
+        *("node/driver/scrubbing.py:time.thread_time", "node/storage/scrub.py:time.monotonic"),
+        "node/storage/space.py:time.thread_time",
     },
     "only real CPU time shows that a node works, and the watcher is another process": {
         *("node/driver/announcer.py:time.thread_time", "node/driver/commits.py:time.process_time"),
         *(f"node/driver/commit_thread.py:time.{name}" for name in ("clock_gettime", "process_time", "thread_time")),
-        *(f"links/watcher_program.py:time.{name}" for name in ("clock_gettime", "monotonic", "monotonic_ns")),
+        *(f"node/links/watcher_program.py:time.{name}" for name in ("clock_gettime", "monotonic", "monotonic_ns")),
     },
     "it sets a timer of the loop for each request, and the loop keeps the same time in a cache": {
         "http/connection.py:self.loop.time",

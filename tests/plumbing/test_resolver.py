@@ -20,11 +20,11 @@ from retinue.client.dialing import dial
 from retinue.core.events import LinkUp
 from retinue.core.messages import LongStep
 from retinue.errors import Unreachable
-from retinue.links.handshake import Member
+from retinue.node.links.handshake import Member
 from retinue.plumbing import resolver
 from retinue.plumbing.resolver import IpAddress
 from retinue.plumbing.tls.identity import ca_hash
-from tests.links.linking import LinkedNode, linked, listening
+from tests.node.links.linking import LinkedNode, linked, listening
 from tests.plumbing.tls.encrypted import CA, settings_in, wait_for_leader
 from tests.serving import WAIT_S
 from tests.waiting import in_loop, until, wait_until
@@ -336,7 +336,7 @@ async def test_a_node_links_with_members_whose_name_servers_have_failed_since_it
 
 @in_loop
 async def test_a_node_passes_over_an_address_of_a_member_that_drops_all_packets(names, monkeypatch):
-    monkeypatch.setattr("retinue.links.peers.CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("retinue.node.links.peers.CONNECT_TIMEOUT_S", 0.2)
     async with listening(LinkedNode("follower1"), LinkedNode("follower2")) as (candidate, voter):
         with dropping("127.0.0.2", voter.peers.port):
             candidate.peers.set_members((candidate.member, named(voter, names.new("127.0.0.2", "127.0.0.1"))))

@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from retinue import Client, cli
-from retinue.links.handshake import BYTES_PROTOCOL, UPGRADE_STEP
+from retinue.node.links.handshake import BYTES_PROTOCOL, UPGRADE_STEP
+from retinue.node.storage.rows import BYTES_FORMAT, FORMAT
 from retinue.plumbing.processes import RETINUE
-from retinue.storage.rows import BYTES_FORMAT, FORMAT
 from tests.releases.record_groups import observe_groups
 from tests.releases.recorded import PREVIOUS, previous_cluster, running, serving, unpack
 from tests.releases.workload import own_copy, request

@@ -6,7 +6,7 @@ import pytest
 
 from retinue import Client, __version__, cli
 from retinue.cluster.local import Cluster
-from retinue.links.handshake import UPGRADE_STEP
+from retinue.node.links.handshake import UPGRADE_STEP
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
 from tests.releases.recorded import PREVIOUS, running

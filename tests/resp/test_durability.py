@@ -15,14 +15,14 @@ from prometheus_client import CollectorRegistry
 
 from retinue.core.events import Save, SaveEntries
 from retinue.core.standing import Standing
-from retinue.links.inquiry import Inquiries
+from retinue.node.links.inquiry import Inquiries
 from retinue.node.node import Node
+from retinue.node.storage.store import Store
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import Settings
 from retinue.resp import RespServer
 from retinue.resp.keys import View
-from retinue.storage.store import Store
-from tests.links.linking import LinkedNode
+from tests.node.links.linking import LinkedNode
 from tests.resp.serving import encoded
 from tests.serving import WAIT_S
 from tests.waiting import until

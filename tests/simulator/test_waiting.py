@@ -6,7 +6,7 @@ from retinue.core.collection import LIST
 from retinue.core.datatypes import List
 from retinue.core.events import PromoteRequested
 from retinue.core.quorum import founder_names
-from retinue.links.network import NetworkPatch
+from retinue.node.links.network import NetworkPatch
 from retinue.node.writes.batch import patch_content
 from retinue.node.writes.commands import Lane
 from retinue.node.writes.waiters import Found

@@ -17,9 +17,9 @@ EXCERPTS: dict[str, list[Passage]] = {
     "version": [("core/leader.py", "Leadership.propose", [("version =", "entry =")])],
     "sends": [
         ("core/leader.py", "Leadership._broadcast", [("Replicate(", "Replicate(")]),
-        ("links/delays.py", "DelayedEntries.replicate", [("for link in links:", "_timer.schedule")]),
+        ("node/links/delays.py", "DelayedEntries.replicate", [("for link in links:", "_timer.schedule")]),
     ],
-    "delay": [("links/network.py", "Network.draw_delays_ms", [("low_ms, width_ms =", "return [low_ms")])],
+    "delay": [("node/links/network.py", "Network.draw_delays_ms", [("low_ms, width_ms =", "return [low_ms")])],
     "follower": [
         (
             "core/follower.py",

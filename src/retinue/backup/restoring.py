@@ -18,9 +18,9 @@ from retinue.core.entries import Configuration, Row, Slice
 from retinue.core.names import Names
 from retinue.core.origin import BASE_STEP, base_version, restored_cluster_id
 from retinue.errors import DataDirError, DiskFull, SettingsError
-from retinue.storage.directory import DATABASE_NAME, DataDirectory
-from retinue.storage.store import Store
-from retinue.storage.wal import size_of, wal_of
+from retinue.node.storage.directory import DATABASE_NAME, DataDirectory
+from retinue.node.storage.store import Store
+from retinue.node.storage.wal import size_of, wal_of
 
 
 class Source(Protocol):

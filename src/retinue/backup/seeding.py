@@ -19,12 +19,12 @@ from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
 from retinue.core.streams import LAST_ID, Head
 from retinue.errors import DataDirError, DiskFull
+from retinue.node.storage.directory import DATABASE_NAME
+from retinue.node.storage.store import Store
+from retinue.node.storage.wal import has_active_wal
+from retinue.node.storage.watermark import WATERMARK_NAME
 from retinue.plumbing.files import delete_file, move
 from retinue.plumbing.platforms import sync_path
-from retinue.storage.directory import DATABASE_NAME
-from retinue.storage.store import Store
-from retinue.storage.wal import has_active_wal
-from retinue.storage.watermark import WATERMARK_NAME
 
 STAGING_NAME = "restoring"
 SLICE_BYTES = 128 << 10

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from retinue.errors import DataDirError, StoreDamaged
+from retinue.node.storage.inspecting import stored_state
 from retinue.plumbing.settings import DATA_PARENT, Settings, collect
-from retinue.storage.inspecting import stored_state
 
 
 def load_with_role(flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Path | None = None) -> Settings:

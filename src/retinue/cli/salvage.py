@@ -93,7 +93,7 @@ def _store(parsed: argparse.Namespace) -> Path:
 
 def _is_copy(store: Path) -> bool:
     """Whether a node has set these files aside within its data directory."""
-    from retinue.storage.directory import COPY_NAME, LOCK_NAME  # not at the top: Windows has no store
+    from retinue.node.storage.directory import COPY_NAME, LOCK_NAME  # not at the top: Windows has no store
 
     return store.name == COPY_NAME and (store.parent / LOCK_NAME).exists()
 

@@ -100,7 +100,7 @@ def running_cluster(environ: Mapping[str, str]) -> Cluster | None:
 
 def _node_in(directory: Path) -> str:
     """The address of the `retinue serve` that runs in a directory. Raises `Unreachable`."""
-    from retinue.storage.directory import lock_holder  # not at the top: Windows has no store
+    from retinue.node.storage.directory import lock_holder  # not at the top: Windows has no store
 
     # By default, a node has a subdirectory with its name.
     process = lock_holder(directory) or lock_holder(directory / "leader")

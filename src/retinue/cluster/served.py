@@ -7,7 +7,7 @@ from pathlib import Path
 from retinue.cluster import owner
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError
-from retinue.storage.watermark import WATERMARK_NAME
+from retinue.node.storage.watermark import WATERMARK_NAME
 
 MARKER = "has-served"
 """An empty file. Unlike a field of the state file, it outlasts an earlier release and the removal of that file."""

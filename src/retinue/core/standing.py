@@ -2,7 +2,7 @@
 
 The protocol reaches only members, at the addresses of the members. So a node that was removed, replaced, cloned or left
 behind by a recovery hears nothing, and would serve its old state for good. Such a node asks: two nodes exchange their
-standings outside any link (`links/inquiry.py`), and each applies the rules below to itself.
+standings outside any link (`node/links/inquiry.py`), and each applies the rules below to itself.
 """
 
 import enum

@@ -60,7 +60,7 @@ class _Resets:
 
 
 def _apply_network(node: Node, data_dir: Path) -> None:
-    from retinue.links.network import NetworkPatch
+    from retinue.node.links.network import NetworkPatch
 
     state = cluster_state.read(data_dir)
     names = [each.name for each in state.nodes] if state else []

@@ -22,7 +22,7 @@ from retinue.lab.reports import folder as folders
 from retinue.lab.targets.dialects import named_dialect
 from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
-from retinue.links.network import Delay
+from retinue.node.links.network import Delay
 from retinue.plumbing.files import sync_directory, write_output
 from retinue.plumbing.platforms import require_posix
 from retinue.plumbing.redaction import redacted_errors

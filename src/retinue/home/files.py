@@ -191,7 +191,7 @@ class Home:
 
     def set_data_aside(self) -> Path | None:
         """Set the stopped node's data aside, and return where it is. Raises `DataDirError`."""
-        from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
+        from retinue.node.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
 
         return aside.set_aside(self.data_dir, DATABASE_NAME)
 
@@ -289,7 +289,7 @@ def named_home(given: str | None = None) -> Home | None:
 
 def image_home() -> Home | None:
     """The existing home that the image's `serve` means, although the image itself sets `PORT` and `DATA_DIR`."""
-    from retinue.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
+    from retinue.node.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
 
     given = selecting_settings(os.environ)[0] if "RETINUE_IN_IMAGE" in os.environ else {}
     if given.keys() != {"port", "data_dir"} or os.access(given["data_dir"] / DATABASE_NAME, os.F_OK):

@@ -22,8 +22,8 @@ from retinue.errors import ClusterError, DiskFull
 from retinue.home import founding, process
 from retinue.home.files import Home
 from retinue.node.admin import tickets
-from retinue.storage.directory import DataDirectory
-from retinue.storage.store import Store
+from retinue.node.storage.directory import DataDirectory
+from retinue.node.storage.store import Store
 
 CLOCK_BEHIND_MARGIN = 10**12
 """More versions than the lost members can have assigned beyond this node's last one."""

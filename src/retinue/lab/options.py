@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Meta
 
 from retinue.errors import SettingsError
-from retinue.links.network import LARGEST_DRAW, Delay, LinkConditions, NetworkPatch, fixed_delays
+from retinue.node.links.network import LARGEST_DRAW, Delay, LinkConditions, NetworkPatch, fixed_delays
 from retinue.plumbing.parsing import BYTES, MILLISECONDS, SECONDS, number_items, quantity
 from retinue.plumbing.settings import Distribution
 

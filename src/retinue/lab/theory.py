@@ -19,7 +19,7 @@ from scipy import special, stats
 from scipy.integrate import cumulative_trapezoid
 
 from retinue.errors import SettingsError
-from retinue.links.network import LOGNORMAL_SIGMA
+from retinue.node.links.network import LOGNORMAL_SIGMA
 
 Array = NDArray[np.float64]
 
@@ -39,7 +39,7 @@ _MIDDLES = (np.arange(2000) + 0.5) / 2000
 
 @functools.lru_cache(maxsize=64)
 def delay_dist(distribution: str, min_ms: float, max_ms: float) -> Any:
-    """The distribution of one simulated delay; `retinue.links.network` defines the names and limits."""
+    """The distribution of one simulated delay; `retinue.node.links.network` defines the names and limits."""
     if distribution == "fixed" or min_ms == max_ms:
         return stats.Uniform(a=max_ms, b=max_ms + NO_SPREAD_MS)
     width_ms = max_ms - min_ms

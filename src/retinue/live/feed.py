@@ -17,7 +17,6 @@ import msgspec
 
 from retinue.core.leader import Leadership
 from retinue.errors import NotServing, RetinueError, StorageError
-from retinue.links.network import LinkConditions
 from retinue.live.events import (
     CELLS,
     Ability,
@@ -33,6 +32,7 @@ from retinue.live.events import (
 )
 from retinue.live.traces import Traces, wall_ms
 from retinue.node.driver.driver import Driver
+from retinue.node.links.network import LinkConditions
 from retinue.node.node import Node
 from retinue.node.refusals import not_leader
 from retinue.node.view import ClusterView

@@ -14,9 +14,9 @@ from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Re
 from retinue.core.leader import Leadership
 from retinue.core.messages import Ack
 from retinue.core.names import is_internal
-from retinue.links.delays import DrawnDelays
 from retinue.live.canvas import Canvas, shade_at
 from retinue.live.events import Latencies, Tally, WriteEvent
+from retinue.node.links.delays import DrawnDelays
 from retinue.node.requests import CoreResult
 from retinue.plumbing import clock
 

@@ -1,7 +1,7 @@
 """Healing a store that was found damaged at a start, from its own checkpoint or from the other members.
 
 Meanwhile the node accepts no link, so it counts as absent. It asks the members for their standings, at the addresses
-that it still knows or that callers bring, and takes the first of the ways of `storage/damaged.py` that is safe.
+that it still knows or that callers bring, and takes the first of the ways of `node/storage/damaged.py` that is safe.
 
 If no intact member can help, damaged ones offer each other the state before their first bad entry.
 
@@ -21,15 +21,15 @@ from retinue.core.messages import Snapshot
 from retinue.core.quorum import number_of, owner_of, promises_needed
 from retinue.core.standing import Standing
 from retinue.errors import DiskFull, StorageError
-from retinue.links.handshake import Hello
-from retinue.links.inquiry import Inquiries
 from retinue.node.driver.driver import Driver
 from retinue.node.driver.healing import MAX_RETRY_S, MIN_RETRY_S
+from retinue.node.links.handshake import Hello
+from retinue.node.links.inquiry import Inquiries
+from retinue.node.storage.copies import is_failing
+from retinue.node.storage.damaged import DamagedStore
+from retinue.node.storage.directory import free_bytes
+from retinue.node.storage.wal import size_of
 from retinue.plumbing import clock
-from retinue.storage.copies import is_failing
-from retinue.storage.damaged import DamagedStore
-from retinue.storage.directory import free_bytes
-from retinue.storage.wal import size_of
 
 log = logging.getLogger(__name__)
 

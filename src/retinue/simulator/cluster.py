@@ -13,9 +13,9 @@ from retinue.core.events import Condition, Effect, Event, Paced
 from retinue.core.quorum import replicas_needed
 from retinue.core.replica import Limits, Replica
 from retinue.errors import ClusterError
-from retinue.links.network import NetworkPatch
 from retinue.node.driver.driver import RANGE_LIMIT_BYTES
 from retinue.node.driver.ticker import TICK_S
+from retinue.node.links.network import NetworkPatch
 from retinue.node.writes.commands import FIRST_ATTEMPT, Attempt, Lane, SoloWrite
 from retinue.plumbing.settings import Settings
 from retinue.simulator.network import Calls, NetworkFaults, Pairs, Query, SimulatedNetwork

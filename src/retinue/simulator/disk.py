@@ -10,7 +10,7 @@ import msgspec
 
 from retinue.core.entries import Image, Slice
 from retinue.core.events import Install, SaveSlice
-from retinue.storage.memory import MemoryStore
+from retinue.node.storage.memory import MemoryStore
 
 
 class SimulatedDisk(MemoryStore):

@@ -16,7 +16,7 @@ from retinue.core.entries import Change, Kind
 from retinue.core.events import ConfigureRequested, DiskLow, Injected, PromoteRequested
 from retinue.core.replica import Limits
 from retinue.core.takeover import Stage
-from retinue.links.network import LinkConditions
+from retinue.node.links.network import LinkConditions
 from retinue.simulator.clients import Workload
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.disk import SimulatedDisk

@@ -17,7 +17,7 @@ from retinue.core.events import Event, InboundLinkDown, LinkDown, LinkFull, Link
 from retinue.core.messages import RESPONSES, Append, LongStep, Message, Snapshot
 from retinue.core.origin import are_different_clusters
 from retinue.core.replica import Replica
-from retinue.links.network import LinkConditions, Network
+from retinue.node.links.network import LinkConditions, Network
 
 if TYPE_CHECKING:
     from retinue.simulator.cluster import SimulatedCluster
@@ -192,7 +192,7 @@ class SimulatedNetwork:
                 self.nodes[sender].deliver(LinkFull(to))
 
     def announce(self, sender: str, step: LongStep) -> None:
-        """Send a `LongStep` as `links/announcements.py` does: ahead of other messages, and lost only with its link."""
+        """Send a `LongStep` as a real node does: ahead of other messages, and lost only with its link."""
         for pair, link in self.links.items():
             if sender == pair[0] or (sender == pair[1] and not step.needs_dialed_link):
                 self.time.after(self.network_faults.latency_ms[0], self._announced, sender, pair, link, step)

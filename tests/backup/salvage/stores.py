@@ -6,8 +6,8 @@ from pathlib import Path
 from retinue.backup.reading import open_backup
 from retinue.backup.salvage.saving import Salvaged, salvage
 from retinue.core.table import Table
+from retinue.node.storage.store import Store
 from retinue.simulator.collection_model import Value, value_of
-from retinue.storage.store import Store
 from tests.backup.salvage.histories import Commits
 
 DATABASE, WAL, WATERMARK = "retinue.db", "retinue.db-wal", "watermark"

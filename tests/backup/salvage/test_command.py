@@ -17,10 +17,10 @@ from retinue import Client
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import Unreachable
+from retinue.node.storage.store import Store
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
 from retinue.plumbing.settings import RESP_PORT_OFFSET
-from retinue.storage.store import Store
 from tests.backup.salvage.stores import DATABASE, WAL, files_in, overwritten, stored
 from tests.backup.salvage.test_damage import MANY
 from tests.releases.recorded import unpack

@@ -14,8 +14,8 @@ from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice
 from retinue.core.events import Install, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError
-from retinue.storage.store import Store
-from retinue.storage.wal import FRAME_HEADER_BYTES
+from retinue.node.storage.store import Store
+from retinue.node.storage.wal import FRAME_HEADER_BYTES
 from tests.backup.salvage.histories import Commits, keys_after
 from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, Files, files_in, overwritten, salvaged, stored
 from tests.collection_rows import patch_row

@@ -14,7 +14,7 @@ from retinue.lab.schedules import REPAIRS
 from retinue.lab.targets.contract import Action, Seen, Written
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import BrokenSimulation, SimulatedTarget
-from retinue.links.network import LinkConditions, Network
+from retinue.node.links.network import LinkConditions, Network
 from retinue.plumbing.settings import Distribution
 from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import FOLLOWERS, NO_DELAYS, on_target, write_all

@@ -4,8 +4,8 @@ import pytest
 
 from retinue.core.entries import HardState
 from retinue.errors import SettingsError
-from retinue.links.handshake import Member
 from retinue.node.driver.addresses import known_members, members_of, refuse_members, refuse_roster, with_own_url
+from retinue.node.links.handshake import Member
 from retinue.plumbing.settings import load
 
 

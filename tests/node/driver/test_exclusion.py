@@ -9,8 +9,8 @@ from msgspec import structs
 from retinue.cli import main
 from retinue.core.events import LinkUp, SaveState
 from retinue.core.origin import successor_id
-from retinue.storage.store import Store
-from tests.links.linking import LinkedNode, listening
+from retinue.node.storage.store import Store
+from tests.node.links.linking import LinkedNode, listening
 from tests.waiting import until, wait_until
 
 

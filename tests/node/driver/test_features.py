@@ -2,7 +2,7 @@
 
 import pytest
 
-from retinue.links.handshake import PROTOCOLS, Protocols
+from retinue.node.links.handshake import PROTOCOLS, Protocols
 from tests.waiting import wait_until
 
 NEXT = PROTOCOLS.newest + 1

@@ -10,10 +10,10 @@ import pytest
 from retinue.core.events import SaveEntries
 from retinue.node.driver.commits import DISK_RETRY_S, GroupCommit
 from retinue.node.driver.scrubbing import scrub
-from retinue.storage.directory import connect_sqlite
-from retinue.storage.store import Store
+from retinue.node.storage.directory import connect_sqlite
+from retinue.node.storage.store import Store
+from tests.node.storage.samples import puts
 from tests.serving import WAIT_S
-from tests.storage.samples import puts
 
 
 def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_it(tmp_path, monkeypatch):

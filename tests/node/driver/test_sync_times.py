@@ -10,9 +10,9 @@ from retinue.core.entries import Entry
 from retinue.core.events import SaveEntries
 from retinue.node.driver.commits import SLOWEST_BYTES_PER_S, GroupCommit
 from retinue.node.driver.sync_times import MAX_AGE_S, MIN_COMMITS, median_wait_ms
+from retinue.node.storage.store import Store
 from retinue.plumbing.settings import MIB
 from retinue.plumbing.status import SLOW_SYNC_MS
-from retinue.storage.store import Store
 
 FAST, SLOW = (0, 2, 100), (0, 700, 100)
 

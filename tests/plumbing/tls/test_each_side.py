@@ -17,13 +17,13 @@ from retinue.client.sentinels import redis_access
 from retinue.client.trust import Trust
 from retinue.errors import Unreachable
 from retinue.http.forwarding import Forwarder
-from retinue.links.frames import encode_frame
-from retinue.links.handshake import Member, Refusal
+from retinue.node.links.frames import encode_frame
+from retinue.node.links.handshake import Member, Refusal
 from retinue.plumbing.settings import Settings
 from retinue.plumbing.tls.credentials import Credentials
 from retinue.plumbing.tls.identity import ca_hash, split_certificates
-from tests.links.linking import linked
-from tests.links.test_watcher import Processes
+from tests.node.links.linking import linked
+from tests.node.links.test_watcher import Processes
 from tests.plumbing.tls.encrypted import CA, OTHER_CA, OTHER_SECRET, SECRET, plain
 from tests.serving import WAIT_S
 from tests.waiting import in_loop, until

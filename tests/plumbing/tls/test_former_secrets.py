@@ -11,9 +11,9 @@ from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.core.entries import Configuration
 from retinue.core.origin import successor_id
+from retinue.node.storage.store import Store
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.settings import peer_address
-from retinue.storage.store import Store
 from tests.plumbing.tls.encrypted import OTHER_SECRET, SECRET
 from tests.serving import wait_until
 
@@ -93,5 +93,5 @@ def test_the_doctor_reports_a_refused_peer_until_it_is_stopped(nodes, monkeypatc
     assert findings
     assert all("on 127.0.0.1: stop the node that calls" in each.message for each in findings)
     nodes.stop("old")
-    monkeypatch.setattr("retinue.links.refused.REFUSAL_TTL_S", 0.2)
+    monkeypatch.setattr("retinue.node.links.refused.REFUSAL_TTL_S", 0.2)
     wait_until(lambda: not findings_of(nodes, "recovered"), poll_s=0.1)

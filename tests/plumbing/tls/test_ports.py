@@ -9,7 +9,7 @@ import pytest
 
 from retinue import Client
 from retinue.http.connection import RESERVE_CONNECTIONS
-from retinue.links.peers import UNAUTHENTICATED_LIMIT
+from retinue.node.links.peers import UNAUTHENTICATED_LIMIT
 from tests.plumbing.tls.encrypted import CA, is_closed, plain, secure, settings_in, wait_for_leader
 from tests.serving import read_all, wait_until
 
@@ -95,7 +95,7 @@ def test_a_close_does_not_wait_for_the_client(fast_forward, tmp_path):
 
 
 def test_connections_in_the_handshake_count_towards_the_limits(start, monkeypatch):
-    monkeypatch.setattr("retinue.links.peers.HANDSHAKE_TIMEOUT_S", 60)
+    monkeypatch.setattr("retinue.node.links.peers.HANDSHAKE_TIMEOUT_S", 60)
     served = start(max_connections=2, header_timeout_s=60)
     limits = {served.http.port: 2 + RESERVE_CONNECTIONS, served.resp.port: 2}
     limits[served.node.settings.peer_port] = UNAUTHENTICATED_LIMIT

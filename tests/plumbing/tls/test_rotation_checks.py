@@ -3,8 +3,8 @@
 import pytest
 
 from retinue.core.events import LinkUp
-from retinue.links.frames import RotationReply, RotationRequest, RotationStep
-from tests.links.linking import LinkedNode
+from retinue.node.links.frames import RotationReply, RotationRequest, RotationStep
+from tests.node.links.linking import LinkedNode
 from tests.plumbing.tls.test_rotation import OLD, rotate, start_three
 from tests.serving import WAIT_S
 from tests.waiting import until

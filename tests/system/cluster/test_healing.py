@@ -12,10 +12,10 @@ import pytest
 from retinue import cli
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
-from retinue.storage.copies import MAX_HEALINGS
-from retinue.storage.watermark import read_watermark
+from retinue.node.storage.copies import MAX_HEALINGS
+from retinue.node.storage.watermark import read_watermark
+from tests.node.storage.samples import tamper
 from tests.releases.workload import connect
-from tests.storage.samples import tamper
 from tests.system.cluster.verification import dump, led, put, status, wait_for_agreement
 from tests.system.disks.damages import read_files, roll_back
 from tests.waiting import wait_until

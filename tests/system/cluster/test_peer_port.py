@@ -11,8 +11,8 @@ from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.messages import Ack, Append, Fetch, Heartbeat, Snapshot
-from retinue.links.frames import FrameReader, Ping, SnapshotHead, encode_frame
-from retinue.links.handshake import (
+from retinue.node.links.frames import FrameReader, Ping, SnapshotHead, encode_frame
+from retinue.node.links.handshake import (
     HANDSHAKE_LIMIT_BYTES,
     Challenge,
     HandshakeFrame,

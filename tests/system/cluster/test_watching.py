@@ -16,7 +16,7 @@ from retinue.checking.history import Operation
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.pool import Pools
 from retinue.cluster.local import Cluster
-from retinue.storage.store import Store
+from retinue.node.storage.store import Store
 from tests.clusters import StartCluster
 from tests.system.cluster.verification import put, status, stop_cleanly, wait_for_agreement
 from tests.system.cluster.workload import Load

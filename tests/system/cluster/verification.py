@@ -9,7 +9,7 @@ from retinue.checking.checks import AT_LEADER, FinalNode, check_final, check_his
 from retinue.checking.history import Operation
 from retinue.cluster.local import Cluster
 from retinue.errors import RetinueError
-from retinue.storage.store import Store
+from retinue.node.storage.store import Store
 from tests.waiting import wait_until
 
 POLL_S = 0.05

@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from retinue.storage.directory import COPY_NAME, DATABASE_NAME, STAGING_NAME
-from retinue.storage.watermark import SYNC_DELAY_S
+from retinue.node.storage.directory import COPY_NAME, DATABASE_NAME, STAGING_NAME
+from retinue.node.storage.watermark import SYNC_DELAY_S
 from tests.system.cluster.verification import led, wait_for_agreement
 from tests.waiting import wait_until
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from retinue.storage.directory import lock_holder
+from retinue.node.storage.directory import lock_holder
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]

@@ -10,9 +10,9 @@ import msgspec
 
 from retinue.backup.salvage.pages import Pages
 from retinue.core.entries import Entry
-from retinue.storage.manifest import decode_state_row
-from retinue.storage.rows import DamagedRow, entries_of, text_checksum
-from retinue.storage.watermark import Watermark
+from retinue.node.storage.manifest import decode_state_row
+from retinue.node.storage.rows import DamagedRow, entries_of, text_checksum
+from retinue.node.storage.watermark import Watermark
 
 
 def deleted_ghosts(entries: Iterable[Entry], mark: Watermark, pages: Pages) -> set[int]:

@@ -9,7 +9,7 @@ from zlib_ng.zlib_ng import crc32
 
 from retinue.backup.salvage.pages import Record
 from retinue.core.entries import FLUSH_KINDS, Entry
-from retinue.storage.rows import DamagedRow, entries_of, row_of, slice_checksum, slices_of
+from retinue.node.storage.rows import DamagedRow, entries_of, row_of, slice_checksum, slices_of
 
 MAX_GUESSES = 1 << 21
 """A row has no more candidates than this, so that one of them fits any other damage less than once in 2,000 times."""

@@ -17,7 +17,7 @@ from retinue.backup.salvage.remains import Remains
 from retinue.backup.untrusted import taken_over
 from retinue.core.entries import Entry, HardState
 from retinue.core.takeover import began_below
-from retinue.storage import format3
+from retinue.node.storage import format3
 
 
 @dataclass

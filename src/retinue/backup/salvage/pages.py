@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, BinaryIO
 
-from retinue.storage.wal import HEADER_BYTES
+from retinue.node.storage.wal import HEADER_BYTES
 
 PAGE_BYTES = 4096
 """SQLite's default, which every release has used."""

@@ -9,12 +9,12 @@ import msgspec
 from retinue.backup.salvage.ghosts import deleted_ghosts
 from retinue.backup.salvage.pages import Cell, Pages, Record
 from retinue.core.entries import Entry, HardState
-from retinue.storage import format3
-from retinue.storage.directory import DATABASE_NAME
-from retinue.storage.manifest import decode_state_row
-from retinue.storage.rows import DamagedRow, entries_of, slice_checksum, text_checksum
-from retinue.storage.wal import read_index, size_of, wal_of
-from retinue.storage.watermark import read_watermark
+from retinue.node.storage import format3
+from retinue.node.storage.directory import DATABASE_NAME
+from retinue.node.storage.manifest import decode_state_row
+from retinue.node.storage.rows import DamagedRow, entries_of, slice_checksum, text_checksum
+from retinue.node.storage.wal import read_index, size_of, wal_of
+from retinue.node.storage.watermark import read_watermark
 
 
 class Remains:

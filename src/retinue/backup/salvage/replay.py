@@ -16,7 +16,7 @@ from retinue.core.collection import HASH, STREAM, decode_patch
 from retinue.core.entries import FLUSH_KINDS, CollectionRow, Entry, Row, patched_row
 from retinue.core.names import is_internal
 from retinue.core.streams import LAST_ID, Cursor
-from retinue.storage.rows import slices_of
+from retinue.node.storage.rows import slices_of
 
 
 class _Loss(NamedTuple):

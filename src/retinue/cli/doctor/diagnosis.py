@@ -8,7 +8,7 @@ from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure
 from retinue.cli.doctor.risks import check_risks
 from retinue.cli.doctor.survivors import voters_needed
-from retinue.links.handshake import UPGRADE_STEP
+from retinue.node.links.handshake import UPGRADE_STEP
 
 
 def diagnose(survey: Survey) -> list[Finding]:

@@ -21,7 +21,7 @@ from retinue.core.origin import supersedes
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
 from retinue.home import addresses, process
 from retinue.home.files import Home
-from retinue.links.handshake import PROTOCOLS, UPGRADE_STEP
+from retinue.node.links.handshake import PROTOCOLS, UPGRADE_STEP
 from retinue.plumbing.status import Links, MemberStatus, Status
 
 TIMEOUT_S = 2.0

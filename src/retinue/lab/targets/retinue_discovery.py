@@ -16,7 +16,7 @@ from retinue.errors import ClusterError, NoLeader, RetinueError, SettingsError, 
 from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.dialects import error_message
 from retinue.lab.targets.http import fetch
-from retinue.links.network import Network, NetworkPatch
+from retinue.node.links.network import Network, NetworkPatch
 from retinue.plumbing import resolver
 
 RESPONSE_TIMEOUT_S = 2.0

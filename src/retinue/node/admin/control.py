@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from retinue.core.events import ConfigureRequested, Outcome, PromoteRequested
 from retinue.errors import InvalidValue, SettingsConflict
-from retinue.links.network import NetworkPatch, check_peer
 from retinue.node.admin.change_errors import change_error
 from retinue.node.driver.driver import Driver
+from retinue.node.links.network import NetworkPatch, check_peer
 from retinue.node.memory import MemoryMonitor
 from retinue.node.naming import epoch_note
 from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error

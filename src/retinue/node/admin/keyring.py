@@ -12,13 +12,13 @@ import msgspec
 
 from retinue.core.quorum import is_member_name, number_of, owner_of
 from retinue.errors import Conflict, RetinueError
-from retinue.links.frames import RotationReply, RotationRequest, RotationStep
+from retinue.node.links.frames import RotationReply, RotationRequest, RotationStep
 from retinue.plumbing.tls import secret_files
 from retinue.plumbing.tls.secret_files import Rotation
 
 if TYPE_CHECKING:
-    from retinue.links.link import Link
     from retinue.node.driver.driver import Driver
+    from retinue.node.links.link import Link
     from retinue.plumbing.tls.envelope import Recipient
 
 log = logging.getLogger(__name__)

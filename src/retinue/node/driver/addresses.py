@@ -13,7 +13,7 @@ from retinue.core.entries import HardState
 from retinue.core.quorum import founder_names, is_member_name
 from retinue.core.replica import Replica
 from retinue.errors import SettingsError
-from retinue.links.handshake import Member, PeerIdentity, split_address
+from retinue.node.links.handshake import Member, PeerIdentity, split_address
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.settings import Settings, names_of, peer_address
 

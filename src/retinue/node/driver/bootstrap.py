@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from retinue.core.events import ClusterFound
 from retinue.core.standing import Standing
 from retinue.errors import NotServing
-from retinue.links.handshake import Hello, RosterOffer, printable, split_address
+from retinue.node.links.handshake import Hello, RosterOffer, printable, split_address
 from retinue.plumbing.settings import is_loopback
 
 if TYPE_CHECKING:

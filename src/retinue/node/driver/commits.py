@@ -19,12 +19,12 @@ from functools import partial
 
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveSlice
 from retinue.errors import DiskFull, NotServing, RetinueError, StorageError, StoreDamaged
-from retinue.links.watcher_program import WorkMeter
 from retinue.node.driver.commit_thread import CommitThread, Work
 from retinue.node.driver.sync_times import LAST_COMMITS, TimedCommit, median_wait_ms
+from retinue.node.links.watcher_program import WorkMeter
+from retinue.node.storage.memory import AnyStore
+from retinue.node.storage.space import STEP_BYTES
 from retinue.plumbing import clock
-from retinue.storage.memory import AnyStore
-from retinue.storage.space import STEP_BYTES
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ import msgspec
 from retinue.core.events import Renounced, SendSnapshot, ShutOut
 from retinue.core.standing import Standing, Verdict, judge, judge_address, standing_of, was_rolled_back
 from retinue.errors import DiskFull, NotServing, StorageError
-from retinue.links.handshake import Hello, printable
-from retinue.links.inquiry import Inquiries
+from retinue.node.links.handshake import Hello, printable
+from retinue.node.links.inquiry import Inquiries
 from retinue.plumbing import clock
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from retinue.core.origin import base_version
 from retinue.errors import DiskFull, StorageError
-from retinue.links.handshake import BYTES_PROTOCOL
-from retinue.storage.rows import BYTES_FORMAT
+from retinue.node.links.handshake import BYTES_PROTOCOL
+from retinue.node.storage.rows import BYTES_FORMAT
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver

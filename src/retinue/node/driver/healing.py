@@ -13,12 +13,12 @@ from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.rewriting import Rewrite
 from retinue.node.driver.scrubbing import scrub
 from retinue.node.refusals import ACCEPT_LOSS
+from retinue.node.storage.copies import MAX_HEALINGS, has_copy, is_failing, last_damage
+from retinue.node.storage.damaged import DamagedStore
+from retinue.node.storage.directory import COPY_NAME, Rollback, salvage_advice
+from retinue.node.storage.losses import LOST_COMMITS
+from retinue.node.storage.store import Store
 from retinue.plumbing.status import Damage
-from retinue.storage.copies import MAX_HEALINGS, has_copy, is_failing, last_damage
-from retinue.storage.damaged import DamagedStore
-from retinue.storage.directory import COPY_NAME, Rollback, salvage_advice
-from retinue.storage.losses import LOST_COMMITS
-from retinue.storage.store import Store
 
 if TYPE_CHECKING:
     from retinue.node.driver.driver import Driver

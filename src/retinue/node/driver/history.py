@@ -13,7 +13,7 @@ from retinue.core.replica import Replica
 from retinue.errors import DiskFull, StorageError
 from retinue.node import ttl
 from retinue.node.driver.past import Past
-from retinue.storage.memory import AnyStore
+from retinue.node.storage.memory import AnyStore
 
 NOTES_PER_PERIOD = 60
 """A node that is written to takes this many notes in `history_s`. An idle node takes none."""

@@ -19,7 +19,7 @@ import msgspec
 from retinue.core.entries import Location
 from retinue.core.events import MetadataRequested, Result
 from retinue.errors import StorageError
-from retinue.links.handshake import split_address
+from retinue.node.links.handshake import split_address
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.settings import peer_address
 

@@ -8,8 +8,8 @@ from contextlib import closing
 
 from retinue.errors import StorageError
 from retinue.node.driver.commits import GroupCommit
-from retinue.storage.scrub import Scrub
-from retinue.storage.store import Store
+from retinue.node.storage.scrub import Scrub
+from retinue.node.storage.store import Store
 
 log = logging.getLogger(__name__)
 

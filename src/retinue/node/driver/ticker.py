@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from retinue.core.idle import idle_ms
 from retinue.core.replica import Replica
-from retinue.links.peers import Peers
+from retinue.node.links.peers import Peers
 from retinue.plumbing import clock
 
 TICK_S = 0.05

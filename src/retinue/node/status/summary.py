@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from retinue.core.events import Reason, Result
 from retinue.core.leader import Leadership
-from retinue.links.network import LinkConditions
+from retinue.node.links.network import LinkConditions
 from retinue.node.node import Node
 from retinue.node.refusals import write_error
 from retinue.node.writes.confirmations import not_leading

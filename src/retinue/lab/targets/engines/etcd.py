@@ -19,7 +19,7 @@ from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST, DelayProxy
 from retinue.lab.targets.engines.servers import EngineTarget, Servers
-from retinue.links.network import Network
+from retinue.node.links.network import Network
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.redaction import redact
 

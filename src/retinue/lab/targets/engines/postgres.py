@@ -23,7 +23,7 @@ from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST
 from retinue.lab.targets.engines.servers import PromotingTarget, Servers
-from retinue.links.network import Network
+from retinue.node.links.network import Network
 
 USER = "lab"
 

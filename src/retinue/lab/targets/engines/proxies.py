@@ -8,8 +8,8 @@ import asyncio
 import time
 from contextlib import closing, suppress
 
-from retinue.links.delays import DeadlineTimer
-from retinue.links.network import Network
+from retinue.node.links.delays import DeadlineTimer
+from retinue.node.links.network import Network
 
 CHUNK_BYTES = 1 << 16
 HOST = "127.0.0.1"

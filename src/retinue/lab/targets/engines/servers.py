@@ -22,7 +22,7 @@ from retinue.errors import ClusterError, RetinueError
 from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.engines.proxies import DelayProxy
-from retinue.links.network import Network
+from retinue.node.links.network import Network
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 

@@ -11,7 +11,7 @@ from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST
 from retinue.lab.targets.engines.servers import PromotingTarget, Servers
 from retinue.lab.targets.redis import RedisConnection, info
-from retinue.links.network import Network
+from retinue.node.links.network import Network
 
 SCANNED_KEYS = 10_000
 

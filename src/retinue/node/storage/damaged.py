@@ -1,0 +1,234 @@
+"""A store that was found damaged at a start: what is left of it, and the two ways to replace it.
+
+If its promise and its entries above the trusted prefix are whole, the node has forgotten nothing that its vote stands
+for. It only lacks committed state, which any replica can give, so it is *rebuilt* and keeps its vote. Otherwise it must
+*start over* as another node, without a vote.
+"""
+
+import dataclasses
+import uuid
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+
+from retinue.core.entries import HardState, Image, Slice
+from retinue.core.events import SaveEntries, SaveSlice
+from retinue.core.log import Log
+from retinue.core.messages import Snapshot
+from retinue.errors import StorageError, StoreDamaged
+from retinue.node.storage import format3
+from retinue.node.storage.copies import make_way_for_copy
+from retinue.node.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
+from retinue.node.storage.losses import Evidence
+from retinue.node.storage.manifest import HIGHEST, LOWEST, weigh
+from retinue.node.storage.memory import MemoryStore
+from retinue.node.storage.reading import Head, check_database, check_structure, clean_marker, read_head
+from retinue.node.storage.rewriting import Replacement
+from retinue.node.storage.rows import (
+    SELECT_ENTRIES,
+    SELECT_SLICE_HEADS,
+    SELECT_SLICES_FROM,
+    DamagedRow,
+    check_order,
+    entries_of,
+    last_checkpoint,
+    slices_of,
+)
+from retinue.node.storage.wal import connect_read_only, is_empty
+from retinue.node.storage.watermark import member_count, read_watermark
+
+_ENTRIES_PER_COMMIT = 64
+
+
+class DamagedStore(MemoryStore):
+    """Stands in for the store while the node serves no data. It holds the directory, and has no key and no vote."""
+
+    head: Head | None = None
+    """`None` if the small tables are damaged too."""
+    needed: int | None = None
+    """A state of this version or a later one rebuilds the store; `None` if nothing does."""
+    _has_current_rows = False
+
+    def __init__(self, data_dir: Path, what: str) -> None:
+        super().__init__()
+        self.what = what
+        self.directory = DataDirectory(data_dir)
+        self.where = str(self.directory.database)
+        self.opened = OpenReport(self.where, fresh=False, clean=False, lost_commits=True, rows_checked=0, damage=what)
+        with suppress(StoreDamaged):
+            self._examine()
+        mark, hard = read_watermark(data_dir), self.hard if self.head is None else self.head.hard
+        self.cluster_id = hard.cluster_id if mark is None else mark.cluster_id
+        self.member_count = member_count(hard) if mark is None else mark.members
+        self.had_lost_commits = hard.lost_commits or (mark is not None and mark.lost_commits)
+        """Whether an earlier damage has not healed yet, so that the earlier copy may have more than these files."""
+        self.last_in_files = None if mark is None else max(mark.last, hard.trusted)
+        """The highest version that these files had, if that is known."""
+        self.last_ever = None if self.had_lost_commits else self.last_in_files
+        """The highest version that the node ever had, if that is known."""
+        hard = hard.after_lost_commits(self.hard.node_id)
+        name = hard.name if mark is None else mark.name
+        self.hard = msgspec.structs.replace(hard, name=name, trusted=0, floor=0, chain=0, quarantined=False)
+        if self.head is not None:
+            self._meta = dict(self.head.meta)
+
+    @contextmanager
+    def _reading(self) -> Iterator[Database]:
+        with mapped_errors(self.where), closing(connect_read_only(self.directory.database)) as db:
+            yield db
+
+    def _examine(self) -> None:
+        with mapped_errors(self.where):
+            if is_empty(self.directory.database):
+                return
+            evidence = Evidence(self.directory)
+        with self._reading() as db:
+            head = self.head = read_head(db, self.where)
+            if head.format == format3.FORMAT or head.hard.quarantined or evidence.has_lost_commits(db, head):
+                return
+            if head.manifest is None:  # Then only the checks of an earlier release show that no row is missing.
+                check_structure(db, self.where)
+                if head.clean not in (None, clean_marker(db)):
+                    return
+            trusted = head.hard.trusted
+            for _ in entries_of(db.execute(SELECT_ENTRIES, (trusted + 1, HIGHEST))):
+                pass
+            self.needed = trusted
+            with suppress(StoreDamaged), mapped_errors(self.where):
+                if head.manifest is not None and weigh(db, last=trusted) != head.manifest.trusted_weight:
+                    return  # Any entry may be a stale one.
+            self._has_current_rows = True
+            for entry in entries_of(db.execute(f"{SELECT_ENTRIES} DESC", (LOWEST, trusted))):
+                if entry.version != self.needed:
+                    return
+                self.needed -= 1
+
+    def can_open(self) -> bool:
+        """Whether the files pass the checks of a start by now. SQLite reports a passing read error as damage too."""
+        with suppress(StorageError), mapped_errors(self.where):
+            if is_empty(self.directory.database):
+                return False
+            evidence = Evidence(self.directory)
+            with self._reading() as db:
+                head = read_head(db, self.where)
+                evidence.has_lost_commits(db, head)  # It raises if the rest cannot be used.
+                check_database(db, self.where, head)
+            return True
+        return False
+
+    def intact_prefix(self) -> Log | None:
+        """The state before the first bad entry, for a member whose bad rows are all older. Raises `StorageError`.
+
+        If it begins with a checkpoint, which is fuzzy, its checksum chain is unknown, and it is right only after the
+        rest of this node's trusted prefix is applied.
+        """
+        if self.head is None or not self._has_current_rows:
+            return None
+        log = None
+        with suppress(StoreDamaged), self._reading() as db:
+            covered, slices = _last_checkpoint(db)
+            log = Log(Image(HardState("", trusted=covered), {}, (), slices, covered))
+            for entry in entries_of(db.execute(SELECT_ENTRIES, (covered + 1, self.head.hard.trusted))):
+                if entry.version != log.trusted + 1:
+                    break
+                log.accept(entry)
+                log.trust_next()
+                log.flushed.clear()
+        return log
+
+    # --- replacing it; these methods return whether they have, and raise `StorageError` ---
+
+    def rebuild_alone(self) -> bool:
+        """Rebuild the store from its own checkpoint, if the damage is only in what that has made obsolete."""
+        if self.head is None or self.needed is None:
+            return False
+        with suppress(StoreDamaged), self._reading() as db:
+            covered, slices = _last_checkpoint(db)
+            if self.needed <= covered <= self.head.hard.trusted:
+                self._rebuild(db, self.head, covered, None if covered else 0, slices)
+                return True
+        return False
+
+    def rebuild(self, snapshot: Snapshot, *, has_chain: bool) -> bool:
+        """Rebuild the store from another member's snapshot, unless the two histories differ."""
+        assert self.head is not None
+        head = _with_snapshot(self.head, snapshot)
+        with suppress(StoreDamaged), self._reading() as db:
+            self._rebuild(db, head, snapshot.trusted, snapshot.chain if has_chain else None, snapshot.slices)
+            return True
+        return False
+
+    def _rebuild(self, db: Database, head: Head, base: int, chain: int | None, slices: Iterable[Slice]) -> None:
+        """Write the state at version `base`, whose checksum chain may be known, and this node's entries above it."""
+        hard = head.hard
+        with closing(Replacement(self.directory)) as fresh:
+            for part in slices:
+                fresh.store.commit([SaveSlice(base, part, is_last=False)])
+            fresh.store.commit([SaveSlice(base, Slice(), is_last=True)])
+            entries = check_order(entries_of(db.execute(SELECT_ENTRIES, (base + 1, HIGHEST))), base, hard.trusted)
+            while chunk := list(islice(entries, _ENTRIES_PER_COMMIT)):
+                fresh.store.commit([SaveEntries(chunk)])
+                for entry in chunk:
+                    if chain is not None and entry.version <= hard.trusted:
+                        chain = entry.checksum(chain)
+            if chain not in (None, hard.chain):
+                raise DamagedRow(f"the history up to version {hard.trusted}", "its checksum is wrong")
+            make_way_for_copy(self.directory.path, lost_commits=hard.lost_commits)
+            fresh.finish(msgspec.structs.replace(hard, floor=base), head.epochs, head.meta, self.what)
+            self.directory.replace_database()
+
+    def start_over(self) -> bool:
+        """Replace the store by an empty one that never bootstraps a cluster."""
+        with mapped_errors(self.where):
+            make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)
+        with closing(Replacement(self.directory)) as fresh:
+            fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
+            self.directory.replace_database()
+        return True
+
+    def close(self) -> None:
+        """Release the directory."""
+        self.directory.release()
+
+
+def _last_checkpoint(db: Database) -> tuple[int, Iterable[Slice]]:
+    """The version and the slices of the last complete checkpoint; without one, the empty state."""
+    covered, first, _ = last_checkpoint(db.execute(SELECT_SLICE_HEADS))
+    return covered, slices_of(_checkpoint_rows(db, first), first) if covered else ()
+
+
+def _checkpoint_rows(db: Database, first: int) -> Iterator[tuple[object, ...]]:
+    """The rows of the checkpoint that begins with slice number `first`."""
+    for row in db.execute(SELECT_SLICES_FROM, (first,)):
+        yield row
+        _number, _version, _place, is_last, *_ = row
+        if is_last:
+            return
+    raise DamagedRow("the checkpoint", "its end is missing")
+
+
+def _with_snapshot(head: Head, snapshot: Snapshot) -> Head:
+    """The hard state and the epochs after a snapshot is installed.
+
+    The node also promises the sender's epoch: an earlier leader would take its trust for that of its own entries.
+    """
+    hard = head.hard
+    if snapshot.trusted <= hard.trusted:
+        return head
+    voting = snapshot.configuration.members.get(hard.name)
+    is_voter = hard.voter if voting is None else voting == hard.node_id
+    hard = msgspec.structs.replace(
+        hard,
+        promised=max(hard.promised, snapshot.epoch),
+        trusted=snapshot.trusted,
+        chain=snapshot.chain,
+        configuration=snapshot.configuration,
+        configuration_version=snapshot.configuration_version,
+        voter=is_voter,
+        lost_commits=hard.lost_commits and not is_voter,
+    )
+    begun = {snapshot.epoch: snapshot.start} if snapshot.start else {}
+    return dataclasses.replace(head, hard=hard, epochs=begun | head.epochs)

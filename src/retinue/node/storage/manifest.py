@@ -1,0 +1,100 @@
+"""The manifest: what the tables must contain. Checksums find a changed row; this finds a missing or a stale one.
+
+The *weight* of an entry is its epoch plus one. A version and an epoch identify an entry, so the log weighs less if an
+entry is missing, or if one that was replaced is back.
+
+A commit that only adds entries makes the log heavier, and writes no manifest. Any other commit writes one with the next
+serial number. So the *position*, the serial number and then the weight, rises with every commit.
+
+The manifest is a field in the row of the hard state. An earlier release ignores it, and drops it with its first save of
+that row, so it is never out of date.
+"""
+
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import msgspec
+
+from retinue.core.entries import Entry, HardState
+from retinue.node.storage.directory import Database, query_value
+from retinue.node.storage.rows import ANY_VERSION
+
+LOWEST, HIGHEST = ANY_VERSION
+RESERVED_META = ("clean", "format", "state")
+
+# In two halves, because a sum of epochs could overflow.
+_WEIGH = "SELECT sum(epoch >> 32), sum((epoch & 0xFFFFFFFF) + 1) FROM entries WHERE version BETWEEN ? AND ?"
+_COUNT_RECORDS = "SELECT (SELECT count(*) FROM epochs) + (SELECT count(*) FROM meta WHERE name NOT IN (?, ?, ?))"
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """The content of the store at one commit."""
+
+    serial: int
+    weight: int
+    """That of the whole log."""
+    trusted_weight: int
+    """That of the log up to the trusted prefix."""
+    records: int
+    """The number of epochs and of the driver's metadata values. Neither is ever deleted."""
+
+
+class _StateRow(msgspec.Struct):
+    manifest: Manifest | None = None
+
+
+def encode_state_row(hard: HardState, manifest: Manifest) -> str:
+    """The value of the row `state`."""
+    return msgspec.json.encode(msgspec.to_builtins(hard) | {"manifest": manifest}).decode()
+
+
+def decode_state_row(text: str) -> tuple[HardState, Manifest | None]:
+    """The reverse of `encode_state_row`. Raises `msgspec.MsgspecError`."""
+    state = msgspec.json.decode(text, type=HardState)
+    return state, msgspec.json.decode(text, type=_StateRow).manifest
+
+
+def weigh(db: Database, first: int = LOWEST, last: int = HIGHEST) -> int:
+    """The weight of the stored entries from version `first` to `last`."""
+    [(high, low)] = db.execute(_WEIGH, (first, last))
+    return ((high or 0) << 32) + (low or 0)
+
+
+@dataclass(slots=True)
+class Position:
+    """The position of a store that is being written. Call each method before the statement that it accounts for."""
+
+    serial: int = 0
+    weight: int = 0
+    last: int = 0
+    """The highest version, which is at least the trusted prefix."""
+
+    @classmethod
+    def after(cls, db: Database, serial: int) -> Position:
+        """The position at a start. It follows the clock, so that a new database is ahead of one that it replaces."""
+        return cls(max(serial, time.time_ns() // 1000), weigh(db))
+
+    def add(self, db: Database, entries: Iterable[Entry], trusted: int) -> bool:
+        """Account for entries. Returns whether that needs a manifest, as they are not merely added above `trusted`."""
+        needs_manifest = False
+        for version, epoch in {entry.version: entry.epoch for entry in entries}.items():
+            self.weight += epoch + 1
+            if version > self.last:
+                self.last = version
+            elif self.remove(db, version, version) or version <= trusted:
+                needs_manifest = True
+        return needs_manifest
+
+    def remove(self, db: Database, first: int, last: int) -> bool:
+        """Account for the deletion of these versions. Returns whether any is stored."""
+        weight = weigh(db, first, last)
+        self.weight -= weight
+        return weight > 0
+
+    def next_manifest(self, db: Database, trusted: int) -> Manifest:
+        """The manifest with which the open transaction ends."""
+        self.serial += 1
+        self.last = max(trusted, query_value(db, "SELECT max(version) FROM entries") or 0)
+        [(records,)] = db.execute(_COUNT_RECORDS, RESERVED_META)
+        return Manifest(self.serial, self.weight, self.weight - weigh(db, trusted + 1), records)
