@@ -40,7 +40,7 @@ from retinue.node.links.link import Link
 from retinue.node.node import Node
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import load
-from retinue.server import NodeServer, open_store
+from retinue.server.process import NodeServer, open_store
 
 SHARDED_KEYS, EXPIRING_KEYS = 20_000, 2000
 WORKLOADS = COMMANDS | JOBS

@@ -22,11 +22,11 @@ from retinue.client.exchange import Request, Response, encoded, parse_address
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Tick
 from retinue.errors import RetinueError
-from retinue.http.requests import NodeRequest
 from retinue.node.node import Node
 from retinue.plumbing.ports import free_ports, release_ports, reserve_ports
 from retinue.plumbing.settings import Settings
-from retinue.server import NodeServer, open_store
+from retinue.server.http.requests import NodeRequest
+from retinue.server.process import NodeServer, open_store
 from tests.waiting import until
 from tests.waiting import wait_until as wait_until
 

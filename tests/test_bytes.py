@@ -7,9 +7,9 @@ from itertools import islice
 import pytest
 
 from retinue import Client, cli
-from retinue.backup.restoring import restore_into
-from retinue.backup.salvage.saving import salvage
 from retinue.core.entries import Change, Encoding, Kind
+from retinue.server.backup.restoring import restore_into
+from retinue.server.backup.salvage.saving import salvage
 from tests.releases.recorded import serving
 from tests.releases.workload import connect, own_copy
 from tests.waiting import wait_until

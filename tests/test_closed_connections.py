@@ -22,16 +22,16 @@ from retinue.client.blocking_connection import BlockingConnection
 from retinue.client.pool import _EventConnection
 from retinue.dashboard import server as dashboard
 from retinue.dashboard.process import DashboardRecord
-from retinue.http.connection import HttpConnection, UvicornConnection
 from retinue.node.writes.commands import Lane
 from retinue.plumbing.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
-from retinue.proxy.circuit import Circuit
-from retinue.proxy.relay import Link, Relay
-from retinue.proxy.server import ProxyServer
-from retinue.resp.connections.connection import RespConnection
-from retinue.resp.lua.collector import gc_paused
+from retinue.server.http.connection import HttpConnection, UvicornConnection
+from retinue.server.proxy.circuit import Circuit
+from retinue.server.proxy.relay import Link, Relay
+from retinue.server.proxy.server import ProxyServer
+from retinue.server.resp.connections.connection import RespConnection
+from retinue.server.resp.lua.collector import gc_paused
 from tests.plumbing.tls.encrypted import OTHER_CA, SECRET, plain, secure
-from tests.resp.serving import encoded
+from tests.server.resp.serving import encoded
 from tests.serving import Nodes
 from tests.waiting import in_loop, wait_until
 

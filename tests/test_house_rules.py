@@ -20,8 +20,14 @@ OTHER_TEST_FOLDERS = {"system", "scenarios", "browser", "containers", "platforms
 OTHER_TEST_FOLDERS |= {"bench", "forking", "promises"}
 
 # Files and functions that read rows, or run for each request, where a property of the view would cost a call.
-MAY_READ_THE_CORE = {"http/app.py", "http/expiry.py", "http/requests.py", "resp/keys.py", "resp/replication/psync.py"}
-MAY_READ_THE_CORE |= {"resp/connections/dispatch.py", "resp/replication/sentinel.py:poll"}
+MAY_READ_THE_CORE = {
+    "server/http/app.py",
+    "server/http/expiry.py",
+    "server/http/requests.py",
+    "server/resp/keys.py",
+    "server/resp/replication/psync.py",
+}
+MAY_READ_THE_CORE |= {"server/resp/connections/dispatch.py", "server/resp/replication/sentinel.py:poll"}
 
 # Files and functions that change files without `plumbing/files.py`, and why they may.
 MAY_WRITE_PLAINLY = {
@@ -30,7 +36,7 @@ MAY_WRITE_PLAINLY = {
         *(
             "plumbing/files.py",
             "plumbing/platforms.py",
-            "backup/seeding.py:_move_database",
+            "server/backup/seeding.py:_move_database",
             "home/files.py:_claim",
             "tokens.py:create",
         ),
@@ -92,7 +98,7 @@ def test_folders_of_tests_mirror_the_source() -> None:
 def sources_in(*packages: str) -> dict[str, ast.Module]:
     """The modules of these packages and their subfolders, by path."""
     paths = {file.relative_to(ROOT / "src" / "retinue").as_posix(): file for file in SOURCES}
-    found = {path: file for path, file in paths.items() if path.partition("/")[0] in packages}
+    found = {path: file for path, file in paths.items() if path.startswith(packages)}
     assert len(found) > 20
     return {path: ast.parse(file.read_text(encoding="utf-8")) for path, file in found.items()}
 
@@ -100,7 +106,7 @@ def sources_in(*packages: str) -> dict[str, ast.Module]:
 def test_the_servers_use_node_and_not_its_parts() -> None:
     assert [
         f"{path}:{node.lineno}"
-        for path, module in sources_in("http", "resp").items()
+        for path, module in sources_in("server/http/", "server/resp/").items()
         for node in ast.walk(module)
         if (isinstance(node, ast.Attribute) and node.attr in ("driver", "executor"))
         or (isinstance(node, ast.alias) and node.name in ("Write", "SoloWrite"))
@@ -109,9 +115,9 @@ def test_the_servers_use_node_and_not_its_parts() -> None:
 
 def test_the_servers_ask_the_view_and_not_the_core() -> None:
     found = []
-    for path, module in sources_in("http", "resp", "live").items():
+    for path, module in sources_in("server/http/", "server/resp/", "server/feed/").items():
         # The live page traces the writes of one leadership.
-        forbidden = ("replica",) if path.startswith("live/") else ("replica", "leadership")
+        forbidden = ("replica",) if path.startswith("server/feed/") else ("replica", "leadership")
         exempt = [each for each in ast.walk(module) if f"{path}:{getattr(each, 'name', '')}" in MAY_READ_THE_CORE]
         allowed = {node for each in ([module] if path in MAY_READ_THE_CORE else exempt) for node in ast.walk(each)}
         found += [

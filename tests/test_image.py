@@ -12,11 +12,11 @@ import pytest
 import yaml
 
 from retinue import Client, cli
-from retinue.backup.seeding import STAGING_NAME
 from retinue.plumbing.files import entries
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
 from retinue.plumbing.settings import Settings, load, unknown_variables
+from retinue.server.backup.seeding import STAGING_NAME
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 
@@ -108,7 +108,7 @@ def test_the_settings_of_the_example_are_valid(secrets):
 
 
 def test_a_backup_is_restored_for_serve_and_read_with_a_token_file(start, secrets, tmp_path, monkeypatch, capsys):
-    port, backup = free_ports(1)[0], ROOT / "tests/backup/format1.jsonl"
+    port, backup = free_ports(1)[0], ROOT / "tests/server/backup/format1.jsonl"
     node = {name: value for name, value in environment("node1", secrets).items() if "node" not in value}
     node |= {"RETINUE_HOST": "127.0.0.1", "PORT": str(port), "DATA_DIR": str(tmp_path / "data")}
     client = environment("admin", secrets) | {"RETINUE_URL": f"https://127.0.0.1:{port}"}

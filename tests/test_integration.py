@@ -12,21 +12,16 @@ later. So the tests read from the leader at once, but wait for the followers.
 A running cluster keeps its keys and settings. The test of the missed quorum stalls all its writes for a moment.
 """
 
-import sys
-from pathlib import Path
-
-# Run as a script, this file would import tests/http in place of the standard library's package.
-if Path(sys.path[0]) == Path(__file__).resolve().parent:
-    del sys.path[0]
-
 import json
 import os
 import signal
+import sys
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from http.client import HTTPException
+from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 

@@ -8,19 +8,19 @@ import pytest
 from retinue.cli.local_options import MAX_FOLLOWERS
 from retinue.core.replica import Limits
 from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
-from retinue.http import admin, collections, connection, forwarding, schemas, values
-from retinue.live import feed
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.memory import data_bytes_within
 from retinue.node.writes.commands import LISTED_KEYS
 from retinue.plumbing.settings import DEFINITIONS, KEY_LIMIT_BYTES, MIB, TIMEOUT_LIMIT_MS, Settings
-from retinue.resp import keys, pubsub, server
-from retinue.resp.commands import keyspace
-from retinue.resp.execution import scripts
-from retinue.resp.protocol import parser
-from retinue.resp.replication import psync
+from retinue.server.feed import feed
+from retinue.server.http import admin, collections, connection, forwarding, schemas, values
+from retinue.server.resp import keys, pubsub, server
+from retinue.server.resp.commands import keyspace
+from retinue.server.resp.execution import scripts
+from retinue.server.resp.protocol import parser
+from retinue.server.resp.replication import psync
 from tests.manual import marked_part, read_page, table_rows
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 
 PAGE = "docs/reference/limits.md"
 CELLS = table_rows(read_page(PAGE))

@@ -341,10 +341,10 @@ def test_the_integration_test_takes_options_of_the_plugins_of_pytest(tmp_path: P
 def test_a_path_adds_to_the_quick_tests(tmp_path: Path) -> None:
     done = Shell(ROOT / "run.sh", tmp_path)("test", "--quick", "--collect-only", "tests/plumbing/test_clock.py")
     files = {line.partition("::")[0] for line in done.stdout.splitlines()}
-    assert {"tests/core/test_leader.py", "tests/http/test_keys.py", "tests/plumbing/test_clock.py"} <= files, (
+    assert {"tests/core/test_leader.py", "tests/server/http/test_keys.py", "tests/plumbing/test_clock.py"} <= files, (
         done.stderr
     )
-    assert "tests/http/test_watch.py" not in files
+    assert "tests/server/http/test_watch.py" not in files
 
 
 def test_only_the_tests_that_are_named_run(tmp_path: Path) -> None:

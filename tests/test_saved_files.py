@@ -15,7 +15,7 @@ from retinue.errors import SettingsError
 from retinue.home.joining import Ticket, parse_ticket, read_ticket
 from retinue.plumbing.ports import free_ports
 from retinue.tokens import Role
-from tests.backup.test_files import CONTENT
+from tests.server.backup.test_files import CONTENT
 
 pytestmark = pytest.mark.main
 

@@ -15,7 +15,7 @@ from bench.systems.contract import Tools
 from retinue import LocalCluster
 from retinue.errors import ClusterError
 from retinue.plumbing.ports import free_ports
-from tests.resp.serving import Raw
+from tests.server.resp.serving import Raw
 
 pytestmark = pytest.mark.skipif(
     not any(shutil.which(name) for name in ("cc", "gcc", "clang")), reason="there is no C compiler to build load.c with"

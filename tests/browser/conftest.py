@@ -11,7 +11,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from retinue.dashboard.access import HEADERS
-from retinue.live.assets import PAGE
+from retinue.server.feed.assets import PAGE
 from tests.browser.reading import WAIT_MS, Reader
 
 BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome", "google-chrome-stable")

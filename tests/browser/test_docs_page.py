@@ -8,8 +8,8 @@ import subprocess
 import pytest
 from playwright.sync_api import expect
 
-from tests.http.test_examples import FOR_A_FOLLOWER, WITH_PLACEHOLDERS, nodes  # noqa: F401 - a fixture
-from tests.http.test_openapi import OPERATIONS
+from tests.server.http.test_examples import FOR_A_FOLLOWER, WITH_PLACEHOLDERS, nodes  # noqa: F401 - a fixture
+from tests.server.http.test_openapi import OPERATIONS
 from tests.serving import Cluster
 from tests.waiting import wait_until
 

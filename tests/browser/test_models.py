@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import Page
 
 from retinue.lab.theory import delay_dist, latency_dist
-from retinue.live.events import LiveEvent, TickEvent, WriteEvent
 from retinue.plumbing.settings import Distribution
+from retinue.server.feed.events import LiveEvent, TickEvent, WriteEvent
 
 FOLLOWERS = 5
 PROBABILITIES = [0.01, 0.5, 0.99]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from retinue.live.assets import PAGE
+from retinue.server.feed.assets import PAGE
 from tests.browser.conftest import OpenPage
 from tests.browser.reading import Reader
 

@@ -15,15 +15,15 @@ import redis
 
 from retinue import Client, cli
 from retinue.cli import loading
-from retinue.http.record_format import ELEMENT_LIMIT
 from retinue.node.ttl import now_ms
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
+from retinue.server.http.record_format import ELEMENT_LIMIT
 from tests.serving import Cluster, Served
 from tests.waiting import wait_until
 
 GOOD = '{"key":"good","value":1}\n'
-BACKUP = Path(__file__).parents[1] / "backup" / "format4.jsonl"
+BACKUP = Path(__file__).parents[1] / "server" / "backup" / "format4.jsonl"
 MAX_COUNT = (1 << 63) - 1
 VALUES = {
     "text": "é\u2028\n\x00😀",

@@ -12,7 +12,7 @@ import pytest
 from retinue import AsyncClient, Client
 from retinue.client.exchange import ResponseLost
 from retinue.errors import BadRequest, ConditionFailed, Conflict, RequestIdReused, Unreachable, WrongType
-from tests.resp.serving import Raw
+from tests.server.resp.serving import Raw
 from tests.waiting import in_loop, wait_until
 
 

@@ -17,7 +17,7 @@ from retinue.errors import (
     WrongType,
 )
 from tests.client.test_counters import lose_first_write_response
-from tests.resp.serving import Raw
+from tests.server.resp.serving import Raw
 from tests.serving import Cluster
 from tests.waiting import in_loop, wait_until
 

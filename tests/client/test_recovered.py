@@ -6,10 +6,10 @@ from contextlib import aclosing, closing
 import pytest
 
 from retinue import AsyncClient, Client
-from retinue.backup.seeding import seed
 from retinue.core.entries import Configuration
 from retinue.core.origin import successor_id
 from retinue.node.storage.store import Store
+from retinue.server.backup.seeding import seed
 from tests.serving import wait_until
 
 

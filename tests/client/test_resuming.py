@@ -11,7 +11,7 @@ from retinue import AsyncClient, Client
 from retinue.client.watching import KeyChange
 from retinue.errors import Compacted
 from tests.manual import code_blocks, marked_part
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import Served, StartLeader
 from tests.waiting import wait_until
 

@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from retinue.errors import BadRequest, WrongType
-from tests.resp.serving import Raw
+from tests.server.resp.serving import Raw
 
 AT = datetime(2030, 1, 2, 3, 4, 5, 6, tzinfo=UTC)
 

@@ -18,10 +18,10 @@ from retinue.cluster.local import Cluster
 from retinue.cluster.proxy import PROXY, start_proxy
 from retinue.dashboard.nodes import PolledNodes
 from retinue.errors import Unreachable
-from retinue.http.routes import ROUTES
 from retinue.plumbing.files import directory_id
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
+from retinue.server.http.routes import ROUTES
 from tests.serving import lone_leader, wait_until
 
 REASON = "a node of another directory has this port"

@@ -27,5 +27,7 @@ def test_a_node_is_healthy_on_a_volume_of_root_and_the_next_container_has_its_da
 
 
 def test_the_image_has_no_sources_of_compiled_modules_and_runs_lua(image):
-    script = "find /opt/retinue -name '*.c' -o -name '*.pyx'; python -c 'import uvloop, retinue.resp.lua.sandbox'"
+    script = (
+        "find /opt/retinue -name '*.c' -o -name '*.pyx'; python -c 'import uvloop, retinue.server.resp.lua.sandbox'"
+    )
     assert docker("run", "--rm", "--entrypoint=sh", image, "-c", script) == ""

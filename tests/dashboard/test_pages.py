@@ -3,8 +3,8 @@
 import socket
 from contextlib import ExitStack, closing
 
-from retinue.live.feed import VIEWERS
-from retinue.live.traces import MINE_PER_TICK
+from retinue.server.feed.feed import VIEWERS
+from retinue.server.feed.traces import MINE_PER_TICK
 from tests.dashboard.conftest import Live
 from tests.dashboard.watching import Watching
 from tests.waiting import wait_until

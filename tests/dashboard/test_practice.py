@@ -12,9 +12,9 @@ from retinue.client.blocking import call
 from retinue.cluster.local import Cluster
 from retinue.dashboard.practice import Practice
 from retinue.errors import ClusterError, NotFound
-from retinue.live.canvas import PAINTED
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
+from retinue.server.feed.canvas import PAINTED
 from tests.dashboard.conftest import Live, unchanging_facts
 from tests.dashboard.test_process import dashboard, start_apart
 from tests.dashboard.watching import states

@@ -22,7 +22,7 @@ from retinue.cluster.sidecars import SUPERVISOR
 from retinue.errors import RetinueError, SettingsError
 from retinue.plumbing import processes
 from tests.embedded.programs import HOLDER, crash, processes_of, program
-from tests.resp.serving import in_threads
+from tests.server.resp.serving import in_threads
 from tests.waiting import wait_until
 
 DAEMON = """

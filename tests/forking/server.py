@@ -23,12 +23,12 @@ from pathlib import Path
 PRELOADED = (
     "encodings.idna",
     "retinue.cli",
-    "retinue.server",
+    "retinue.server.process",
     "retinue.home.serving",
     "retinue.plumbing.tls.certificates",
     "retinue.cli.role",
     "retinue.embedded.addresses",
-    "retinue.proxy.server",
+    "retinue.server.proxy.server",
     "retinue.dashboard.server",
 )
 PR_SET_MM, PR_SET_MM_MAP = 35, 14

@@ -5,17 +5,17 @@ import hashlib
 
 import msgspec
 
-from retinue.backup.format import BackupError, Encoder, Trailer
-from retinue.backup.reading import Reader, _as_text
 from retinue.core.entries import Row
 from retinue.core.names import Names
 from retinue.core.table import Table
-from tests.backup.test_collections import FIXTURE, content_of
-from tests.backup.test_collections import ROWS as COLLECTIONS
-from tests.backup.test_files import ROWS as STRINGS
+from retinue.server.backup.format import BackupError, Encoder, Trailer
+from retinue.server.backup.reading import Reader, _as_text
 from tests.fuzz.packets import reader_of, splits
+from tests.server.backup.test_collections import FIXTURE, content_of
+from tests.server.backup.test_collections import ROWS as COLLECTIONS
+from tests.server.backup.test_files import ROWS as STRINGS
 
-MODULES = {"retinue.backup.reading", "retinue.backup.format", "retinue.backup.chunks"}
+MODULES = {"retinue.server.backup.reading", "retinue.server.backup.format", "retinue.server.backup.chunks"}
 WORDS = [b"[" * 64, b"\\ud800", b"null", b'"nan"', b"1e999", b'{"base64":"/w=="}', b'"db":1,', b'"offset":1,', b"\r"]
 
 

@@ -11,19 +11,20 @@ from uvicorn.server import ServerState
 
 from retinue.client.exchange import Request, parse_address
 from retinue.client.wire import encode_head, host_header
-from retinue.http.connection import BODY_WAIT_S, HttpConnection
-from retinue.http.outbox import Outbox
-from retinue.http.server import HttpServer
 from retinue.node.node import Node
 from retinue.node.storage.memory import MemoryStore
 from retinue.plumbing.settings import Settings
+from retinue.server.http.connection import BODY_WAIT_S, HttpConnection
+from retinue.server.http.outbox import Outbox
+from retinue.server.http.server import HttpServer
 from retinue.simulator.virtual_time import run_virtually
 from tests.fuzz.packets import splits
-from tests.http.one_key import ONE_KEY_ROUTES, requests_of
-from tests.http.raw_requests import REQUESTS
+from tests.server.http.one_key import ONE_KEY_ROUTES, requests_of
+from tests.server.http.raw_requests import REQUESTS
 
 MODULES = {
-    f"retinue.http.{name}" for name in ("connection", "fast_path", "outbox", "requests", "etags", "access", "app")
+    f"retinue.server.http.{name}"
+    for name in ("connection", "fast_path", "outbox", "requests", "etags", "access", "app")
 }
 WORDS = [
     *(b"\r\n", b"\r\n\r\n", b"\r\n ", b"%2F", b"/db", b"HTTP/1.0", b"http://localhost", b"CONNECT ", b"HEAD "),

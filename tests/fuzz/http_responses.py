@@ -4,7 +4,7 @@ from retinue.client.exchange import ResponseLost
 from retinue.client.sse import EventParser
 from retinue.client.wire import ResponseParser
 from retinue.errors import NotFound
-from retinue.http.responses import last_response
+from retinue.server.http.responses import last_response
 from tests.client.responses import CHUNKS, EARLY_HINTS, IRREGULAR, NO_CONTENT, OK, SIZED
 from tests.fuzz.packets import splits
 

@@ -6,8 +6,8 @@ import hiredis
 
 from retinue.node.limits import StepLimits
 from retinue.plumbing.settings import Settings
-from retinue.resp.lua import Sandbox
-from tests.resp.lua.lua_scripts import evaluate
+from retinue.server.resp.lua import Sandbox
+from tests.server.resp.lua.lua_scripts import evaluate
 
 # Adds a line hook to the sandbox's count hook. The result lists the jumps between lines since its last call.
 _TRACE = b"""

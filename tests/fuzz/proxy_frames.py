@@ -2,12 +2,12 @@
 
 import msgspec
 
-from retinue.resp.protocol import frames
-from retinue.resp.protocol.frames import frame, request
-from retinue.resp.protocol.replies import OK
+from retinue.server.resp.protocol import frames
+from retinue.server.resp.protocol.frames import frame, request
+from retinue.server.resp.protocol.replies import OK
 from tests.fuzz.packets import splits
 
-MODULES = {"retinue.resp.protocol.frames"}
+MODULES = {"retinue.server.resp.protocol.frames"}
 WORDS = [b"\x91" * 64, b"\xdd\x7f\xff\xff\xff", b"\xdf\x7f\xff\xff\xff", b"\xa1\xff"]
 HEADER_LIMIT_BYTES = 4000
 

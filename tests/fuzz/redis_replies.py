@@ -4,13 +4,13 @@ from types import SimpleNamespace
 
 import hiredis
 
-from retinue.backup.format import BackupError
-from retinue.backup.importing.connection import Connection, ErrorReply
-from retinue.backup.importing.url import parse_url
-from retinue.resp.protocol import replies
+from retinue.server.backup.format import BackupError
+from retinue.server.backup.importing.connection import Connection, ErrorReply
+from retinue.server.backup.importing.url import parse_url
+from retinue.server.resp.protocol import replies
 from tests.fuzz.packets import reader_of, splits
 
-MODULES = {"retinue.backup.importing.connection"}
+MODULES = {"retinue.server.backup.importing.connection"}
 WORDS = [b"\r\n", b"*1\r\n" * 64, b"$-1\r\n", b"*-1\r\n", b"$0\r\n\r\n", b"4294967296", b"9223372036854775807"]
 URL = parse_url("redis://source", {})
 

@@ -2,12 +2,12 @@
 
 from retinue.core.entries import content_of
 from retinue.core.names import MARK_BYTE
-from retinue.resp.connections.fast_path import leading_sets, lone_get, lone_set, only_sets
-from retinue.resp.protocol.frames import request
-from retinue.resp.protocol.parser import SHORT_INPUT_BYTES, Oversized, RequestParser, whole_requests
+from retinue.server.resp.connections.fast_path import leading_sets, lone_get, lone_set, only_sets
+from retinue.server.resp.protocol.frames import request
+from retinue.server.resp.protocol.parser import SHORT_INPUT_BYTES, Oversized, RequestParser, whole_requests
 from tests.fuzz.packets import splits
 
-MODULES = {"retinue.resp.protocol.parser", "retinue.resp.connections.fast_path"}
+MODULES = {"retinue.server.resp.protocol.parser", "retinue.server.resp.connections.fast_path"}
 BULK_LIMIT, NO_LIMIT = 1000, 1 << 30
 WORDS = [b"\r\n", b"*1\r\n", b"*-1\r\n", b"$0\r\n\r\n", b"$1001\r\n", b"\\x41", request(b"SET", b"k", b"v")]
 

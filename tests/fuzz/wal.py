@@ -15,11 +15,11 @@ from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice, merge_changes
 from retinue.core.events import SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.node.storage.wal import HEADER_BYTES, RecoveredWal, _checksum
-from tests.backup.salvage.histories import keys_after
-from tests.backup.salvage.stores import DATABASE, WAL, WATERMARK, salvaged, stored, wrong_keys
+from tests.server.backup.salvage.histories import keys_after
+from tests.server.backup.salvage.stores import DATABASE, WAL, WATERMARK, salvaged, stored, wrong_keys
 
 MODULES = {"retinue.node.storage.wal", "retinue.node.storage.rows"}
-MODULES |= {f"retinue.backup.salvage.{name}" for name in ("pages", "remains", "guessing", "history", "replay")}
+MODULES |= {f"retinue.server.backup.salvage.{name}" for name in ("pages", "remains", "guessing", "history", "replay")}
 UNTRACED = {_checksum}
 MAX_BYTES = 32 << 10
 FRAME, GAP, FRAME_BYTES = b"<frame>", b"<gap>", 24 + 4096

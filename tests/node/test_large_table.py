@@ -12,7 +12,7 @@ from retinue.node.driver.loading import LoadingTable
 from retinue.node.node import PAGE_EXPIRED_KEYS
 from retinue.node.reads import MAX_SNAPSHOTS
 from retinue.node.tasks import SlicedTasks
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import Cluster, lone_leader
 from tests.waiting import wait_until
 

@@ -11,7 +11,7 @@ from retinue.lab.targets.engines.proxies import DelayProxy
 from retinue.plumbing import clock
 from retinue.plumbing.settings import PEER_PORT_OFFSET
 from tests.lab.engines import at_distances
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import Cluster, Nodes
 from tests.waiting import wait_until
 

@@ -6,9 +6,9 @@ A new command needs a line in redis_commands.txt; the failure shows it.
 from contextlib import closing, suppress
 from pathlib import Path
 
-from retinue.resp.commands import COMMANDS, NOT_IN_MULTI, NOT_QUEUED, SUBCOMMANDS, CommandSpec, find_for_script
-from retinue.resp.protocol.replies import CommandError
-from tests.resp.serving import Raw
+from retinue.server.resp.commands import COMMANDS, NOT_IN_MULTI, NOT_QUEUED, SUBCOMMANDS, CommandSpec, find_for_script
+from retinue.server.resp.protocol.replies import CommandError
+from tests.server.resp.serving import Raw
 from tests.serving import Served
 
 

@@ -6,31 +6,35 @@ import time
 from pathlib import Path
 
 from retinue.plumbing import clock
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import lone_leader
 from tests.waiting import wait_until
 
 SOURCE = Path(__file__).parents[2] / "src" / "retinue"
-PACKAGES = ("http", "live", "node", "proxy", "resp")
+PACKAGES = ("node", "server/feed", "server/http", "server/proxy", "server/resp")
 
 CLOCKS = {"clock_gettime", "monotonic", "perf_counter", "process_time", "thread_time", "time"}
 
 # The places that read another clock, and why they may.
 OTHER_CLOCKS = {
     "TTLs and certificates expire by the wall clock": {
-        *("node/ttl.py:time.time_ns", "resp/keys.py:time.time_ns", "resp/execution/draft.py:time.time_ns"),
-        "http/tls.py:time.time",
+        *(
+            "node/ttl.py:time.time_ns",
+            "server/resp/keys.py:time.time_ns",
+            "server/resp/execution/draft.py:time.time_ns",
+        ),
+        "server/http/tls.py:time.time",
     },
     "a user sees the time of day": {
-        *("live/traces.py:time.time", "node/admin/tokens.py:time.time", "node/status/reports.py:time.time"),
-        *("resp/info.py:time.time_ns", "resp/slowlog.py:time.time"),
+        *("server/feed/traces.py:time.time", "node/admin/tokens.py:time.time", "node/status/reports.py:time.time"),
+        *("server/resp/info.py:time.time_ns", "server/resp/slowlog.py:time.time"),
     },
     "the value is stored, and compared after a restart": {
         *("node/storage/copies.py:time.time", "node/storage/manifest.py:time.time_ns"),
         "node/storage/rollback.py:time.time_ns",
     },
     "it measures how long a request or a commit really takes": {
-        *("http/app.py:time.perf_counter", "node/driver/commits.py:time.perf_counter"),
+        *("server/http/app.py:time.perf_counter", "node/driver/commits.py:time.perf_counter"),
         "node/storage/store.py:time.perf_counter",
     },
     "a ping carries whole nanoseconds, which its response echoes": {
@@ -47,7 +51,7 @@ OTHER_CLOCKS = {
         *(f"node/links/watcher_program.py:time.{name}" for name in ("clock_gettime", "monotonic", "monotonic_ns")),
     },
     "it sets a timer of the loop for each request, and the loop keeps the same time in a cache": {
-        "http/connection.py:self.loop.time",
+        "server/http/connection.py:self.loop.time",
     },
 }
 

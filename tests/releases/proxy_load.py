@@ -5,7 +5,7 @@ import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.resp.serving import encoded
+from tests.server.resp.serving import encoded
 from tests.waiting import wait_until
 
 LARGE_BYTES = 3 << 20

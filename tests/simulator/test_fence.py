@@ -6,8 +6,8 @@ import pytest
 
 from retinue.core.events import PromoteRequested
 from retinue.core.replica import Limits
-from retinue.proxy.circuit import Circuit
-from retinue.resp.protocol.frames import request
+from retinue.server.proxy.circuit import Circuit
+from retinue.server.resp.protocol.frames import request
 from retinue.simulator.circuit_links import SimulatedLink
 from retinue.simulator.cluster import Setup, SimulatedCluster
 from retinue.simulator.collection_model import value_of

@@ -1,10 +1,10 @@
-"""The Redis commands that a node serves, with a row for each module of `retinue.resp.commands`."""
+"""The Redis commands that a node serves, with a row for each module of `retinue.server.resp.commands`."""
 
 import sys
 from collections import defaultdict
 
 from docs.tools.markup import table
-from retinue.resp.commands import COMMANDS, SUBCOMMANDS
+from retinue.server.resp.commands import COMMANDS, SUBCOMMANDS
 
 
 def render() -> str:

@@ -1,7 +1,7 @@
 """The compatibility routes of the HTTP API, from the route table."""
 
 from docs.tools.tables.routes import route_table
-from retinue.http.routes import ROUTES
+from retinue.server.http.routes import ROUTES
 
 
 def render() -> str:

@@ -11,7 +11,7 @@ Passage = tuple[str, str, list[tuple[str, str]]]
 
 EXCERPTS: dict[str, list[Passage]] = {
     "route": [
-        ("http/routes.py", "ROUTES", [('_write("PUT", "/kv/{key}"', "keys.put_key")]),
+        ("server/http/routes.py", "ROUTES", [('_write("PUT", "/kv/{key}"', "keys.put_key")]),
         ("core/replica.py", "Replica._propose", [("if self.leadership", "return"), ("for write", "self._refuse")]),
     ],
     "version": [("core/leader.py", "Leadership.propose", [("version =", "entry =")])],

@@ -13,9 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from retinue.backup import reading, saving
-from retinue.backup.format import Header
-from retinue.backup.importing.url import PASSWORD_VARIABLES, is_url, parse_url
 from retinue.cli import destination, home, local, local_options, output
 from retinue.cli.changes import waiting_for
 from retinue.cli.destination import names_local_cluster
@@ -38,9 +35,12 @@ from retinue.home.addresses import new_identity
 from retinue.home.files import NEW_SETTINGS, default_home, named_home
 from retinue.plumbing.processes import interruptible
 from retinue.plumbing.settings import Settings, collect
+from retinue.server.backup import reading, saving
+from retinue.server.backup.format import Header
+from retinue.server.backup.importing.url import PASSWORD_VARIABLES, is_url, parse_url
 
 if TYPE_CHECKING:
-    from retinue.backup.restoring import Restored, Source
+    from retinue.server.backup.restoring import Restored, Source
 
 START_KEYS_PER_S = 5000
 """A restored cluster gets another second to start for each so many keys or elements."""
@@ -193,10 +193,10 @@ def _import(
     restore: Callable[[Source, reading.OnProgress | None], Restored],
 ) -> tuple[Restored, dict[str, object]]:
     """Restore from a running Redis. Also returns the JSON fields that only an import has."""
-    from retinue.backup.importing.connection import connect
-    from retinue.backup.importing.missing import missing_features
-    from retinue.backup.importing.source import RedisSource  # not at the top: Windows has no store
-    from retinue.resp.commands import COMMANDS, SUBCOMMANDS
+    from retinue.server.backup.importing.connection import connect
+    from retinue.server.backup.importing.missing import missing_features
+    from retinue.server.backup.importing.source import RedisSource  # not at the top: Windows has no store
+    from retinue.server.resp.commands import COMMANDS, SUBCOMMANDS
 
     # The nodes must not inherit the password.
     url = parse_url(parsed.file, {name: os.environ.pop(name, "") for name in PASSWORD_VARIABLES})
@@ -296,7 +296,7 @@ def _restore_home(parsed: argparse.Namespace) -> int:
 def _fill(
     parsed: argparse.Namespace, settings: Settings, meta: Mapping[str, str]
 ) -> tuple[Restored, dict[str, object]]:
-    from retinue.backup.restoring import restore_into  # not at the top: Windows has no store
+    from retinue.server.backup.restoring import restore_into  # not at the top: Windows has no store
 
     nodes, quorum = len(settings.members), settings.write_quorum
 

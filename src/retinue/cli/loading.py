@@ -6,9 +6,9 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from threading import Thread
 
-from retinue.backup.reading import OnProgress
 from retinue.cli.record_files import Line, RecordFile
 from retinue.client.records import EMPTY_BODY_BYTES, Loaded, RecordsClient
+from retinue.server.backup.reading import OnProgress
 
 BATCH_BYTES = 64 << 10
 """A batch of several records is no larger, so that it delays other clients little, and a slow link can carry it.

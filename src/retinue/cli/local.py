@@ -100,8 +100,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 
 def _serve(parsed: argparse.Namespace) -> int:
-    from retinue import server
     from retinue.cli.role import load_with_role
+    from retinue.server.process import run_node
 
     warn_of_unknown_variables(os.environ)
     flags = given_settings(parsed)
@@ -116,7 +116,7 @@ def _serve(parsed: argparse.Namespace) -> int:
         warn_of_ignored_protections(home, flags)
         return serving.serve(home, flags)
     settings = load_with_role(flags, os.environ, parsed.config)
-    return server.run(settings, prepare=lambda node: node.driver.bootstrap.enable())
+    return run_node(settings, prepare=lambda node: node.driver.bootstrap.enable())
 
 
 def _environment_has_settings() -> bool:
@@ -229,7 +229,7 @@ def _followers_of_data(before: Cluster | None) -> int | None:
 
 def _check_data(before: Cluster | None, cluster: Cluster) -> None:
     """Before any stop or start, raise if the data is half restored, lost, or for another number of nodes."""
-    from retinue.backup.restoring import check_no_partial_restore  # not at the top: Windows has no store
+    from retinue.server.backup.restoring import check_no_partial_restore  # not at the top: Windows has no store
 
     check_no_partial_restore(cluster.node_dir(cluster.names[0]))
     served.check_not_lost(cluster.data_dir)

@@ -23,7 +23,7 @@ from retinue.plumbing import processes
 from retinue.plumbing.local_users.users import users_of
 from retinue.plumbing.log_output import log_to_stderr
 from retinue.plumbing.ports import taken_port
-from retinue.proxy.server import run
+from retinue.server.proxy.server import run
 
 
 def _run(data_dir: Path, port: int | None = None) -> None:

@@ -4,11 +4,11 @@ import argparse
 from contextlib import suppress
 from pathlib import Path
 
-from retinue.backup.reading import open_backup
 from retinue.cluster.local import Cluster
 from retinue.cluster.lookup import DEFAULT_DATA_DIR
 from retinue.errors import RetinueError
 from retinue.plumbing.files import delete_file, replace_file
+from retinue.server.backup.reading import open_backup
 
 _MARKER = "precedes-home"
 """An empty file in a local cluster that a plain `stop` has stopped, so that a plain `start` starts it again."""

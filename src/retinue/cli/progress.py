@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from retinue.backup.reading import OnProgress
+from retinue.server.backup.reading import OnProgress
 
 
 @contextmanager

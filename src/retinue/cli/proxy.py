@@ -36,7 +36,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 def _proxy(parsed: argparse.Namespace) -> int:
     from retinue.plumbing.local_users.users import users_of
-    from retinue.proxy.server import run
+    from retinue.server.proxy.server import run
 
     if parsed.port is not None and not 0 <= parsed.port <= PORT_MAX:
         raise SettingsError(f"--port={parsed.port} is not allowed: use a number from 0 to {PORT_MAX}.")

@@ -12,10 +12,10 @@ from typing import IO, NamedTuple
 
 import msgspec
 
-from retinue.backup.format import FORMAT
 from retinue.errors import BadRequest, RetinueError, TooLarge
-from retinue.http.record_format import checked_record, record_limit_bytes, stored_value
-from retinue.http.values import parse_json
+from retinue.server.backup.format import FORMAT
+from retinue.server.http.record_format import checked_record, record_limit_bytes, stored_value
+from retinue.server.http.values import parse_json
 
 FAILED_EXPORT = "The export of these records has failed here: export them again."
 PARTIAL_EXPORT = (

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import IO
 
-from retinue.backup.reading import OnProgress
 from retinue.cli import output
 from retinue.cli.keys import add_db_option, retrying_client
 from retinue.cli.loading import Loader, count_checked
@@ -17,6 +16,7 @@ from retinue.cli.record_files import FAILED_EXPORT, PARTIAL_EXPORT, error_line, 
 from retinue.client.records import TIMEOUT_S, Page, RecordsClient
 from retinue.errors import EXIT_DONE, RetinueError
 from retinue.plumbing.processes import interruptible
+from retinue.server.backup.reading import OnProgress
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:

@@ -23,7 +23,7 @@ from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import interruptible
 
 if TYPE_CHECKING:
-    from retinue.backup.salvage.saving import Salvaged
+    from retinue.server.backup.salvage.saving import Salvaged
 
 SHOWN_ITEMS = 20
 _STORE_FILES = "retinue.db*"
@@ -46,7 +46,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 
 def _salvage(parsed: argparse.Namespace) -> int:
-    from retinue.backup.salvage.saving import salvage  # not at the top: Windows has no store
+    from retinue.server.backup.salvage.saving import salvage  # not at the top: Windows has no store
 
     if parsed.file in ("", "-"):
         raise BadRequest("FILE must name a new file, such as salvaged.jsonl.gz.")
@@ -71,7 +71,7 @@ def _salvage(parsed: argparse.Namespace) -> int:
 
 def _store(parsed: argparse.Namespace) -> Path:
     """The directory that is meant, or its only subdirectory with a store."""
-    from retinue.backup.restoring import has_data  # not at the top: Windows has no store
+    from retinue.server.backup.restoring import has_data  # not at the top: Windows has no store
 
     home = None if parsed.data_dir else destination.chosen_home(parsed, has_local_cluster=False)
     given = str(home.data_dir if home else parsed.data_dir or data_dir_from(os.environ))

@@ -15,9 +15,9 @@ from retinue.client.pool import AsyncEventStream
 from retinue.client.sse import EventParser
 from retinue.dashboard.ticks import now_ms
 from retinue.errors import NotLeader, Overloaded
-from retinue.http.responses import StreamResponse
-from retinue.live.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
-from retinue.live.feed import TICK_S, VIEWERS, Viewer, encoded
+from retinue.server.feed.events import Ability, HelloEvent, LiveEvent, MemberAddress, NoteEvent, TickEvent, WriteEvent
+from retinue.server.feed.feed import TICK_S, VIEWERS, Viewer, encoded
+from retinue.server.http.responses import StreamResponse
 
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send

@@ -12,7 +12,7 @@ from contextlib import suppress
 from retinue.dashboard.pictures import PICTURES
 from retinue.dashboard.writes import Writes
 from retinue.errors import RetinueError
-from retinue.live.canvas import PAINTED
+from retinue.server.feed.canvas import PAINTED
 
 MAX_RATE = 1000
 MAX_IN_FLIGHT = 900

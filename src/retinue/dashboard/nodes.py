@@ -12,7 +12,7 @@ from retinue.client.trust import Trust
 from retinue.cluster.local import Cluster
 from retinue.dashboard.newest import newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
-from retinue.live.events import State
+from retinue.server.feed.events import State
 
 POLL_S, IDLE_POLL_S = 0.5, 3.0
 """Poll interval while the page is open, and while it is not."""

@@ -8,8 +8,8 @@ from urllib.parse import urlencode
 from retinue.core.names import Names
 from retinue.dashboard.newest import may_fill_gaps
 from retinue.dashboard.replicas import Replicas
-from retinue.http.lists import PAGE_DEFAULT
 from retinue.node.status.previews import unescaped
+from retinue.server.http.lists import PAGE_DEFAULT
 
 
 async def newest_page(replicas: Replicas, path: str, query: Mapping[str, str]) -> dict[str, Any]:

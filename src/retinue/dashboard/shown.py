@@ -16,7 +16,7 @@ from retinue.dashboard.replicas import Replicas
 from retinue.dashboard.ticks import Ticks
 from retinue.dashboard.writes import Writes
 from retinue.errors import Forbidden, NotFound
-from retinue.live.events import Ability
+from retinue.server.feed.events import Ability
 
 log = logging.getLogger(__name__)
 

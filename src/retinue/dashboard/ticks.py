@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec import UNSET
 
-from retinue.live.canvas import PAINTED
-from retinue.live.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent
+from retinue.server.feed.canvas import PAINTED
+from retinue.server.feed.events import CELLS, Latencies, NodeState, Rules, Tally, TickEvent
 
 if TYPE_CHECKING:
     from collections.abc import Container

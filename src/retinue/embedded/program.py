@@ -25,8 +25,8 @@ from retinue.plumbing.settings import load
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.resp import RespServer
-    from retinue.resp.connections.idle import IdleConnection
+    from retinue.server.resp import RespServer
+    from retinue.server.resp.connections.idle import IdleConnection
 
 RESET_SIGNAL = signal.SIGUSR1
 _GARBAGE_BYTES = 16 << 20  # Collecting the old nodes takes as long as starting a new one.
@@ -49,7 +49,7 @@ class _Resets:
         self._server = server
 
     def _reset(self, task: asyncio.Task[object] | None) -> None:
-        from retinue.resp.connections.idle import detach_idle
+        from retinue.server.resp.connections.idle import detach_idle
 
         server, self._server = self._server, None
         # Only the first node will lead. The clients of another leader must look for it, as after a failover.
@@ -77,7 +77,7 @@ def serve(data_dir: Path) -> int:
     """Run the node for as long as the directory wants it, and return the exit code."""
     own_lifetime = lifetime.Lifetime(data_dir, needs_holders=True)
     gc.disable()  # The imports leave no garbage.
-    from retinue import server
+    from retinue.server.process import run_node
 
     gc.enable()
     collected_bytes = psutil.Process().memory_info().rss
@@ -93,7 +93,7 @@ def serve(data_dir: Path) -> int:
         try:
             if not (lifetime.wait_for_record(data_dir, lambda: _is_recorded(data_dir)) and own_lifetime.is_wanted()):
                 return EXIT_DONE
-            return server.run(load({}, os.environ), prepare=prepare, on_redis=resets.attach)
+            return run_node(load({}, os.environ), prepare=prepare, on_redis=resets.attach)
         except asyncio.CancelledError:
             os.kill(os.getpid(), signal.SIGSTOP)
         except RetinueError as error:

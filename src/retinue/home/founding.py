@@ -16,7 +16,7 @@ from retinue.node.driver.addresses import members_of
 from retinue.node.node import Node
 from retinue.plumbing.settings import Settings
 from retinue.plumbing.tls.certificates import Authority
-from retinue.server import open_store
+from retinue.server.process import open_store
 
 _POLL_S = 0.005
 

@@ -11,9 +11,6 @@ from itertools import count
 
 import msgspec
 
-from retinue.backup.incomplete_streams import made_consistent
-from retinue.backup.seeding import MAX_BASE_VERSION, seed, staged_store
-from retinue.backup.untrusted import taken_over
 from retinue.core.entries import Configuration, Image
 from retinue.core.log import Log
 from retinue.core.names import DATABASES_FLAG, likely_mark
@@ -24,6 +21,9 @@ from retinue.home.files import Home
 from retinue.node.admin import tickets
 from retinue.node.storage.directory import DataDirectory
 from retinue.node.storage.store import Store
+from retinue.server.backup.incomplete_streams import made_consistent
+from retinue.server.backup.seeding import MAX_BASE_VERSION, seed, staged_store
+from retinue.server.backup.untrusted import taken_over
 
 CLOCK_BEHIND_MARGIN = 10**12
 """More versions than the lost members can have assigned beyond this node's last one."""

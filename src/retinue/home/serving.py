@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from retinue import server
 from retinue.errors import DataDirError
 from retinue.home import addresses, aside, process, systemd
 from retinue.home.files import Home
 from retinue.node.node import Node
+from retinue.server.process import run_node
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +53,7 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
         home.remove_strays()
         if aside.is_interrupted(home.data_dir):
             log.warning("`retinue resync` was interrupted. The old data is now in %s.", home.set_data_aside())
-        return server.run(settings, accompany, prepare)
+        return run_node(settings, accompany, prepare)
 
 
 def _refresh(home: Home, node: Node, written: dict[Path, str]) -> None:

@@ -23,4 +23,4 @@ LONG_ITEMS = 10_000
 """More work at once is checked against the memory of a step beforehand."""
 
 WINDOW_ITEMS = 2048
-"""No pipeline starts a write while so much is in flight (`resp/connections/scheduler.py`)."""
+"""No pipeline starts a write while so much is in flight (`server/resp/connections/scheduler.py`)."""

@@ -1,4 +1,4 @@
-"""Clients of proxies: real circuits (`proxy/circuit.py`) over links that are delayed and cut (`circuit_links.py`).
+"""Clients of proxies: the proxy's real circuits, over links that are delayed and cut (`circuit_links.py`).
 
 Each proxy serves a writer, a worker and a subscriber. The writer sends pipelines on keys of its own, so a sequential
 model knows every reply. It also pushes numbered jobs and publishes numbered messages, which the other two must get once
@@ -13,8 +13,8 @@ from retinue.core.collection import LIST
 from retinue.core.events import Effect, Event, Started
 from retinue.core.replica import Replica
 from retinue.node.writes.executor import Executor
-from retinue.proxy.circuit import Circuit
-from retinue.resp.protocol.frames import request
+from retinue.server.proxy.circuit import Circuit
+from retinue.server.resp.protocol.frames import request
 from retinue.simulator.circuit_links import DISK_FULL, MESSAGE, NULL, OK, SimulatedLink, Stream
 from retinue.simulator.cluster import SimulatedCluster
 from retinue.simulator.collection_model import Value, value_of

@@ -1,7 +1,7 @@
 """The link of a circuit on virtual time: a connection that is delayed and cut, and the requests that run on it.
 
-`SimulatedLink` drives the real `LeaderEnd`, as `resp/connections/circuits.py` does on a socket. It knows only the
-commands of `circuit_clients.py`, and each of its replies is one line.
+`SimulatedLink` drives the real `LeaderEnd`, as `server/resp/connections/circuits.py` does on a socket. It knows only
+the commands of `circuit_clients.py`, and each of its replies is one line.
 """
 
 from collections import deque
@@ -23,9 +23,9 @@ from retinue.node.writes.commands import Flush, Writes
 from retinue.node.writes.messages import Published
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
-from retinue.resp.connections.leader_end import MESSAGES_ARE_GONE, RECORD_IS_GONE, Fill, LeaderEnd, PortableState
-from retinue.resp.protocol.frames import TO_PROXY, Closed, FrameReader, ToProxy
-from retinue.resp.pubsub import Subscriptions, Task
+from retinue.server.resp.connections.leader_end import MESSAGES_ARE_GONE, RECORD_IS_GONE, Fill, LeaderEnd, PortableState
+from retinue.server.resp.protocol.frames import TO_PROXY, Closed, FrameReader, ToProxy
+from retinue.server.resp.pubsub import Subscriptions, Task
 from retinue.simulator.node import SimulatedNode
 from retinue.simulator.virtual_time import VirtualTime
 

@@ -11,11 +11,11 @@ from retinue.node.writes.commands import Command, Lane, LaneOwner, Writes
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.step import StepRunner
-from retinue.proxy.circuit import Circuit as ProxyCircuit
-from retinue.proxy.rounds import Kind, Rounds
-from retinue.resp.connections.leader_end import Fill, LeaderEnd
-from retinue.resp.protocol.frames import Resume
-from retinue.resp.protocol.parser import whole_requests
+from retinue.server.proxy.circuit import Circuit as ProxyCircuit
+from retinue.server.proxy.rounds import Kind, Rounds
+from retinue.server.resp.connections.leader_end import Fill, LeaderEnd
+from retinue.server.resp.protocol.frames import Resume
+from retinue.server.resp.protocol.parser import whole_requests
 from retinue.simulator.circuit_links import END, NULL
 from retinue.simulator.circuit_plans import draw_circuits, draw_forgetful
 from retinue.simulator.mutant_registry import mutant

@@ -30,8 +30,8 @@ from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
 from retinue.node.writes.step import StepRunner
 from retinue.node.writes.waiters import Waiters
-from retinue.proxy.circuit import Circuit as ProxyCircuit
-from retinue.proxy.rounds import Rounds
+from retinue.server.proxy.circuit import Circuit as ProxyCircuit
+from retinue.server.proxy.rounds import Rounds
 from retinue.simulator.faults import SeedPlan, draw_plan
 from retinue.simulator.simulation import Simulation
 

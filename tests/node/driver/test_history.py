@@ -9,7 +9,7 @@ import pytest
 from retinue import Client, LocalCluster
 from retinue.errors import Compacted
 from retinue.node.driver.history import NOTES_PER_PERIOD, READ_BYTES
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import lone_leader
 from tests.waiting import wait_until
 

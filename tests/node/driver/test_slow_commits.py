@@ -10,7 +10,7 @@ import pytest
 
 from retinue.core.events import DropLog
 from retinue.node.driver.commits import SLOWEST_BYTES_PER_S
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import lone_leader
 from tests.waiting import wait_until
 

@@ -11,7 +11,6 @@ import pytest
 from msgspec import json
 from msgspec.structs import replace
 
-from retinue.backup.restoring import has_data
 from retinue.core.entries import Configuration, Entry, HardState, Kind, Location
 from retinue.core.events import SaveEntries, SaveState
 from retinue.core.log import Log
@@ -22,6 +21,7 @@ from retinue.node.storage.losses import has_outdated_wal
 from retinue.node.storage.rows import text_checksum
 from retinue.node.storage.store import CHECKPOINT_BYTES, Store
 from retinue.node.storage.watermark import read_watermark
+from retinue.server.backup.restoring import has_data
 from tests.node.storage.samples import load, put, puts, tamper, write
 from tests.system.disks.damages import read_files, roll_back
 

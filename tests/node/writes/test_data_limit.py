@@ -16,7 +16,7 @@ from retinue.node.writes.data_limit import NEAR_BYTES
 from tests.core.cluster import Cluster, silent
 from tests.core.parts import FOLLOWERS, L
 from tests.node.writes.test_executor import Harness, put
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import Cluster as ServedCluster
 from tests.serving import lone_leader
 from tests.waiting import wait_until

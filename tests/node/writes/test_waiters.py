@@ -13,9 +13,9 @@ from tests.core.cluster import Cluster
 from tests.core.parts import L
 from tests.node.writes.test_executor import TIMEOUT_MS, Harness, one_element, put
 from tests.node.writes.test_pop_receipts import keys_of_entries
-from tests.resp.conftest import connect  # noqa: F401 - fixture
-from tests.resp.execution.test_blocking import three  # noqa: F401 - fixture
-from tests.resp.serving import encoded
+from tests.server.resp.conftest import connect  # noqa: F401 - fixture
+from tests.server.resp.execution.test_blocking import three  # noqa: F401 - fixture
+from tests.server.resp.serving import encoded
 from tests.waiting import wait_until
 
 

@@ -119,5 +119,5 @@ def test_incomplete_settings_are_refused(tmp_path):
 
 
 def test_cryptography_is_imported_only_for_tls():
-    program = "import sys, retinue.server, retinue.cli; sys.exit('cryptography' in sys.modules)"
+    program = "import sys, retinue.server.process, retinue.cli; sys.exit('cryptography' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

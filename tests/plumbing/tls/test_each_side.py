@@ -9,19 +9,19 @@ import pytest
 import redis
 
 from retinue import AsyncClient, Client
-from retinue.backup.importing.url import _tls_context
 from retinue.client.blocking import call
 from retinue.client.exchange import NotSent
 from retinue.client.pool import Pools
 from retinue.client.sentinels import redis_access
 from retinue.client.trust import Trust
 from retinue.errors import Unreachable
-from retinue.http.forwarding import Forwarder
 from retinue.node.links.frames import encode_frame
 from retinue.node.links.handshake import Member, Refusal
 from retinue.plumbing.settings import Settings
 from retinue.plumbing.tls.credentials import Credentials
 from retinue.plumbing.tls.identity import ca_hash, split_certificates
+from retinue.server.backup.importing.url import _tls_context
+from retinue.server.http.forwarding import Forwarder
 from tests.node.links.linking import linked
 from tests.node.links.test_watcher import Processes
 from tests.plumbing.tls.encrypted import CA, OTHER_CA, OTHER_SECRET, SECRET, plain

@@ -6,7 +6,6 @@ from contextlib import closing
 
 import pytest
 
-from retinue.backup.seeding import seed
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.core.entries import Configuration
@@ -14,6 +13,7 @@ from retinue.core.origin import successor_id
 from retinue.node.storage.store import Store
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.settings import peer_address
+from retinue.server.backup.seeding import seed
 from tests.plumbing.tls.encrypted import OTHER_SECRET, SECRET
 from tests.serving import wait_until
 

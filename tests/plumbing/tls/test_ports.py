@@ -8,8 +8,8 @@ import ssl
 import pytest
 
 from retinue import Client
-from retinue.http.connection import RESERVE_CONNECTIONS
 from retinue.node.links.peers import UNAUTHENTICATED_LIMIT
+from retinue.server.http.connection import RESERVE_CONNECTIONS
 from tests.plumbing.tls.encrypted import CA, is_closed, plain, secure, settings_in, wait_for_leader
 from tests.serving import read_all, wait_until
 

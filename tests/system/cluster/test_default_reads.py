@@ -21,8 +21,8 @@ from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import KeyNotFound, RetinueError
 from tests.plumbing.tls.encrypted import application_url
-from tests.resp.serving import Raw, encoded
 from tests.selection import IS_LONG
+from tests.server.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.main

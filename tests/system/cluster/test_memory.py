@@ -11,7 +11,7 @@ import pytest
 from retinue.cluster.local import Cluster
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import MIB
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

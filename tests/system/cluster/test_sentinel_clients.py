@@ -12,7 +12,7 @@ import redis
 from retinue import LocalCluster
 from tests.waiting import wait_until
 
-CLIENTS = Path(__file__).parents[2] / "resp" / "clients"
+CLIENTS = Path(__file__).parents[2] / "server" / "resp" / "clients"
 MORE = 50
 FAILOVERS = 10
 FOUR_SYNCED_NODES = pytest.mark.retinue(nodes=4, write_quorum=1, synchronous="FULL")

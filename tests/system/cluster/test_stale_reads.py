@@ -8,7 +8,7 @@ import pytest
 
 from retinue import AsyncClient, Client, LocalCluster
 from retinue.client.blocking import call
-from retinue.http.fast_path import HEAD_BYTES
+from retinue.server.http.fast_path import HEAD_BYTES
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.main

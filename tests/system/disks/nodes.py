@@ -13,7 +13,7 @@ from pathlib import Path
 
 import psutil
 
-import retinue.server  # noqa: F401 - so that no fork has to import it
+import retinue.server.process  # noqa: F401 - so that no fork has to import it
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import RetinueError

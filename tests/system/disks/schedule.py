@@ -8,10 +8,10 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from retinue.backup.restoring import restore_into
 from retinue.client.blocking import call
 from retinue.errors import RetinueError
 from retinue.plumbing.ports import free_ports
+from retinue.server.backup.restoring import restore_into
 from tests.system.disks import damages
 from tests.system.disks.ledger import Ledger, Value
 from tests.system.disks.nodes import POLL_S, TIMEOUT_S, Node, happens, have_settled, leader_of

@@ -11,15 +11,15 @@ import sys
 import pytest
 
 from retinue import Client
-from retinue.backup.format import Encoder
-from retinue.backup.restoring import restore_into
 from retinue.cluster.local import Cluster
 from retinue.home import process
 from retinue.plumbing import processes
 from retinue.plumbing.files import delete_file, make_directory, move, replace_file, sync_tree, write_output
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
-from tests.backup.test_interrupted import BACKUP, KEYS
+from retinue.server.backup.format import Encoder
+from retinue.server.backup.restoring import restore_into
+from tests.server.backup.test_interrupted import BACKUP, KEYS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

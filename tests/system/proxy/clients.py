@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager
 
-from tests.resp.test_differential import CLEAR, DUMP
+from tests.server.resp.test_differential import CLEAR, DUMP
 from tests.system.proxy.history import TIMEOUT_S, Connection, Step
 from tests.system.proxy.workload import JOURNAL, POPS, Workload, databases_of
 from tests.waiting import wait_until

@@ -8,9 +8,9 @@ import time
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from tests.resp.sequences import Request
-from tests.resp.serving import Raw, encoded
-from tests.resp.test_differential import Reply, parsed
+from tests.server.resp.sequences import Request
+from tests.server.resp.serving import Raw, encoded
+from tests.server.resp.test_differential import Reply, parsed
 
 SHARED_KEY = re.compile(rb"\w+@\d+")
 """Only keys of this form are used by more than one client. They are in database 0."""

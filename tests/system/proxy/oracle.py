@@ -3,8 +3,8 @@
 from contextlib import ExitStack, closing
 from functools import cache
 
-from tests.resp.sequences import Round
-from tests.resp.test_differential import CLEAR, disagreements
+from tests.server.resp.sequences import Round
+from tests.server.resp.test_differential import CLEAR, disagreements
 from tests.system.proxy.history import SUBSCRIBING, UNSUBSCRIBING, Connection, shown
 
 BREAK_WATCH = [[b"WATCH", b"broken"], [b"SET", b"broken", b""]]

@@ -11,9 +11,9 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.forking.spawning import ForkServers, can_fork
-from tests.proxy.serving import Proxied
-from tests.resp.test_differential import valkey_port  # noqa: F401 - a fixture
 from tests.selection import IS_LONG, campaign_seeds
+from tests.server.proxy.serving import Proxied
+from tests.server.resp.test_differential import valkey_port  # noqa: F401 - a fixture
 from tests.system.proxy.clients import Clients
 from tests.system.proxy.faults import FAULTS
 from tests.system.proxy.history import shown

@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from tests.resp.test_differential import parsed, valkey_port  # noqa: F401 - a fixture
+from tests.server.resp.test_differential import parsed, valkey_port  # noqa: F401 - a fixture
 from tests.system.proxy.history import History, Step
 from tests.system.proxy.ordering import check
 

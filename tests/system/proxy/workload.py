@@ -8,7 +8,7 @@ or on the clock.
 import itertools
 import random
 
-from tests.resp.sequences import CLOCK_READS, RELAY, TYPES, WHOLE_KEYSPACE, Commands, Scripts
+from tests.server.resp.sequences import CLOCK_READS, RELAY, TYPES, WHOLE_KEYSPACE, Commands, Scripts
 from tests.system.proxy.history import Step
 
 NOT_SHARED = {

@@ -3,7 +3,7 @@ import sys
 
 import pytest
 
-from tests.resp.conftest import connect, open_client  # noqa: F401 - fixtures
+from tests.server.resp.conftest import connect, open_client  # noqa: F401 - fixtures
 from tests.system.queues.versions import VERSIONS
 
 

@@ -13,7 +13,7 @@ from bench.queues.retinue import retinue
 from bench.queues.run import DATABASES, measure_all
 from tests.waiting import wait_until
 
-CLIENTS = Path(__file__).parents[2] / "resp" / "clients"
+CLIENTS = Path(__file__).parents[2] / "server" / "resp" / "clients"
 SHORT = schedule(dict.fromkeys(KINDS, 2) | {"lose_replies": 5}, seed=2)
 LATE_REPEATS_S = 15
 """A pop receipt that nobody claims gives its job back after 10 s."""

@@ -9,7 +9,7 @@ import pytest
 from retinue import LocalCluster, LocalNode
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import Settings
-from tests.resp.serving import Raw, encoded
+from tests.server.resp.serving import Raw, encoded
 from tests.serving import Host
 from tests.waiting import wait_until
 

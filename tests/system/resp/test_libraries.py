@@ -27,7 +27,7 @@ from dogpile.cache.api import NO_VALUE
 from redis.exceptions import LockNotOwnedError
 
 from tests.manual import marked_part, table_rows
-from tests.resp.serving import in_threads
+from tests.server.resp.serving import in_threads
 from tests.serving import WAIT_S, Cluster, Host
 from tests.waiting import in_loop, wait_until
 

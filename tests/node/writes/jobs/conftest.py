@@ -1,3 +1,3 @@
 """Jobs arrive over the Redis protocol."""
 
-from tests.resp.conftest import connect, open_client  # noqa: F401 - fixtures
+from tests.server.resp.conftest import connect, open_client  # noqa: F401 - fixtures

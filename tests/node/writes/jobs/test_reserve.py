@@ -12,7 +12,7 @@ from retinue import LocalCluster
 from retinue.cli import main
 from retinue.plumbing.settings import MIB
 from tests.node.writes.jobs.test_accepted_jobs import fill
-from tests.resp.execution.test_blocking import block
+from tests.server.resp.execution.test_blocking import block
 from tests.serving import lone_leader, ports_in_a_row
 from tests.waiting import wait_until
 

@@ -1,0 +1,106 @@
+"""Reading the consumer groups of the source's streams.
+
+Workers may go on meanwhile. So the cursors are read first, then the last id, and the pending entries last: an entry
+that is delivered in between is then after its cursor, and will be delivered again.
+
+An entry that `XNACK` of Redis 8.8 has *released* is pending without an owner or a delivery time. Here every pending
+entry has an owner, so it goes to the group's first consumer. It is idle since 1970, so that any claim gets it.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+from retinue.core.collection import Changes
+from retinue.core.streams import (
+    MAX_DELIVERIES,
+    UNKNOWN,
+    Consumer,
+    Cursor,
+    Head,
+    Pending,
+    decode_part,
+    id_field,
+    id_text,
+)
+from retinue.node.ttl import now_ms
+from retinue.server.backup.importing.connection import Connection
+from retinue.server.backup.importing.pages import PAGE_ELEMENTS, stream_id
+
+Info = dict[bytes, Any]
+"""A reply of `XINFO`. Redis 6 has no counters in it, and Redis 7.0 no `inactive`."""
+
+RELEASED = b"released"
+"""The owner of the released entries of a group that has no consumer."""
+
+
+def info_of(reply: list[Any]) -> Info:
+    """The fields of a reply."""
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+def head_of(info: Info) -> Head:
+    """The head of a stream."""
+    last_id, max_deleted_id = _id(info[b"last-generated-id"]), _id(info.get(b"max-deleted-entry-id", b"0-0"))
+    return Head(last_id, max_deleted_id, _unsigned(info.get(b"entries-added") or info[b"length"]))
+
+
+def group_pages(connection: Connection, key: bytes, group: Info, last_id: bytes) -> Iterator[Changes]:
+    """The fields of a group, with its pending entries up to `last_id`."""
+    name, read = group[b"name"], group.get(b"entries-read")
+    yield Cursor(name, _id(group[b"last-delivered-id"]), UNKNOWN if read is None else _unsigned(read)).fields()
+    consumers: dict[bytes, Consumer] = {}
+    released: list[Pending] = []
+    for pending in _pending(connection, key, name, last_id) if group[b"pending"] else ():
+        if pending.delivered_ms == UNKNOWN:
+            released.append(pending)
+            continue
+        # This stands in for a consumer that is deleted before the consumers are read.
+        consumers[pending.consumer] = Consumer(name, pending.consumer, pending.delivered_ms, pending.delivered_ms)
+        yield pending.fields()
+    for info in map(info_of, connection.call(b"XINFO", b"CONSUMERS", key, name) or ()):
+        times = (
+            _time_ms(idle_ms) for idle_ms in (info[b"idle"], info[b"inactive" if b"inactive" in info else b"idle"])
+        )
+        consumers[info[b"name"]] = Consumer(name, info[b"name"], *times)
+    if released and not consumers:
+        consumers[RELEASED] = Consumer(name, RELEASED, now_ms(), UNKNOWN)
+    yield from (consumer.fields() for consumer in consumers.values())
+    owner = min(consumers, default=RELEASED)
+    yield from (pending._replace(consumer=owner, delivered_ms=0).fields() for pending in released)
+
+
+def without_times(field: bytes, value: bytes) -> tuple[object, ...]:
+    """What two passes must agree on in a part of a group. Its times come from idle times, and so differ."""
+    part = decode_part(field, value)
+    if isinstance(part, Pending):
+        return field, part.consumer, part.deliveries
+    return (field, value) if isinstance(part, Cursor) else (field,)
+
+
+def _pending(connection: Connection, key: bytes, group: bytes, last_id: bytes) -> Iterator[Pending]:
+    first, last = 0, int.from_bytes(last_id)
+    while first <= last:
+        bounds = id_text(id_field(first)), id_text(last_id)
+        page = connection.call(b"XPENDING", key, group, *bounds, b"%d" % PAGE_ELEMENTS) or []
+        yield from [Pending(group, _id(id_), name, _time_ms(ms), _deliveries(count)) for id_, name, ms, count in page]
+        if len(page) < PAGE_ELEMENTS:
+            return
+        first = stream_id(page[-1][0]) + 1
+
+
+def _time_ms(idle_ms: int) -> int:
+    """The time by this machine's clock, so that an idle time stays as it is if the source's clock differs."""
+    return UNKNOWN if idle_ms == UNKNOWN else max(now_ms() - idle_ms, 0)
+
+
+def _id(text: bytes) -> bytes:
+    return id_field(stream_id(text))
+
+
+def _deliveries(count: int) -> int:
+    return min(_unsigned(count), MAX_DELIVERIES)
+
+
+def _unsigned(count: int) -> int:
+    """A server shows a count from 2^63 on as a negative number."""
+    return count % (1 << 64)

@@ -1,0 +1,161 @@
+"""One pass over the keys of the source, in pipelines whose replies stay small on both sides.
+
+The size of a string is read first. That of a collection is estimated from the pipeline before, which is a fair sample,
+because `SCAN` returns the keys in the order of their hashes.
+"""
+
+import time
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from retinue.core.collection import COLLECTION_NAMES, HASH, STREAM, Changes
+from retinue.core.entries import Encoding
+from retinue.core.names import DATABASES, KEY_BYTES
+from retinue.core.streams import LAST_ID
+from retinue.server.backup.importing import groups, obstacles
+from retinue.server.backup.importing.connection import Command, Connection, ErrorReply
+from retinue.server.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages
+from retinue.server.backup.importing.server import Server
+
+STRING = int(Encoding.RAW)
+SCAN_KEYS = 500
+
+CLOCK_SKEW_MS = 1000
+"""If the source's clock is further from ours, a TTL keeps its remaining time instead of its deadline."""
+
+_LATEST_MS = (1 << 63) - 1
+_TYPES = {name.encode(): type_ for type_, name in COLLECTION_NAMES.items()} | {b"string": STRING}
+_UNPAGED_READS: dict[int, list[Command]] = {STRING: [(b"GET",)], STREAM: [(b"XINFO", b"GROUPS"), (b"XINFO", b"STREAM")]}
+
+
+class Key(msgspec.Struct, gc=False):
+    """A key of the source."""
+
+    database: int
+    raw: bytes
+    type: int
+    expires_ms: int
+
+
+Content = bytes | Iterable[Changes]
+"""A string, or the pages of a collection."""
+
+
+def now_ms() -> int:
+    """The time since 1970."""
+    return time.time_ns() // 1_000_000
+
+
+class KeyReader:
+    """Reads keys, and notes those that a cluster with this limit on values cannot take. Raises `BackupError`."""
+
+    def __init__(self, connection: Connection, value_bytes: int, found: obstacles.Obstacles) -> None:
+        self.server = Server(connection)
+        self.obstacles = found
+        self._connection, self._value_bytes = connection, value_bytes
+        self._checks_field_ttls = self.server.may_have_field_ttls
+        self._collection_bytes = PAGE_BYTES
+        """The room that a collection gets in the next pipeline."""
+
+    def read(self) -> Iterator[tuple[Key, Content]]:
+        """Each key with its content, which must be used before the next. Like `SCAN`, this may repeat a key."""
+        for database in self.server.databases:
+            if database:  # A server with only database 0 may refuse `SELECT`.
+                self._connection.call(b"SELECT", b"%d" % database)
+            cursor, self._collection_bytes = None, PAGE_BYTES
+            while cursor != b"0":
+                cursor, raws = self._connection.call(b"SCAN", cursor or b"0", b"COUNT", b"%d" % SCAN_KEYS)
+                for keys in self._pipelines(self._look_up(database, raws)):
+                    yield from self._fetch(keys)
+            if database:
+                self._connection.call(b"SELECT", b"0")
+
+    def _look_up(self, database: int, raws: list[bytes]) -> list[Key]:
+        """The keys with their types and TTLs."""
+        connection, keys, sent_ms = self._connection, [], now_ms()
+        replies = connection.exchange([(word, raw) for raw in raws for word in (b"TYPE", b"PTTL")])
+        received_ms, checked = now_ms(), map(connection.checked, replies)
+        for raw, type_name, ttl_ms in zip(raws, checked, checked, strict=True):
+            if type_name == b"none" or ttl_ms < -1 or (database, raw) in self.obstacles.left_out:
+                continue
+            if database >= DATABASES:
+                self.obstacles.add(obstacles.HIGH_DATABASE, database, raw)
+            elif len(raw) > KEY_BYTES:
+                self.obstacles.add(obstacles.LONG_KEY, database, raw)
+            elif type_name not in _TYPES:
+                self.obstacles.add(obstacles.module_type(type_name.decode()), database, raw)
+            else:
+                expires_ms = 0 if ttl_ms < 0 else min(received_ms + ttl_ms, _LATEST_MS)
+                keys.append(Key(database, raw, _TYPES[type_name], expires_ms))
+        expiring = [key for key in keys if key.expires_ms]
+        deadlines = connection.exchange([(b"PEXPIRETIME", key.raw) for key in expiring])  # Redis 6 has none.
+        for key, exact_ms in zip(expiring, deadlines, strict=True):
+            if isinstance(exact_ms, int) and abs(exact_ms - key.expires_ms) <= CLOCK_SKEW_MS + received_ms - sent_ms:
+                key.expires_ms = exact_ms
+        return keys
+
+    def _pipelines(self, keys: list[Key]) -> Iterator[list[Key]]:
+        """The keys in groups of about `PIPELINE_BYTES`."""
+        lengths = iter(self._connection.exchange([(b"STRLEN", key.raw) for key in keys if key.type == STRING]))
+        group, held_bytes = [], 0
+        for key in keys:
+            if key.type != STRING:
+                size_bytes = self._collection_bytes
+            elif not self._fits(key, size_bytes := self._connection.checked(next(lengths)) or 0):
+                continue
+            group.append(key)
+            if (held_bytes := held_bytes + size_bytes) >= PIPELINE_BYTES:
+                yield group
+                group, held_bytes = [], 0
+        yield group
+
+    def _fits(self, key: Key, size_bytes: int) -> bool:
+        if size_bytes > self._value_bytes:
+            self.obstacles.add(obstacles.large_value(self._value_bytes), key.database, key.raw)
+        return size_bytes <= self._value_bytes
+
+    def _fetch(self, keys: list[Key]) -> Iterator[tuple[Key, Content]]:
+        pages = first_pages(self._connection, {key.raw: key.type for key in keys if key.type != STRING})
+        if pages:
+            mean_bytes = sum(page.size_bytes for page in pages.values()) // len(pages)
+            self._collection_bytes = max(2 * mean_bytes, self._collection_bytes // 2)
+        self._check_field_ttls([(key, pages[key.raw]) for key in keys if key.type == HASH])
+        commands = [(*words, key.raw) for key in keys for words in _UNPAGED_READS.get(key.type, ())]
+        replies = map(self._connection.checked, self._connection.exchange(commands))
+        for key in keys:
+            if key.type == STREAM:
+                found = [*map(groups.info_of, next(replies) or ())]
+                if info := next(replies):
+                    yield key, self._stream_pages(key, pages[key.raw], groups.info_of(info), found)
+            elif key.type != STRING:
+                yield key, self._pages(key, pages[key.raw])
+            elif (value := next(replies)) is not None and self._fits(key, len(value)):
+                yield key, value
+
+    def _pages(self, key: Key, first: Page) -> Iterator[Changes]:
+        for page in all_pages(self._connection, key.type, key.raw, first):
+            if key.type == HASH and page is not first:
+                self._check_field_ttls([(key, page)])
+            if self._fits(key, page.longest_bytes):
+                yield page.elements
+
+    def _check_field_ttls(self, pages: list[tuple[Key, Page]]) -> None:
+        if not self._checks_field_ttls:
+            return
+        hashes = [(key, page.elements) for key, page in pages if page.elements]
+        commands = [(b"HPTTL", key.raw, b"FIELDS", b"%d" % len(fields), *fields) for key, fields in hashes]
+        for (key, _), reply in zip(hashes, self._connection.exchange(commands), strict=True):
+            if isinstance(reply, ErrorReply) and reply.startswith("ERR unknown command"):
+                self._checks_field_ttls = False
+            elif any(ttl_ms >= 0 for ttl_ms in self._connection.checked(reply) or ()):
+                self.obstacles.add(obstacles.FIELD_TTLS, key.database, key.raw)
+
+    def _stream_pages(self, key: Key, first: Page, info: groups.Info, found: list[groups.Info]) -> Iterator[Changes]:
+        """The head, the entries up to its last id, and the groups that were `found`."""
+        head = groups.head_of(info)
+        yield {LAST_ID: head.encode()}
+        for entries in self._pages(key, first):
+            yield {id_: words for id_, words in entries.items() if id_ <= head.last_id}
+        for group in found:
+            yield from groups.group_pages(self._connection, key.raw, group, head.last_id)

@@ -1,0 +1,237 @@
+"""ASGI application: routing, access checks, error responses and request metrics.
+
+Every request passes through it, also on the fast path, so no handler can be reached without the checks.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from starlette.responses import Response
+
+from retinue.errors import MethodNotAllowed, NotFound, NotLeader, Overloaded, RetinueError
+from retinue.node.refusals import CONNECTION_LIMIT, REASONS
+from retinue.node.status.keyspace import LongestLists
+from retinue.node.versions import check_cluster
+from retinue.server.feed.feed import LiveFeed
+from retinue.server.http.access import Guard
+from retinue.server.http.admin import metrics_response
+from retinue.server.http.connection import ConnectionLimits, HttpConnection
+from retinue.server.http.fast_path import explained, first_line_pattern
+from retinue.server.http.forwarding import Forwarder
+from retinue.server.http.metrics import ConnectionGauges, DamageOnly, RequestMetrics, node_registry
+from retinue.server.http.outbox import Outbox
+from retinue.server.http.requests import NodeRequest
+from retinue.server.http.responses import problem
+from retinue.server.http.routes import PAGE_ROUTES
+from retinue.server.http.tls import CertificateGauge
+from retinue.tokens import Role
+
+if TYPE_CHECKING:
+    from starlette.types import Message, Receive, Scope, Send
+
+    from retinue.node.node import Node
+    from retinue.plumbing.settings import Settings
+    from retinue.server.http.routes import HttpRoute
+
+log = logging.getLogger(__name__)
+
+DISCARD_LIMIT_BYTES = 64 << 20
+UNROUTED = ("unrouted", "unrouted")
+
+# Looking up an enum member on every request is slow.
+_PUBLIC, _READ = Role.PUBLIC, Role.READ
+
+_STALE = (b"retinue-stale", b"true")
+
+
+class HttpApp:
+    """The ASGI application of one node, with the state that its requests share.
+
+    Raises `SettingsError` for an unusable token file.
+    """
+
+    def __init__(self, node: Node, settings: Settings, routes: tuple[HttpRoute, ...]) -> None:
+        self.node = node
+        self.settings = settings
+        self.routes = routes
+        self.port = settings.port
+        self.feed = LiveFeed(node)
+        self.longest_lists = LongestLists(node)
+        self.redis_commands: Callable[[], int] = lambda: 0
+        """Counts the commands of the node's Redis server, once there is one."""
+        self.guard = Guard(settings, node.credentials)
+        self.limits = ConnectionLimits(settings, node.limits.http_bytes)
+        self.outbox = Outbox(node)
+        self.forwarder = Forwarder(node) if settings.forward_writes else None
+        self.held_bytes = 0
+        """Memory that all requests buffer; limited by `max_pending_bytes`."""
+        self._cluster_header: tuple[tuple[bytes, bytes], ...] = ()
+        self._methods = _index_routes((*routes, *PAGE_ROUTES))
+        self.fast_path_line = first_line_pattern(self._methods)
+        self.registry = node_registry(node)
+        self.metrics = RequestMetrics()
+        self.registry.register(self.metrics)
+        self.registry.register(ConnectionGauges(self.limits))
+        if node.credentials.tls:
+            self.registry.register(CertificateGauge(node.credentials))
+
+    def http_commands(self) -> int:
+        """The number of completed requests that read or write keys."""
+        return sum([self.metrics.completed(route.path, route.method) for route in self.routes if route.is_command])
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request that uvicorn has parsed."""
+        request = NodeRequest(scope, receive, self)
+
+        async def deliver(response: Response) -> None:
+            await response(scope, receive, partial(self._send, request, receive, send))
+
+        await self.serve(request, deliver)
+
+    async def serve(self, request: NodeRequest, deliver: Callable[[Response], Awaitable[None]]) -> None:
+        """Serve one request to completion. `deliver` sends the response."""
+        started_s, status = time.perf_counter(), 0
+        self.metrics.in_flight += 1
+        try:
+            response = await self._respond(request)
+            if request.method == "OPTIONS" and request.path_prefix in self._methods:
+                response.headers["allow"] = ", ".join(self._allowed(request.path_prefix))
+            status = response.status_code
+            await deliver(response)
+        except asyncio.CancelledError:
+            request.connection.transport.close()
+        except Exception:
+            log.exception("failed to send the response to a %s request", request.method)
+        finally:
+            self.metrics.in_flight -= 1
+            request.release()
+            path, method = UNROUTED if request.route is None else (request.route.path, request.route.method)
+            self.metrics.count(path, method, status, time.perf_counter() - started_s)
+            request.connection.request_done()
+
+    async def _send(self, request: NodeRequest, receive: Receive, send: Send, message: Message) -> None:
+        """Pass a part of the response to uvicorn. Before the last part, drain the request body."""
+        connection = request.connection
+        if connection.is_closing:
+            return
+        if message["type"] == "http.response.start":
+            if _ends_connection(request) or not connection.cycle.keep_alive:
+                message["headers"].append((b"connection", b"close"))
+        elif connection.in_body and not message.get("more_body") and not _ends_connection(request):
+            await send({**message, "more_body": True})
+            await self._discard_body(connection, receive)
+            message = {"type": "http.response.body", "body": b""}
+        await send(message)
+
+    async def _respond(self, request: NodeRequest) -> Response:
+        """Return the handler's response, or an error response."""
+        replica, route, is_forwarded = self.node.replica, None, False
+        try:
+            route = self._admit(request)
+            if route is None:
+                return Response(status_code=204)
+            if b"retinue-cluster" in request.headers and route.role is not _PUBLIC:
+                check_cluster(replica, request.headers[b"retinue-cluster"].decode("latin-1").strip())
+            forwarder = self.forwarder if replica.leadership is None else None
+            if forwarder is not None and (is_forwarded := forwarder.takes(request, route)):
+                response = await forwarder.forward(request, route)
+            else:
+                response = await route.handler(request)
+        except RetinueError as error:
+            if error.resp_code in REASONS and not (request.route and request.route.probe):
+                is_at_limit = request.connection.in_reserve
+                self.metrics.refusals[CONNECTION_LIMIT if is_at_limit else REASONS[error.resp_code]] += 1
+            response = _error_response(request, error)
+        except Exception as error:
+            path = "" if request.route is None else request.route.path
+            log.error("%s %s failed", request.method, path, exc_info=explained(error))
+            detail = "Internal error; see the node's log. Retry; send writes with an Idempotency-Key."
+            response = _error_response(request, RetinueError(detail))
+        if route is not None and route.role is not _PUBLIC:
+            if not self._cluster_header and replica.cluster_id:
+                self._cluster_header = ((b"retinue-cluster", replica.cluster_id.encode()),)
+            response.raw_headers += self._cluster_header
+        if (
+            request.route is not None
+            and request.route.role is _READ
+            and not is_forwarded
+            and self.node.cluster.is_stale
+        ):
+            response.raw_headers.append(_STALE)
+        return response
+
+    def _admit(self, request: NodeRequest) -> HttpRoute | None:
+        """Route and check a request. Return `None` for an `OPTIONS` request that has no handler."""
+        if b"retinue-directory" in request.headers:
+            self.guard.check_directory(request.headers[b"retinue-directory"])
+        methods = self._methods.get(request.path_prefix)
+        if methods is None:
+            raise NotFound("No such path: /docs and /openapi.json list the routes.")
+        route = request.route = methods.get(request.method)
+        request.check_headers()
+        self.guard.check_host(request)
+        if request.connection.in_reserve and (route is None or not route.probe):
+            raise Overloaded("Too many connections (max_connections): close some, or retry shortly.")
+        if route is not None:
+            self.guard.check_origin(request)
+            self.guard.check_role(route.role, request)
+        elif request.method != "OPTIONS":
+            allowed = self._allowed(request.path_prefix)
+            raise MethodNotAllowed(f"{request.method} is not allowed here: use {', '.join(allowed)}.", allow=allowed)
+        return route
+
+    def _allowed(self, prefix: str) -> list[str]:
+        """The methods that a path allows."""
+        return sorted({*self._methods[prefix], "OPTIONS"})
+
+    async def _discard_body(self, connection: HttpConnection, receive: Receive) -> None:
+        """Drain the rest of a request body: a client that is still sending does not read the response."""
+        left = DISCARD_LIMIT_BYTES
+        try:
+            async with asyncio.timeout(self.limits.idle_timeout_s):
+                while connection.in_body and left > 0 and not connection.is_closing:
+                    left -= len((await receive()).get("body", b""))
+        except TimeoutError:
+            left = 0
+        if left <= 0:
+            connection.transport.close()
+
+
+def _index_routes(routes: tuple[HttpRoute, ...]) -> dict[str, dict[str, HttpRoute]]:
+    """Index the routes by `NodeRequest.path_prefix` and method."""
+    index: dict[str, dict[str, HttpRoute]] = {}
+    for route in routes:
+        methods = index.setdefault(route.path.partition("{")[0], {})
+        methods[route.method] = route
+        if route.method == "GET":
+            methods["HEAD"] = route
+        if route.probe:
+            methods["OPTIONS"] = route
+    return index
+
+
+def _error_response(request: NodeRequest, error: RetinueError) -> Response:
+    """Build an error response; for a write it includes whether anything was written."""
+    if error.fields.get("damaged") and request.path_prefix == "/metrics":  # Prometheus would report the node as down.
+        return metrics_response(DamageOnly())
+    if isinstance(error, NotLeader) and request.node.cluster.leader_is_busy:
+        error.fields["leader_is_busy"] = True
+    if request.route is None or not request.route.writes:
+        return problem(error)
+    write: dict[str, object] = {"required_quorum": request.node.cluster.write_quorum}
+    return problem(error, write if request.key is None else {"key": request.key} | write)
+
+
+def _ends_connection(request: NodeRequest) -> bool:
+    """Whether the connection closes after this response, even if a part of the body has not arrived.
+
+    A client that sent `Expect: 100-continue` may send or omit its body after an error, so the next bytes are ambiguous.
+    """
+    connection = request.connection
+    if connection.in_reserve or connection.body_error is not None:
+        return True
+    return connection.in_body and not request.reads_body and b"expect" in request.headers

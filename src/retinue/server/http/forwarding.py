@@ -1,0 +1,254 @@
+"""`forward_writes`: a follower sends writes and reads of keys to the leader, and returns the leader's response.
+
+The request keeps the caller's token and idempotency key, so the leader decides everything about it. It is sent once:
+never retried, and never forwarded a second time. A write is `not_written` only if no byte of it was sent.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlencode
+
+import msgspec
+from starlette.responses import Response
+
+from retinue.client import exchange
+from retinue.client.exchange import NotSent, ResponseLost, parse_address
+from retinue.client.pool import CONNECT_TIMEOUT_S, Pool
+from retinue.client.trust import Trust
+from retinue.errors import NoLeader, NotServing, Overloaded, QuorumTimeout, Unreachable
+from retinue.node.forwarding import Upstream, upstream
+from retinue.plumbing import clock
+from retinue.server.http.records import RecordsBody, RecordsQuery, body_limit_bytes
+from retinue.server.http.responses import LINES
+from retinue.server.http.schemas import BatchBody, CountQuery, ListQuery, ReadQuery, StateQuery
+from retinue.server.http.values import ENVELOPE_BYTES, ESCAPE_FACTOR
+from retinue.tokens import Role
+
+if TYPE_CHECKING:
+    from retinue.node.node import Node
+    from retinue.server.http.requests import NodeRequest
+    from retinue.server.http.routes import HttpRoute
+
+GRACE_S = 2.0
+"""How much longer than the write's deadline the leader may take: its own 504 tells the caller more than ours."""
+
+CONNECTIONS_PER_READ = 16
+"""A follower has one read in flight for so many of `max_connections`. Further reads wait for their turn."""
+
+SLOWEST_BYTES_PER_S = 256 << 10
+"""A large body adds the time that it takes at this rate."""
+
+POLL_S = 0.1
+LONGEST_S = 86_400.0
+
+_OF_ONE_HOP = frozenset(
+    {"connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
+)
+# This node has handled these. The leader has another name, so it would take the origin for a foreign one.
+_NOT_IN_REQUEST = _OF_ONE_HOP | {
+    "expect",
+    "host",
+    "origin",
+    "proxy-authorization",
+    "retinue-forward",
+    "retinue-directory",
+}
+# This node adds its own.
+_NOT_IN_RESPONSE = _OF_ONE_HOP | {"cache-control", "date", "retinue-cluster", "x-content-type-options"}
+
+_Send = Callable[[float], Awaitable[exchange.Response]]
+"""Sends a request with this timeout."""
+
+
+def _start(
+    work: Coroutine[Any, Any, exchange.Response], tasks: set[asyncio.Task[exchange.Response]]
+) -> asyncio.Task[exchange.Response]:
+    """Run an exchange in a task, which is in `tasks` until it ends."""
+    task = asyncio.create_task(work)
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)
+    return task
+
+
+class Forwarder:
+    """The forwarded requests of one node, and its connections to the leader."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._writes: set[asyncio.Task[exchange.Response]] = set()
+        self._reads: set[asyncio.Task[exchange.Response]] = set()
+        self._read_slots = asyncio.Semaphore(max(node.settings.max_connections // CONNECTIONS_PER_READ, 1))
+        self._pool: Pool | None = None
+        self._pool_key = ("", "")
+
+    def takes(self, request: NodeRequest, route: HttpRoute) -> bool:
+        """Whether to forward this request. If not, its handler serves or refuses it."""
+        if route.role is Role.WRITE:
+            return request.may_be_forwarded and upstream(self._node) is not None
+        is_page = route.query is ListQuery and not request.prefers(LINES)
+        shows_keys = route.one_key or is_page or route.query in (CountQuery, RecordsQuery, StateQuery)
+        return route.role is Role.READ and shows_keys and self.takes_read(request)
+
+    def takes_read(self, request: NodeRequest) -> bool:
+        """Whether a read of keys is for the leader, and this node is not the leader."""
+        is_local = request.query(ReadQuery).get("read") == "local"
+        return request.may_be_forwarded and not (is_local or self._node.cluster.leads)
+
+    async def forward(self, request: NodeRequest, route: HttpRoute) -> Response:
+        """Send a request to the leader, and return its response. This may run without a task (`fast_path.py`).
+
+        Raises `QuorumTimeout` if the outcome of a write is unknown. After any other error nothing was written.
+        """
+        if request.tail:
+            request.key_in_path()
+        assert route.query is not None, "every forwarded route has parameters"
+        if route.role is Role.WRITE:
+            settings, query = request.settings, request.scope["query_string"].decode("latin-1")
+            timeout_ms = request.query(route.query).get("timeout_ms")
+            value_bytes = settings.value_limit_bytes * ESCAPE_FACTOR + ENVELOPE_BYTES
+            limits = {BatchBody: settings.batch_limit_bytes, RecordsBody: body_limit_bytes(settings.value_limit_bytes)}
+            body = await request.read_body(limits.get(route.body, value_bytes))
+            leader, parameters = self._admit_write(), f"?{query}" if query else ""
+            send = self._exchange(leader, request, request.method, parameters, body, timeout_ms)
+            received = await _start(send, self._writes)
+        else:
+            body = b"" if route.body is None else await request.read_body(request.settings.batch_limit_bytes)
+            received = await self.read(request, request.method, request.query(route.query), body)
+        headers = {name: text for name, text in received.headers.items() if name not in _NOT_IN_RESPONSE}
+        if request.method == "HEAD" and "content-length" in received.headers:
+            headers["content-length"] = received.headers["content-length"]
+        return Response(received.body, received.status, headers)
+
+    async def read(
+        self, request: NodeRequest, method: str, query: dict[str, Any], body: bytes = b""
+    ) -> exchange.Response:
+        """Send a read with these parameters to the leader. Raises `NotServing`."""
+        return await _start(self._read_in_turn(request, method, query, body), self._reads)
+
+    async def _read_in_turn(
+        self, request: NodeRequest, method: str, query: dict[str, Any], body: bytes
+    ) -> exchange.Response:
+        # With a level, a node that no longer leads refuses the read, and does not serve its own copy.
+        parameters = "?" + urlencode({"read": "committed"} | query, quote_via=quote)
+        try:
+            async with self._read_slots:
+                return await self._exchange(self._leader(), request, method, parameters, body, query.get("timeout_ms"))
+        except (NoLeader, Unreachable, QuorumTimeout) as error:
+            raise NotServing(
+                "This node forwards reads, and no leader responds: retry shortly, use another node, or ask for this "
+                "node's own copy with read=local.",
+                leader=error.fields.get("leader"),
+            ) from None
+
+    async def _exchange(
+        self, leader: Upstream, request: NodeRequest, method: str, query: str, body: bytes, timeout_ms: float | None
+    ) -> exchange.Response:
+        timeout_s = (timeout_ms or request.settings.write_timeout_ms) / 1000 + GRACE_S
+        target = request.path_prefix + request.tail + query
+        received = await self._send(leader, method, target, self._headers_of(request), body, timeout_s)
+        return msgspec.structs.replace(received, headers={**received.headers, "retinue-leader": leader.url})
+
+    async def close(self) -> None:
+        """Abandon the requests in flight, and close all connections."""
+        if self._pool is not None:
+            self._pool.close()
+        tasks = self._writes | self._reads
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _leader(self) -> Upstream:
+        """The leader to send a request to now. Raises `NoLeader` and `Unreachable`."""
+        leader = upstream(self._node)
+        if leader is None:
+            raise NoLeader("The leader changed while this request arrived: nothing was written, retry shortly.")
+        if not leader.is_linked:
+            raise Unreachable(
+                f"This node has no link to {leader}: nothing was written. Retry shortly, or send the write there.",
+                leader=leader.url,
+            )
+        return leader
+
+    def _admit_write(self) -> Upstream:
+        """The leader to send a write to now. Raises as `_leader`, and `Overloaded`."""
+        node, leader = self._node, self._leader()
+        # The writes of all followers together take at most half of the leader's connections.
+        limit = max(node.settings.max_connections // (2 * max(len(node.members) - 1, 1)), 1)
+        if len(self._writes) >= limit:
+            raise Overloaded(
+                f"This node has reached its limit of forwarded writes in flight ({limit}, from max_connections): "
+                f"nothing was written. Retry shortly, or use {leader}.",
+                leader=leader.url,
+            )
+        return leader
+
+    def _headers_of(self, request: NodeRequest) -> dict[str, str]:
+        headers = {name.decode("latin-1"): text.decode("latin-1") for name, text in request.headers.items()}
+        headers = {name: text for name, text in headers.items() if name not in _NOT_IN_REQUEST}
+        if request.route is not None and request.route.query is ListQuery:
+            headers["accept"] = "application/json"  # A stream of lines is forwarded page by page.
+        # The leader's address may belong to a node of another cluster by now.
+        return headers | {"retinue-forward": "no", "retinue-cluster": self._node.cluster.cluster_id}
+
+    async def _send(
+        self, leader: Upstream, method: str, target: str, headers: dict[str, str], body: bytes, timeout_s: float
+    ) -> exchange.Response:
+        try:
+            send = partial(self._pool_for(leader.url).request, method, target, body, headers)
+            response = await self._outlasting_steps(send, timeout_s + len(body) // SLOWEST_BYTES_PER_S)
+            if response.is_gateway_error:
+                raise ResponseLost(f"status {response.status} from a proxy")
+        except NotSent as failure:
+            raise Unreachable(
+                f"This node cannot connect to {leader} ({failure}): nothing was written. Retry shortly; if this "
+                "persists, open that port to all nodes, or send the write there.",
+                leader=leader.url,
+            ) from None
+        except ResponseLost as failure:
+            raise QuorumTimeout(
+                f"This node forwarded the write to {leader}, and the response was lost ({failure}): it may or may not "
+                "be committed. Repeat the request with the same Idempotency-Key, or read the key.",
+                leader=leader.url,
+            ) from None
+        return response
+
+    async def _outlasting_steps(self, send: _Send, timeout_s: float) -> exchange.Response:
+        """Send with a timeout that waits during the leader's long steps, unless the caller has chosen a short one."""
+        if timeout_s <= CONNECT_TIMEOUT_S:  # Only the pool knows whether it has sent anything by then.
+            return await send(timeout_s)
+        deadline_ms = (clock.node_s() + timeout_s) * 1000
+        sending = asyncio.create_task(self._once_connected(send))
+        try:
+            await asyncio.wait([sending], timeout=timeout_s)
+            while not sending.done():
+                if self._node.cluster.is_due(deadline_ms):
+                    raise ResponseLost(f"no response within {timeout_s:g} s")
+                await asyncio.wait([sending], timeout=POLL_S)
+            return sending.result()
+        finally:
+            sending.cancel()
+
+    async def _once_connected(self, send: _Send) -> exchange.Response:
+        """Connect again while the leader is too busy for a TLS handshake."""
+        while True:
+            try:
+                return await send(LONGEST_S)
+            except NotSent:
+                if not self._node.cluster.leader_is_busy:
+                    raise
+            await asyncio.sleep(POLL_S)
+
+    def _pool_for(self, url: str) -> Pool:
+        """The connections to the leader. They are replaced when the leader changes, or the trusted CAs do."""
+        credentials = self._node.credentials
+        ca = credentials.ca_pem if credentials.tls else ""
+        if self._pool is None or self._pool_key != (url, ca):
+            if self._pool is not None:
+                self._pool.close()
+            address = parse_address(url)
+            # A URL may be from before the cluster had TLS, and a token must not leave unencrypted.
+            address = address._replace(tls=address.tls or credentials.tls)
+            self._pool, self._pool_key = Pool(address, None, Trust(ca)), (url, ca)
+        return self._pool

@@ -1,0 +1,49 @@
+"""The responses of the fast path, which leave together at the end of the loop iteration.
+
+Sent at once, each response would wake its client while the other requests of the iteration wait.
+"""
+
+import logging
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from retinue.node.node import Node
+    from retinue.server.http.connection import HttpConnection
+
+log = logging.getLogger(__name__)
+
+RESPONSE_BYTES = 16_384
+"""A longer response leaves at once, so that the limit on unread responses counts it before the next one is built."""
+
+
+class Outbox:
+    """The responses that all connections of a node have not sent yet."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._waiting: list[tuple[HttpConnection, bytes]] = []
+        self._last_id = 0  # A reference would keep a closed connection in memory, and a reused id does no harm.
+
+    def send(self, connection: HttpConnection, response: bytes) -> None:
+        """Send an encoded response: at once, if waiting would gain nothing or put it behind a commit.
+
+        A connection that also got the previous response has no others to wait for.
+        """
+        previous_id, self._last_id = self._last_id, id(connection)
+        would_follow_step = not self._waiting and self._node.is_step_scheduled()
+        if previous_id == self._last_id or would_follow_step or len(response) > RESPONSE_BYTES:
+            connection.send_response(response)
+            return
+        if not self._waiting:
+            connection.loop.call_soon(self._flush)
+        self._waiting.append((connection, response))
+
+    def _flush(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for connection, response in waiting:
+            try:
+                connection.send_response(response)
+                connection.request_done()  # More input or an EOF may have arrived meanwhile.
+            except Exception:
+                log.exception("failed to send a response")
+                connection.transport.abort()

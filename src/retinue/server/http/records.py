@@ -1,0 +1,168 @@
+"""The routes of `retinue export` and `retinue load`. `record_format.py` defines a record.
+
+Class names and docstrings are published in `/openapi.json`.
+"""
+
+import asyncio
+import zlib
+from typing import TYPE_CHECKING, Annotated, Any
+
+from msgspec import UNSET, Meta, Struct
+
+from retinue.core.entries import ROW_BYTES, Change, Kind
+from retinue.errors import BadRequest, InvalidValue, TooLarge
+from retinue.node.node import PAGE_BYTES
+from retinue.node.status.previews import key_text
+from retinue.node.ttl import now_ms
+from retinue.plumbing.settings import KEY_LIMIT_BYTES
+from retinue.server.http import expiry
+from retinue.server.http.collections import type_of
+from retinue.server.http.record_format import (
+    ELEMENT_LIMIT,
+    TOO_LARGE,
+    Record,
+    checked_record,
+    element_count,
+    record_limit_bytes,
+    record_of,
+    stored_value,
+)
+from retinue.server.http.responses import JsonResponse
+from retinue.server.http.schemas import PAGE_LIMIT, Count, DatabaseQuery, Maybe, validate
+from retinue.server.http.values import ENVELOPE_BYTES, parse_json
+
+if TYPE_CHECKING:
+    from starlette.responses import Response
+
+    from retinue.node.node import Node
+    from retinue.server.http.requests import NodeRequest
+
+NAMED_KEYS = 10
+"""The last page names so many of the keys that are not text keys."""
+
+
+class RecordsQuery(DatabaseQuery):
+    """Options of a page of records. It starts after the key `after`, which is `next` of the previous page."""
+
+    prefix: Maybe[str] = UNSET
+    after: Maybe[str] = UNSET
+
+
+class RecordPage(Struct):
+    """Records in the order of their keys. Pass `next` as `after` to get the following page."""
+
+    records: list[Record]
+    left_out: Annotated[list[str], Meta(description="A sentence on each key that no record can hold.")]
+    next: str | None
+
+
+class RecordsBody(Struct, forbid_unknown_fields=True):
+    """Records that are written atomically: the last one of a key wins. Without any, nothing is written."""
+
+    records: list[Record]
+
+
+class _UncheckedBody(Struct, forbid_unknown_fields=True):
+    records: list[Any]
+
+
+class LoadedRecords(Struct):
+    """The result of a load, and the limits of the leader. The two batch limits do not apply to a single record."""
+
+    expired: Annotated[Count, Meta(description="So many records had expired, and their keys are absent.")]
+    value_limit_bytes: Count
+    batch_limit: Count
+    batch_limit_bytes: Count
+
+
+async def list_records(request: NodeRequest) -> Response:
+    """List committed keys in order, each with its whole value, in the form that `POST /records` takes."""
+    node, query = request.node, request.query(RecordsQuery)
+    prefix, page, size_bytes = query.get("prefix", ""), RecordPage([], [], query.get("after", "")), 0
+    while page.next is not None and size_bytes < PAGE_BYTES:
+        await asyncio.sleep(0)  # Other requests run between two scans.
+        size_bytes += await _extend(page, node, prefix, request.db, PAGE_BYTES - size_bytes)
+    if page.next is None:
+        page.left_out += _keys_without_text(node, prefix, request.db)
+    return JsonResponse(page)
+
+
+async def _extend(page: RecordPage, node: Node, prefix: str, db: int, room_bytes: int) -> int:
+    """Add the keys of one scan to a page, as far as it has room. Returns their size."""
+    scanned, size_bytes = await node.scan(prefix, page.next or None, PAGE_LIMIT, "committed", db), 0
+    for key, row in scanned.items:
+        size_bytes += ROW_BYTES + len(key) + row.size_bytes
+        if (record := record_of(key, row)) is None:
+            page.left_out.append(f"Key {key!r} is a {type_of(row)} that {TOO_LARGE}.")
+        else:
+            page.records.append(record)
+        if size_bytes >= room_bytes:
+            page.next = key
+            return size_bytes
+    page.next = scanned.next
+    return size_bytes
+
+
+def _keys_without_text(node: Node, prefix: str, db: int) -> list[str]:
+    """Sentences on the keys with a prefix that only the Redis protocol can name."""
+    database = node.names.databases[db]
+    ranges = [each for each in database.ranges(prefix.encode()) if each not in database.text_ranges(prefix)]
+    names, after = list[str](), None
+    while len(names) <= NAMED_KEYS:
+        found = node.page_in(ranges, after, NAMED_KEYS)
+        names += [name for name, _ in found.items]
+        if (after := found.next) is None:
+            break
+    reason = f"not 1 to {KEY_LIMIT_BYTES} bytes of UTF-8"
+    sentences = [f"Key '{key_text(node.names, name)}' is {reason}." for name in names[:NAMED_KEYS]]
+    return [*sentences, f"Further keys are {reason}."] if len(names) > NAMED_KEYS else sentences
+
+
+def body_limit_bytes(value_limit_bytes: int) -> int:
+    """The length of the longest body of a load, which has one record."""
+    return record_limit_bytes(value_limit_bytes) + ENVELOPE_BYTES
+
+
+async def load_records(request: NodeRequest) -> Response:
+    """Write records atomically. Each replaces its key, and expires at its own time."""
+    if request.condition() is not None:
+        raise BadRequest("A load cannot be conditional: omit If-Match and If-None-Match.")
+    node, settings, db = request.node, request.settings, request.db
+    body = await request.read_body(body_limit_bytes(node.limits.value_bytes))
+    documents = validate(parse_json(body), _UncheckedBody).records
+    if len(documents) > settings.batch_limit:
+        raise InvalidValue(f"A load may have up to {settings.batch_limit} records (batch_limit): split it.")
+    if len(documents) > 1 and len(body) > settings.batch_limit_bytes:
+        raise TooLarge(f"Several records may have up to {settings.batch_limit_bytes} bytes together: split them.")
+    at_ms = now_ms()
+    changes = [_change(node, record, at_ms) for record in _checked_records(documents)]
+    if changes:
+        await asyncio.sleep(0)  # Other requests run before the write, which builds the collections.
+        # A retry may have other changes, because they depend on the clock. Its body is the same.
+        await node.load(changes, db=db, request_id=request.request_id(), fingerprint=zlib.crc32(body, db))
+    else:
+        node.check_committed_list()  # The caller needs the limits of the leader.
+    expired = [change.kind for change in changes].count(Kind.DELETE)
+    return JsonResponse(
+        LoadedRecords(expired, node.limits.value_bytes, settings.batch_limit, settings.batch_limit_bytes)
+    )
+
+
+def _checked_records(documents: list[Any]) -> list[Record]:
+    """The records of one request. Their elements are counted before any is converted."""
+    records = [checked_record(document) for document in documents]
+    if sum(map(element_count, records)) > ELEMENT_LIMIT:
+        raise TooLarge(f"Several records may have up to {ELEMENT_LIMIT:,} elements together: split them.")
+    return records
+
+
+def _change(node: Node, record: Record, at_ms: int) -> Change:
+    """The change of a record that arrives at `at_ms`. One that has expired leaves its key absent."""
+    value, encoding = stored_value(record, node.limits.value_bytes)
+    if record.encoding is not None:
+        encoding = node.encoding_of_bytes(value)
+    if record.ttl is not None:
+        return Change(Kind.PUT, record.key, value, encoding, at_ms + expiry.ttl_ms(record.ttl))
+    if record.expires_ms is not None and record.expires_ms <= at_ms:
+        return Change(Kind.DELETE, record.key)
+    return Change(Kind.PUT, record.key, value, encoding, record.expires_ms or 0)

@@ -1,0 +1,332 @@
+"""The proxy's half of a circuit: it sends one round at a time, and after a lost link what has no reply yet.
+
+It keeps all that a new link needs: the position, the cursor, the client's state as the leader has reported it, the
+subscriptions, and the requests of an open transaction.
+
+*A read of an idle circuit takes no position.* It has no effect, and nothing follows it before its reply, so it may run
+twice. Input that has only reads (`count_reads`) goes to the leader as it has arrived, and both sides skip the
+bookkeeping of a round. If the link is lost, the reads that have no reply become a round. These rules have mutants in
+`simulator/circuit_mutants.py`.
+
+Only the proxy knows whether a client has got a popped job. So a circuit that has popped outlives its client until it
+has *settled*: the leader has dropped the pop receipts of the jobs that were delivered, and given back the others.
+"""
+
+from typing import Protocol
+
+import msgspec
+
+from retinue.server.proxy.rounds import REQUEST_OVERHEAD_BYTES, Arrival, Kind, Request, Rounds, count_reads
+from retinue.server.resp.protocol import frames
+from retinue.server.resp.protocol.frames import (
+    Acknowledge,
+    Closed,
+    End,
+    ReadReplies,
+    Replies,
+    Resume,
+    Round,
+    frame,
+    request,
+)
+from retinue.server.resp.protocol.parser import whole_requests
+from retinue.server.resp.protocol.replies import NO_LIST
+
+_SETTLEMENT = b"settlement"
+_READS = frames.Reads()
+
+
+class Ports(Protocol):
+    """The surroundings of a circuit."""
+
+    cursor: int
+    """The newest committed version that the proxy knows of. The circuit raises it."""
+
+    @property
+    def now_ms(self) -> float:
+        """A monotonic clock."""
+
+    def send_to_client(self, *chunks: bytes) -> None:
+        """Pass on replies and messages."""
+
+    def send_to_leader(self, data: bytes) -> None:
+        """Send on the current link."""
+
+    def close(self, reason: str) -> None:
+        """Close the client's connection, and `abandon` or `leave` the circuit. An ordinary end has no reason."""
+
+
+class Circuit:
+    """The requests and the state of one client."""
+
+    rounds_class = Rounds
+
+    def __init__(self, id_: bytes, ports: Ports) -> None:
+        self.id, self._ports = id_, ports
+        self.waiting = self.rounds_class()
+        self.round: list[Request] = []
+        """The requests of the current round that have no reply."""
+        self.answered = 0
+        """The position of the first of those."""
+        self.pending_reads = 0
+        """How many reads without a position have no reply."""
+        self.is_ready = False
+        """Whether it has a link on which rounds can be sent."""
+        self.has_begun = False
+        """Whether a leader may have got a request."""
+        self.is_authenticated = False
+        """Whether the client may do more than authenticate."""
+        self.has_popped = False
+        """Whether the cluster may have a pop receipt for a reply that the proxy has got."""
+        self.is_stopping = False
+        """The proxy has ended the client's input, so a blocking command that gives up has not timed out."""
+        self.subscriptions: dict[bytes, None] = {}
+        self._transaction: list[bytes] = []
+        self._reads = b""
+        """The input that ends with the pending reads."""
+        self._takes_reads = False
+        """See `Replies.takes_reads`."""
+        self._state, self._cursor, self._links = b"", 0, 0
+        self._sent_ms = 0.0
+        self._since = 0
+        self._outages = 0
+        self._delivered: int | None = None
+        """Set once the client has left: it has got the replies before this position."""
+        self._awaits_horizons = True
+        """Whether an empty round has to precede the next write or subscription."""
+        self._was_cut = self._has_left = self._has_ended_input = False
+        self._reader = frames.FrameReader(frames.TO_PROXY)
+        self._chunks: list[bytes] = []
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The memory that it holds, about."""
+        parts = [*self._transaction, *self.subscriptions, *self._chunks, *(each.encoded for each in self.round)]
+        return self.waiting.size_bytes + len(self._reads) + sum(map(len, parts)) + REQUEST_OVERHEAD_BYTES * len(parts)
+
+    @property
+    def arrival(self) -> Arrival:
+        """That of a request which reaches the proxy now."""
+        return Arrival(self._ports.cursor, self._outages)
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether a request of the client, or the settlement, has no reply yet."""
+        return bool(self.round or self.pending_reads or self.waiting.requests) or self._must_settle
+
+    @property
+    def _must_settle(self) -> bool:
+        return self._delivered is not None and self.has_popped
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has no request in flight, no open transaction and no subscription."""
+        return not (self.round or self.pending_reads or self._transaction or self.subscriptions)
+
+    @property
+    def is_blocking(self) -> bool:
+        """Whether the next request to be answered may block."""
+        requests = self.round or self.waiting.requests
+        return bool(requests) and not self.pending_reads and Kind.BLOCKS in requests[0].kind
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether it needs a link soon: for a reply, for messages, or to claim the pop receipt of its last job."""
+        return self.has_requests or bool(self.subscriptions) or self.has_popped
+
+    @property
+    def _is_round_empty(self) -> bool:
+        return bool(self.round) and not self.round[0].encoded
+
+    @property
+    def _is_settling(self) -> bool:
+        return bool(self.round) and self.round[0].name == _SETTLEMENT and self._is_round_empty
+
+    # --- the client ---
+
+    def try_reads(self, data: bytes) -> bool:
+        """Send this input without positions, if it only reads and all earlier requests have their replies."""
+        if not (self.is_ready and self._takes_reads and self.is_idle) or self.waiting.requests:
+            return False
+        if not (count := count_reads(data)):
+            return False
+        self._reads, self.pending_reads = data, count
+        self._ports.send_to_leader(frame(_READS, data))
+        return True
+
+    def advance(self, *, continues: bool = False) -> None:
+        """Send the next round, if that is possible now."""
+        if self.is_ready and not (self.round or self.pending_reads) and self.has_requests:
+            if self._must_settle or (self._awaits_horizons and self.waiting.needs_horizons):
+                name = _SETTLEMENT if self._must_settle else b""
+                self.round = [Request(b"", name, Kind.ALONE, bool(self._transaction), self.arrival)]
+            else:
+                self.round = self.waiting.take()
+            self._since, self._sent_ms, self.has_begun = self._ports.cursor, self._ports.now_ms, True
+            self._send_round(continues, 0.0)
+
+    def end_input(self) -> None:
+        """The client has ended its input, so it may be gone. As on a direct connection, its commands block no more."""
+        if self.is_ready and not self._has_ended_input:
+            self._has_ended_input = True
+            self._ports.send_to_leader(frame(frames.EndOfInput()))
+
+    def lose_client(self) -> None:
+        """The client gets no further reply. Its requests still run."""
+        if self._delivered is None:
+            self._delivered = self.answered
+
+    def abandon(self) -> bool:
+        """Drop the client's requests, and return whether the circuit has to settle. That may need a new link."""
+        self.lose_client()
+        self.waiting = self.rounds_class()
+        if self._must_settle and self.round:
+            self.round = []
+            self.lose_link()
+        return self._must_settle
+
+    def leave(self) -> None:
+        """End the circuit. Nothing more of it is sent."""
+        self._has_left = True
+        if self.is_ready:
+            self.is_ready = False
+            self._ports.send_to_leader(frame(End(self.answered)))
+
+    def _send_round(self, continues: bool, waited_ms: float) -> None:
+        arrival = self.round[0].arrival
+        held_since = arrival.cursor if arrival.outages < self._outages else None
+        header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty)
+        if self._is_settling:
+            header.delivered = self._delivered
+        self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
+
+    # --- links ---
+
+    def opening(self, cluster_id: str, epoch: int) -> bytes:
+        """The request that begins a new link. Nothing may follow before its reply: it might arrive much later."""
+        self._links += 1
+        words = frames.VERSION, cluster_id, epoch, self.id.decode(), self._links, "RESUME" if self.has_begun else "NEW"
+        return request(b"PROXY", b"OPEN", *[str(word).encode() for word in words])
+
+    def move(self) -> None:
+        """Prepare an idle circuit to go on in another cluster."""
+        self._cursor, self._awaits_horizons, self.has_popped = 0, True, False
+
+    def opened(self) -> None:
+        """The leader has accepted the new link."""
+        self._reader, self._chunks = frames.FrameReader(frames.TO_PROXY), []
+        if not self.has_begun:
+            self._go_on()
+        elif self.round and Kind.UNRECORDED in self.round[0].kind:
+            self._ports.close(f"its {self.round[0].name.decode().upper()} has no reply, and cannot be sent twice")
+        else:
+            may_have_written = any(Kind.WRITES in each.kind for each in self.round)
+            header = Resume(self.answered, self._since if may_have_written else None, self._cursor, self._state)
+            self._ports.send_to_leader(frame(header, *self.subscriptions, *self._transaction))
+
+    def lose_link(self) -> None:
+        """The link is gone, or there is no leader for one."""
+        self.is_ready, self._was_cut, self._chunks = False, True, []
+        if self.pending_reads:
+            self.round = [
+                Request(request(*each), each[0].lower(), Kind.READS, is_in_transaction=False, arrival=self.arrival)
+                for each in self._lost_reads()
+            ]
+            self._reads, self.pending_reads = b"", 0
+
+    def _lost_reads(self) -> list[list[bytes]]:
+        reads = whole_requests(self._reads, len(self._reads))
+        assert reads is not None, "`count_reads` has parsed them"
+        return reads[-self.pending_reads :]
+
+    def _go_on(self) -> None:
+        self.is_ready, self._has_ended_input = True, False
+        self._outages += self._was_cut
+        if self.round:
+            self._send_round(False, self._ports.now_ms - self._sent_ms)
+        else:
+            self.advance()
+
+    # --- frames ---
+
+    def receive(self, data: bytes) -> None:
+        """Handle input from the current link. A frame counts whole or not at all. Raises `ValueError`."""
+        for header, chunk, is_last in self._reader.feed(data):
+            self._chunks.append(chunk)
+            if not is_last:
+                continue
+            chunks, self._chunks = self._chunks, []
+            if isinstance(header, ReadReplies):
+                self._ports.send_to_client(*chunks)
+                self._note_reads(header)
+            elif isinstance(header, Replies):
+                if self.is_stopping and self.is_blocking and b"".join(chunks) in NO_LIST.values():
+                    # The command has not timed out. Its client is closed without a reply, as by a node that stops.
+                    self.waiting = self.rounds_class()
+                    self._note(header)
+                    self._ports.close("")
+                    return
+                self._ports.send_to_client(*chunks)
+                if self._has_left:
+                    return
+                self._note(header)
+            elif isinstance(header, Closed):
+                self.is_ready = False
+                self._ports.send_to_client(*chunks)
+                self._ports.close(header.reason)
+                return
+            elif self.round or self.pending_reads:
+                self._ports.send_to_client(*chunks)
+
+    def _note_reads(self, replies: ReadReplies) -> None:
+        if not 0 <= replies.count <= self.pending_reads:
+            raise ValueError("it answers more reads than were sent")
+        self.pending_reads -= replies.count
+        if replies.trusted > self._ports.cursor:
+            self._ports.cursor = replies.trusted
+        if not self.pending_reads:
+            self._reads = b""
+            self.advance()
+
+    def _note(self, replies: Replies) -> None:
+        self._cursor, self.is_authenticated = replies.cursor, replies.is_authenticated
+        self._ports.cursor = max(self._ports.cursor, replies.cursor, replies.trusted)
+        self._takes_reads = replies.takes_reads
+        # The empty round of a client without a token is answered without horizons.
+        is_awaited = replies.answered > self.answered and self._is_round_empty and not self._is_settling
+        self._awaits_horizons = not (replies.has_horizons or is_awaited)
+        if replies.state is not None:
+            self._state = replies.state
+        if not self.is_ready:
+            self._go_on()
+            return
+        for subscription, is_active in replies.subscriptions.items():
+            if is_active:
+                self.subscriptions[subscription] = None
+            else:
+                self.subscriptions.pop(subscription, None)
+        if (count := replies.answered - self.answered) > 0:
+            if self._is_settling:
+                self.has_popped = False
+            elif replies.needs_acknowledgement and self.is_blocking:
+                self.has_popped = True
+            self._note_answered(count)
+            self.advance(continues=True)
+            if replies.needs_acknowledgement and not self.round:
+                self._ports.send_to_leader(frame(Acknowledge(self.answered)))
+        elif self.round:
+            if replies.is_unwritten:
+                self._since = replies.cursor
+            if replies.retry_as is not None:
+                self.round[0] = msgspec.structs.replace(self.round[0], encoded=request(*replies.retry_as))
+        if replies.is_paused:
+            self._ports.send_to_leader(frame(Acknowledge(self.answered)))
+
+    def _note_answered(self, count: int) -> None:
+        for each in self.round[:count]:
+            if each.is_in_transaction:
+                self._transaction.append(each.encoded)
+            elif self._transaction:
+                self._transaction = []
+        del self.round[:count]
+        self.answered += count

@@ -1,0 +1,58 @@
+"""Memory for the replies of commands in a lane: writes such as `GETEX`, transactions, and reads between writes.
+
+Such a reply is built when the command runs, long after it was submitted, and is held until the commit. So its size
+is estimated beforehand (`reply_estimates.py`), and a connection submits no more commands than `BUDGET_BYTES` covers. If
+the replies outgrow that, the pipeline is rewound (`rewind.py`). Writes that run all the same are refused after a
+further `reply_bytes`.
+"""
+
+from typing import TYPE_CHECKING
+
+from retinue.server.resp.protocol.replies import error
+
+if TYPE_CHECKING:
+    from retinue.server.resp.connections.connection import RespConnection
+
+BUDGET_BYTES = 1 << 20
+
+SMALL_REPLY_BYTES = 1024
+"""Replies up to this size are not counted: the write window bounds their number."""
+
+TOO_MANY_REPLIES = error(
+    "BUSY The pending replies of this connection are too large: nothing was written. Read them, and try again."
+)
+
+
+class ReplyBudget:
+    """The replies of the commands in one connection's lane, since it last had none in flight."""
+
+    __slots__ = ("_expected_bytes", "can_rewind", "held_bytes", "largest_write_bytes")
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """No write is in flight."""
+        self.held_bytes = self._expected_bytes = self.largest_write_bytes = 0
+        self.can_rewind = False
+        """A read or a transaction is behind other commands. Later writes wait instead of being refused for overload."""
+
+    def has_room_for(self, reply_bytes: int) -> bool:
+        """Whether replies of this size fit beside those that are expected."""
+        return self._expected_bytes + reply_bytes < BUDGET_BYTES and self.held_bytes < BUDGET_BYTES
+
+    def reserve(self, write_bytes: int, reply_bytes: int) -> None:
+        """Account for a command that is submitted."""
+        self._expected_bytes += reply_bytes
+        if write_bytes > self.largest_write_bytes:
+            self.largest_write_bytes = write_bytes
+
+
+def charge_reply(connection: RespConnection, reply: bytes, message_bytes: int = 0) -> bytes:
+    """Account for a reply and messages that wait for their commit. Returns the reply; nothing if the client is gone."""
+    connection.reply_budget.held_bytes += message_bytes
+    if connection.transport.is_closing() and connection.proxied is None:  # A circuit may come back for the reply.
+        return b""
+    connection.reply_budget.held_bytes += len(reply)
+    connection.server.track_buffered(len(reply) + message_bytes)
+    return reply

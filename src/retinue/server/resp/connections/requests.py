@@ -1,0 +1,94 @@
+"""The input of a connection on its way from bytes to requests."""
+
+from collections import deque
+from typing import TYPE_CHECKING
+
+from retinue.node.limits import ITEM_BYTES, StepLimits
+from retinue.server.resp.protocol.parser import RequestParser, first_chunk, first_line
+
+if TYPE_CHECKING:
+    from retinue.server.resp.server import RespServer
+
+CHUNK_BYTES, PEEK_BYTES = 8 << 10, 256
+"""How much input is parsed at once; less while writes cannot start, since parsed requests take ten times the memory."""
+
+UNTRACKED_BYTES = 256 << 10
+"""More input than this in flight makes the server check its limit on all buffers."""
+
+NO_INPUT = memoryview(b"")
+
+
+class RequestBuffer:
+    """What one client has sent, and has not started yet."""
+
+    __slots__ = ("_client_id", "_server", "backlog", "in_flight_bytes", "is_rewound", "parser", "unparsed")
+
+    def __init__(self, server: RespServer, client_id: int) -> None:
+        self._server, self._client_id = server, client_id
+        self.unparsed = NO_INPUT
+        """Input that waits for a turn."""
+        self.parser = RequestParser(server.node.limits.argument_bytes, server.node.limits.request_bytes)
+        self.backlog: deque[list[bytes]] = deque()
+        """Parsed requests that have not started, in order."""
+        self.in_flight_bytes = 0
+        """Bytes parsed for the requests in flight; an upper bound, reset when none is left."""
+        self.is_rewound = False
+        """The current pipeline was rewound (`rewind.py`). Once is enough, since the statistics count each start."""
+
+    def parse(self, size_bytes: int) -> None:
+        """Move about so much of the unparsed input to the backlog."""
+        parser, limits = self.parser, self._server.node.limits
+        if parser.unauthenticated:  # Each request may be an `AUTH`, which changes the limits of the next one.
+            chunk = first_line(self.unparsed, PEEK_BYTES, parser.missing_bytes)
+        else:
+            chunk = first_chunk(self.unparsed, size_bytes, parser.missing_bytes)
+        self.consume(len(chunk))
+        parser.bulk_limit, parser.request_limit = limits.argument_bytes, limits.request_bytes
+        self.backlog += parser.feed(chunk)
+
+    def consume(self, size_bytes: int) -> None:
+        """Count the first bytes of the unparsed input as in flight."""
+        self.unparsed = self.unparsed[size_bytes:] or NO_INPUT
+        if self._client_id in self._server.spools and not self.unparsed:
+            self.unparsed = memoryview(self._server.spools.take(self._client_id))
+        self.in_flight_bytes += size_bytes
+        if self.in_flight_bytes > UNTRACKED_BYTES:
+            self._server.track_buffered(size_bytes)
+
+    def clear(self) -> None:
+        """Drop all input."""
+        self.backlog.clear()
+        self.unparsed = NO_INPUT
+        while self._client_id in self._server.spools:
+            self._server.spools.take(self._client_id)
+
+
+class Spools(dict[int, deque[bytes]]):
+    """Input that is read ahead from clients that do not read their replies yet, by client id.
+
+    Most libraries send a whole pipeline before they read. If the node stopped reading too, each would wait for the
+    other. All spools share the memory of half a step.
+    """
+
+    def __init__(self, limits: StepLimits) -> None:
+        super().__init__()
+        self._limits = limits
+        self._size_bytes = 0
+
+    @property
+    def has_room(self) -> bool:
+        """Whether more may be read ahead."""
+        return 2 * self._size_bytes < self._limits.step_bytes
+
+    def add(self, client_id: int, chunk: bytes) -> None:
+        """Append a chunk."""
+        self.setdefault(client_id, deque()).append(chunk)
+        self._size_bytes += len(chunk) + ITEM_BYTES
+
+    def take(self, client_id: int) -> bytes:
+        """Remove the first chunk of a connection that has one."""
+        chunk = self[client_id].popleft()
+        self._size_bytes -= len(chunk) + ITEM_BYTES
+        if not self[client_id]:
+            del self[client_id]
+        return chunk

@@ -1,0 +1,46 @@
+"""Records unknown and refused commands for the log and `GET /status`, because libraries often hide the error."""
+
+import logging
+import re
+
+from retinue.server.resp.client_state import ClientState
+from retinue.tokens import MIN_SECRET_BYTES
+
+log = logging.getLogger(__name__)
+
+MAX_NAMES = 128
+
+_PROBE = "CLIENT MAINT_NOTIFICATIONS"
+"""redis-py tries this on every connection, and needs no success. Valkey refuses it too."""
+
+_ESCAPED = re.compile(rb"[^\w.-]")
+
+
+def record_unknown(client: ClientState, words: list[bytes]) -> None:
+    """Log and keep a name, unless it was seen before. `words` are the command and its subcommand, if it has one."""
+    names = client.node.unknown_commands
+    if len(names) > MAX_NAMES:
+        return
+    name = " ".join(_shown(client, word) for word in words)
+    if name == _PROBE or name in names:
+        return
+    if len(names) < MAX_NAMES:
+        names.append(name)
+        log.warning("the Redis client at %s sent the unknown command %s; this is logged once", client.address, name)
+    else:
+        names.append("(more)")
+        log.warning("Redis clients have sent more than %d unknown commands; further names are not logged", MAX_NAMES)
+
+
+def record_refused(client: ClientState, name: str, step: str) -> None:
+    """Log and keep a command of the table that this kind of step may not have, unless it was seen there before."""
+    if (use := f"{name} in a {step}") not in client.node.refused_commands:
+        client.node.refused_commands.append(use)
+        log.warning("the Redis client at %s sent %s, where it is refused; this is logged once", client.address, use)
+
+
+def _shown(client: ClientState, word: bytes) -> str:
+    """A word in upper case, safe for terminals and markup. No command of Redis is as long as a generated secret."""
+    if len(word) >= MIN_SECRET_BYTES or client.server.token_name(word):
+        return "(redacted)"
+    return _ESCAPED.sub(lambda byte: b"\\x%02x" % ord(byte[0]), word.upper()).decode() or "(empty)"

@@ -1,3 +1,0 @@
-"""The feed is read over HTTP."""
-
-from tests.http.conftest import own_cluster, secured  # noqa: F401 - fixtures
