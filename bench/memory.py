@@ -25,7 +25,7 @@ from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import Tools
 from bench.systems.retinue import resp_port
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError
 from retinue.plumbing.ports import free_ports
 

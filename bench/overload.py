@@ -27,7 +27,7 @@ from bench.harness.running import at_least, console, new_table, run_command
 from bench.load.generator import Load, LoadResult, paced_number
 from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools, cpu_seconds
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError
 from retinue.plumbing.ports import free_ports
 

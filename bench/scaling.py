@@ -28,7 +28,7 @@ from bench.load.generator import run as run_load
 from bench.memory import fill
 from bench.systems.contract import Tools, cpu_seconds
 from bench.systems.retinue import resp_port
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.plumbing.ports import free_ports
 

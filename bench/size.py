@@ -28,7 +28,7 @@ from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
 from bench.systems.retinue import resp_port
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.servers import Servers

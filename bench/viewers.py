@@ -26,7 +26,7 @@ from bench.harness.running import at_least, console, run_command
 from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import Tools, cpu_seconds
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.plumbing.ports import free_ports
 

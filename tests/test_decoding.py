@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from retinue.cluster import state
+from retinue.cluster.local import state
 
 # Whenever the first thread resolves an annotation, a second one reads the file.
 TWO_READERS = """

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from retinue import LocalCluster, cli
+from retinue.cluster.home.files import Home
 from retinue.errors import StorageError
-from retinue.home.files import Home
 from retinue.node.storage.directory import DataDirectory
 
 pytestmark = pytest.mark.skipif(not shutil.which("git"), reason="needs git")

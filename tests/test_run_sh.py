@@ -21,7 +21,7 @@ import pytest
 import redis
 
 from retinue import Client
-from retinue.cluster.proxy import PROXY, ProxyRecord
+from retinue.cluster.local.proxy import PROXY, ProxyRecord
 from retinue.dashboard.process import DashboardRecord, write
 from retinue.plumbing.ports import free_ports
 from tests.programs import fetched

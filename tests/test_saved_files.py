@@ -11,8 +11,8 @@ import pytest
 
 from retinue import tokens
 from retinue.cli import main
+from retinue.cluster.home.joining import Ticket, parse_ticket, read_ticket
 from retinue.errors import SettingsError
-from retinue.home.joining import Ticket, parse_ticket, read_ticket
 from retinue.plumbing.ports import free_ports
 from retinue.tokens import Role
 from tests.server.backup.test_files import CONTENT

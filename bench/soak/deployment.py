@@ -16,7 +16,7 @@ import psutil
 from bench.soak.growth import Usage
 from bench.systems.proxy_process import running_proxy
 from retinue.client.cluster_url import ClusterUrl
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import ClusterError, RetinueError
 from retinue.node.storage.wal import size_of
 from retinue.plumbing import processes

@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 from bench.load.generator import LoadResult
 from bench.systems.contract import System, Tools, Work
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 
 FOLLOWERS = 5

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 if TYPE_CHECKING:
-    from retinue.embedded.cluster import LocalCluster
+    from retinue.cluster.embedded.cluster import LocalCluster
 
 FIXTURES = ("retinue_node", "retinue_cluster", "retinue_session_node", "retinue_session_cluster")
 LOG_LINES = 40
@@ -53,7 +53,7 @@ class ClusterPool:
             self._reset(cluster)
 
     def _cluster(self, fixture: str, nodes: int, marked: dict[str, Any]) -> LocalCluster:
-        from retinue.embedded.cluster import LocalCluster
+        from retinue.cluster.embedded.cluster import LocalCluster
 
         key = (fixture, bool(marked))
         if key in self._clusters and self._clusters[key][0] != marked:
@@ -128,7 +128,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     report = (yield).get_result()
     used = (getattr(item, "funcargs", None) or {}) if report.failed else {}
     # A project's own fixture of such a name may be anything. If it is a cluster, that module is imported already.
-    module = sys.modules.get("retinue.embedded.cluster")
+    module = sys.modules.get("retinue.cluster.embedded.cluster")
     shown = []
     for fixture in FIXTURES:
         cluster = used.get(fixture)

@@ -6,8 +6,8 @@ import pytest
 
 from retinue import tokens
 from retinue.cli import build_parser, destination
-from retinue.cluster.lookup import DEFAULT_URL
-from retinue.home.files import Home, Identity
+from retinue.cluster.home.files import Home, Identity
+from retinue.cluster.local.lookup import DEFAULT_URL
 
 HASH = "ab" * 32
 CLUSTER_URL = f"retinue://own@a,b:8001?ca={HASH}"
@@ -19,7 +19,7 @@ OF_HOME = object()
 @pytest.fixture
 def home(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("retinue.cluster.lookup._CHECKOUT", tmp_path)
+    monkeypatch.setattr("retinue.cluster.local.lookup._CHECKOUT", tmp_path)
     monkeypatch.setattr(destination, "default_home", lambda: Home(tmp_path / "none"))
     made = Home(tmp_path / "home")
     made.path.mkdir()

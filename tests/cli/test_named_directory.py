@@ -7,9 +7,9 @@ import pytest
 
 from retinue import LocalCluster
 from retinue.cli import destination, main
-from retinue.cluster import lookup
-from retinue.cluster.local import Cluster
-from retinue.home.files import Home
+from retinue.cluster.home.files import Home
+from retinue.cluster.local import lookup
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE
 from tests.serving import ports_in_a_row

@@ -14,8 +14,8 @@ import pytest
 from retinue import cli, errors, tokens
 from retinue.cli import output
 from retinue.cli.local_options import ClusterOptions
-from retinue.cluster.local import Cluster
-from retinue.cluster.logs import read_end
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.logs import read_end
 from retinue.plumbing.ports import free_ports
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from retinue import cli
 from retinue.cli import destination
-from retinue.cluster import lookup
-from retinue.cluster.local import Cluster
+from retinue.cluster.local import lookup
+from retinue.cluster.local.cluster import Cluster
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 

@@ -10,9 +10,9 @@ from retinue import LocalCluster, cli, tokens
 from retinue.cli.local import new_cluster
 from retinue.cli.local_options import read_options
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.home.files import NEW_SETTINGS, Home, Identity
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import RetinueError, SettingsError
-from retinue.home.files import NEW_SETTINGS, Home, Identity
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import PROTECTIONS, collect

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 

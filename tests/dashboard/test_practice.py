@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard.practice import Practice
 from retinue.errors import ClusterError, NotFound
 from retinue.plumbing import processes

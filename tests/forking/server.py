@@ -24,10 +24,10 @@ PRELOADED = (
     "encodings.idna",
     "retinue.cli",
     "retinue.server.process",
-    "retinue.home.serving",
+    "retinue.cluster.home.serving",
     "retinue.plumbing.tls.certificates",
     "retinue.cli.role",
-    "retinue.embedded.addresses",
+    "retinue.cluster.embedded.addresses",
     "retinue.server.proxy.server",
     "retinue.dashboard.server",
 )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from retinue import cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import SettingsError
 from retinue.lab.experiments import EXPERIMENTS
 from retinue.lab.options import PRESETS, parse

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from retinue import cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION
 from retinue.lab.experiments.contract import Report
 from retinue.lab.experiments.quorum import Quorum, QuorumSample, QuorumSettings

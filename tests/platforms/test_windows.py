@@ -177,7 +177,7 @@ def test_values_and_json_survive_the_encoding_of_a_pipe(windows: System) -> None
 
 def test_no_local_cluster_is_looked_for(tmp_path: Path) -> None:
     (tmp_path / ".retinue").mkdir()
-    program = "from retinue.cluster.lookup import addresses; print(*addresses(None, {}))"
+    program = "from retinue.cluster.local.lookup import addresses; print(*addresses(None, {}))"
     assert System("windows", tmp_path).python("-c", program).stdout == "http://127.0.0.1:8000\n"
 
 

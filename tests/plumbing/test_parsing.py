@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from retinue import tokens
-from retinue.cluster.lookup import addresses
+from retinue.cluster.local.lookup import addresses
 from retinue.errors import SettingsError
 from retinue.lab.options import parse
 from retinue.plumbing.settings import load, named

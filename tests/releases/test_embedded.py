@@ -6,7 +6,7 @@ import pytest
 import redis
 
 from retinue import LocalCluster
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 from tests.releases.record_databases import observe_databases
 from tests.releases.record_embedded import NODE_COUNTS

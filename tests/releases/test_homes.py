@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from retinue import Client, cli
-from retinue.home.files import Home
+from retinue.cluster.home.files import Home
 from retinue.plumbing.ports import free_ports
 from tests.releases.recorded import releases_with, unpack
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 from tests.releases.recorded import PREVIOUS, RELEASES, TODAY, running
 from tests.system.cluster.verification import put, status

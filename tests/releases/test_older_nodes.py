@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from retinue import Client, __version__, cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.node.links.handshake import UPGRADE_STEP
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import RETINUE

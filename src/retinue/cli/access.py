@@ -13,8 +13,8 @@ from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, option_value
 from retinue.client.cluster_url import ClusterUrl
 from retinue.client.exchange import quoted
-from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import data_dir_from, running_cluster
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lookup import data_dir_from, running_cluster
 from retinue.errors import ClusterError, Conflict, SettingsError
 from retinue.plumbing.parsing import path
 from retinue.plumbing.platforms import require_posix
@@ -128,7 +128,7 @@ def _own_operator_token(parsed: argparse.Namespace) -> str:
 
 
 def _secrets(parsed: argparse.Namespace) -> int:
-    from retinue.home import mounted_secrets  # not at the top: it imports cryptography
+    from retinue.cluster.home import mounted_secrets  # not at the top: it imports cryptography
 
     directory = option_value("DIR", parsed.directory, path)
     created = mounted_secrets.create(directory, mounted_secrets.parse_roles(parsed.clients))

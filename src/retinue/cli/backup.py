@@ -18,9 +18,11 @@ from retinue.cli.changes import waiting_for
 from retinue.cli.destination import names_local_cluster
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, given_settings
 from retinue.cli.progress import key_progress, spinner
-from retinue.cluster.health import START_TIMEOUT_S
-from retinue.cluster.local import Cluster
-from retinue.cluster.state import Application
+from retinue.cluster.home.addresses import new_identity
+from retinue.cluster.home.files import NEW_SETTINGS, default_home, named_home
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.health import START_TIMEOUT_S
+from retinue.cluster.local.state import Application
 from retinue.errors import (
     BadRequest,
     ClusterError,
@@ -31,8 +33,6 @@ from retinue.errors import (
     SettingsError,
     Unreachable,
 )
-from retinue.home.addresses import new_identity
-from retinue.home.files import NEW_SETTINGS, default_home, named_home
 from retinue.plumbing.processes import interruptible
 from retinue.plumbing.settings import Settings, collect
 from retinue.server.backup import reading, saving
@@ -253,7 +253,7 @@ def _restore_for_serve(parsed: argparse.Namespace) -> int:
 
 
 def _restore_home(parsed: argparse.Namespace) -> int:
-    from retinue.home import founding  # not at the top: Windows has no store
+    from retinue.cluster.home import founding  # not at the top: Windows has no store
 
     others = [
         *given_settings(parsed).keys() - {"port", *_DATA_LIMITS},

@@ -8,9 +8,9 @@ from typing import Any
 
 from retinue.cli import output
 from retinue.client.blocking import Client
+from retinue.cluster.home import process
+from retinue.cluster.home.files import Home
 from retinue.errors import Conflict, NoLeader, NotFound, NotLeader, QuorumTimeout, RetinueError, Unreachable
-from retinue.home import process
-from retinue.home.files import Home
 
 REQUEST_TIMEOUT_S = 30.0
 SILENCE_S = 3.0

@@ -16,8 +16,10 @@ from retinue.client.dialing import CONNECT_TO
 from retinue.client.exchange import parse_address
 from retinue.client.retries import DEFAULT_TIMEOUT_S
 from retinue.client.trust import PROCESS_DIRECTORIES
-from retinue.cluster.identity import STATE_FILE
-from retinue.cluster.lookup import (
+from retinue.cluster.home import process
+from retinue.cluster.home.files import ROOT_HOME, Home, default_home, named_home
+from retinue.cluster.local.identity import STATE_FILE
+from retinue.cluster.local.lookup import (
     DEFAULT_DATA_DIR,
     DEFAULT_URL,
     addresses,
@@ -25,10 +27,8 @@ from retinue.cluster.lookup import (
     other_default_members,
     running_cluster,
 )
-from retinue.cluster.statuses import best_informed, read_statuses
+from retinue.cluster.local.statuses import best_informed, read_statuses
 from retinue.errors import SettingsError, Unreachable
-from retinue.home import process
-from retinue.home.files import ROOT_HOME, Home, default_home, named_home
 from retinue.plumbing.parsing import cleaned
 from retinue.plumbing.platforms import IS_WINDOWS
 from retinue.plumbing.settings import PREFIX

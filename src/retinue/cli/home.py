@@ -19,12 +19,12 @@ from retinue.cli.changes import ask_leader, await_change, start_node, waiting_fo
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, add_url_option, option_value
 from retinue.cli.status import summary_lines
 from retinue.client.blocking import Client, call
-from retinue.cluster.healing import blocking_damage
-from retinue.cluster.statuses import status_after_start
+from retinue.cluster.home import joining, process
+from retinue.cluster.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
+from retinue.cluster.home.files import Home, default_home, named_home
+from retinue.cluster.local.healing import blocking_damage
+from retinue.cluster.local.statuses import status_after_start
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
-from retinue.home import joining, process
-from retinue.home.addresses import DEFAULT_PORT, check_ports, new_identity, parsed_address, parsed_port
-from retinue.home.files import Home, default_home, named_home
 from retinue.plumbing.parsing import integer, seconds
 from retinue.plumbing.settings import ignored_protections
 
@@ -83,7 +83,7 @@ def _init(parsed: argparse.Namespace) -> int:
     home = home_of(parsed)
     if home.exists():
         return start(parsed, home, lambda: initialized(home))
-    from retinue.home import founding  # not at the top: Windows has no store
+    from retinue.cluster.home import founding  # not at the top: Windows has no store
 
     founding.create_home(home, new_identity(parsed.name, parsed.address, parsed.port), founding.bootstrap, lambda _: "")
     return start(parsed, home, lambda: first_ticket(home))
@@ -154,7 +154,7 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
 
 def _serve(home: Home, then: Callable[[], None]) -> int:
     """Run the node in this process, and `then` in a thread. If that fails, the node stops."""
-    from retinue.home import serving  # not at the top: Windows has no store
+    from retinue.cluster.home import serving  # not at the top: Windows has no store
 
     failures: list[Exception] = []
 

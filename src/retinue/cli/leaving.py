@@ -8,11 +8,11 @@ from retinue.cli import destination, members, output
 from retinue.cli.changes import start_node, stop_node
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, given_quorum
 from retinue.client.blocking import call
-from retinue.cluster.healing import blocking_damage
+from retinue.cluster.home import addresses, aside, process, systemd
+from retinue.cluster.home.files import Home, default_home, named_home
+from retinue.cluster.home.standing import MemberSurvey, survey
+from retinue.cluster.local.healing import blocking_damage
 from retinue.errors import ClusterError, Conflict, NoLeader, NotFound, RetinueError, Unreachable
-from retinue.home import addresses, aside, process, systemd
-from retinue.home.files import Home, default_home, named_home
-from retinue.home.standing import MemberSurvey, survey
 
 SURVEY_TIMEOUT_S = 10.0
 """How long to wait for an election, or for a node that has just started."""

@@ -36,20 +36,20 @@ from retinue.cli.options import (
 from retinue.cli.progress import spinner
 from retinue.client.cluster_url import DEFAULT_PORT
 from retinue.client.databases import database_number
-from retinue.cluster import holders, protections, served
-from retinue.cluster import state as cluster_state
-from retinue.cluster.health import START_TIMEOUT_S
-from retinue.cluster.identity import STATE_FILE
-from retinue.cluster.local import Cluster
-from retinue.cluster.logs import read_end
-from retinue.cluster.lookup import data_dir_from
-from retinue.cluster.proxy import PROXY, start_proxy
+from retinue.cluster.embedded.addresses import settle_closed_store
+from retinue.cluster.home import process, systemd
+from retinue.cluster.home.files import Home, default_home, image_home, named_home
+from retinue.cluster.local import holders, protections, served
+from retinue.cluster.local import state as cluster_state
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.health import START_TIMEOUT_S
+from retinue.cluster.local.identity import STATE_FILE
+from retinue.cluster.local.logs import read_end
+from retinue.cluster.local.lookup import data_dir_from
+from retinue.cluster.local.proxy import PROXY, start_proxy
 from retinue.core.quorum import is_member_name
 from retinue.dashboard import process as dashboard
-from retinue.embedded.addresses import settle_closed_store
 from retinue.errors import EXIT_DONE, EXIT_FAILED, ClusterError, RetinueError, SettingsError
-from retinue.home import process, systemd
-from retinue.home.files import Home, default_home, image_home, named_home
 from retinue.plumbing.parsing import acknowledgements, cleaned, quorum
 from retinue.plumbing.settings import (
     HTTP_PORT_MAX,
@@ -109,7 +109,7 @@ def _serve(parsed: argparse.Namespace) -> int:
     if not (parsed.home or parsed.config or flags):
         home = image_home() if _environment_has_settings() else named_home()
     if home is not None:
-        from retinue.home import serving
+        from retinue.cluster.home import serving
 
         if parsed.config:
             raise SettingsError(f"--config is not allowed with --home: edit {home.settings_file}.")

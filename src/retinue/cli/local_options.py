@@ -14,11 +14,11 @@ from retinue.cli.options import (
     warn_of_unknown_variables,
 )
 from retinue.client.cluster_url import DEFAULT_PORT
-from retinue.cluster import holders
-from retinue.cluster import state as cluster_state
-from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS
-from retinue.cluster.supervisor import PER_NODE
+from retinue.cluster.local import holders
+from retinue.cluster.local import state as cluster_state
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lookup import DEFAULT_DATA_DIR, DEFAULT_FOLLOWERS
+from retinue.cluster.local.supervisor import PER_NODE
 from retinue.errors import SettingsError
 from retinue.plumbing.parsing import cleaned, integer, path
 from retinue.plumbing.settings import (

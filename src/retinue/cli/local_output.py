@@ -9,15 +9,15 @@ from typing import NamedTuple
 from retinue.cli import output
 from retinue.cli.destination import chosen_home
 from retinue.cli.status import show_status, summary_lines
-from retinue.cluster.health import NodeStatus
-from retinue.cluster.identity import STATE_FILE
-from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import cluster_at
-from retinue.cluster.proxy import PROXY, ProxyRecord
-from retinue.cluster.statuses import StatusBody, best_informed, status_after_start
+from retinue.cluster.home import process
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.health import NodeStatus
+from retinue.cluster.local.identity import STATE_FILE
+from retinue.cluster.local.lookup import cluster_at
+from retinue.cluster.local.proxy import PROXY, ProxyRecord
+from retinue.cluster.local.statuses import StatusBody, best_informed, status_after_start
 from retinue.dashboard import process as dashboard
 from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
-from retinue.home import process
 
 
 class Sidecars(NamedTuple):

@@ -1,4 +1,4 @@
-"""The program of a local cluster's proxy, which `cluster/proxy.py` starts.
+"""The program of a local cluster's proxy, which `cluster/local/proxy.py` starts.
 
 It differs from `retinue proxy` in that it writes a record, and ends by itself. It reads the token and the CA from the
 cluster's directory, so they are on no command line.
@@ -14,10 +14,10 @@ import psutil
 from retinue.cli import output
 from retinue.cli.destination import ChosenCluster
 from retinue.client.trust import PROCESS_DIRECTORIES
-from retinue.cluster import holders
-from retinue.cluster.lifetime import Lifetime
-from retinue.cluster.local import Cluster
-from retinue.cluster.proxy import HOST, PROXY, ProxyRecord
+from retinue.cluster.local import holders
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lifetime import Lifetime
+from retinue.cluster.local.proxy import HOST, PROXY, ProxyRecord
 from retinue.errors import ClusterError, RetinueError
 from retinue.plumbing import processes
 from retinue.plumbing.local_users.users import users_of

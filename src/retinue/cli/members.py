@@ -10,8 +10,8 @@ from retinue.cli.changes import REQUEST_TIMEOUT_S, ask_leader, await_change, wai
 from retinue.cli.destination import ChosenCluster
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option, given_quorum
 from retinue.client.exchange import query_of, quoted
-from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import running_cluster
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lookup import running_cluster
 from retinue.errors import Conflict, NotFound, SettingsError
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any
 
 from retinue.cli import output
-from retinue.cluster.lookup import DEFAULT_URL
+from retinue.cluster.local.lookup import DEFAULT_URL
 from retinue.errors import SettingsError
 from retinue.plumbing.parsing import quorum
 from retinue.plumbing.redaction import RedactingParser

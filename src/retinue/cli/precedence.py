@@ -4,8 +4,8 @@ import argparse
 from contextlib import suppress
 from pathlib import Path
 
-from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import DEFAULT_DATA_DIR
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lookup import DEFAULT_DATA_DIR
 from retinue.errors import RetinueError
 from retinue.plumbing.files import delete_file, replace_file
 from retinue.server.backup.reading import open_backup

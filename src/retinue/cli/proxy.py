@@ -6,7 +6,7 @@ from functools import partial
 
 from retinue.cli import destination, output
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
-from retinue.cluster.proxy import HOST
+from retinue.cluster.local.proxy import HOST
 from retinue.errors import EXIT_DONE, SettingsError
 from retinue.plumbing.log_output import log_to_stderr
 from retinue.plumbing.settings import PORT_MAX

@@ -10,10 +10,10 @@ from retinue.cli.doctor.gathering import Survey, survey_home
 from retinue.cli.doctor.reports import Report
 from retinue.cli.home import first_ticket
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
+from retinue.cluster.home import process
+from retinue.cluster.home.files import Home, default_home, named_home
 from retinue.core.origin import supersedes
 from retinue.errors import ClusterError, Conflict
-from retinue.home import process
-from retinue.home.files import Home, default_home, named_home
 
 LEADER_TIMEOUT_S = 5.0
 """How long a node may go on naming a leader that has just died."""
@@ -31,7 +31,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 
 def _recover(parsed: argparse.Namespace) -> int:
-    from retinue.home.recovering import recover  # not at the top: Windows has no store
+    from retinue.cluster.home.recovering import recover  # not at the top: Windows has no store
 
     home = named_home(parsed.home) or default_home()
     name = home.identity().name

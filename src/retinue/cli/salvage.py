@@ -14,10 +14,10 @@ import msgspec
 from retinue.cli import destination, output
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand, option_value
 from retinue.cli.progress import spinner
-from retinue.cluster.local import Cluster
-from retinue.cluster.lookup import data_dir_from
+from retinue.cluster.home.files import Home
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lookup import data_dir_from
 from retinue.errors import BadRequest, DataDirError, RetinueError
-from retinue.home.files import Home
 from retinue.plumbing.parsing import path
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.processes import interruptible

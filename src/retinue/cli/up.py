@@ -17,9 +17,9 @@ from retinue.cli.local import load_for_start, new_cluster
 from retinue.cli.local_options import add_cluster_options, read_options
 from retinue.cli.local_output import json_role
 from retinue.cli.options import Subparsers, add_subcommand
-from retinue.cluster.health import NodeStatus
-from retinue.cluster.local import Cluster
-from retinue.cluster.state import has_had_data
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.health import NodeStatus
+from retinue.cluster.local.state import has_had_data
 from retinue.errors import EXIT_DONE, ClusterError, RetinueError, SettingsError
 from retinue.plumbing import processes
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from retinue.client.exchange import Response
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import ClusterError, Conflict, NotFound
 
 PROMOTE_MS = 3000

@@ -9,7 +9,7 @@ from typing import Any
 from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard.newest import newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.server.feed.events import State

@@ -7,7 +7,7 @@ from typing import Any
 
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard import actions
 from retinue.dashboard.events import Events
 from retinue.dashboard.load import LoadGenerator

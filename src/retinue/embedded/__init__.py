@@ -1,1 +1,5 @@
-"""`LocalCluster`: nodes that a Python program starts as its child processes, and breaks."""
+"""The two programs that a running embedded store starts by name: `program` is a node, and `supervisor` restarts nodes.
+
+A store may outlive an upgrade of the package, so these names stay. Like `cli`, the programs may import any package, and
+none imports them. The rest of an embedded store is in `cluster/embedded/`.
+"""

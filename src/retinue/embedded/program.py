@@ -1,8 +1,6 @@
 """The program of a node in a held directory: `retinue serve`, in a process that ends with the holders.
 
-A temporary cluster reuses the process, because most of a start is spent on imports. On `RESET_SIGNAL` the node closes
-its ports and files, and the process stops itself. Its parent removes the data and continues it. It then serves as a new
-node, which keeps only the idle Redis connections of the old.
+In a temporary cluster, the process serves one node after another (`cluster/embedded/resets.py`).
 """
 
 import asyncio
@@ -10,53 +8,23 @@ import gc
 import os
 import signal
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 import psutil
 
-from retinue.cluster import holders, lifetime, owner
-from retinue.cluster import state as cluster_state
-from retinue.embedded import network
+from retinue.cluster.embedded import network
+from retinue.cluster.embedded.resets import Resets
+from retinue.cluster.local import holders, lifetime, owner
+from retinue.cluster.local import state as cluster_state
 from retinue.errors import EXIT_DONE, RetinueError
 from retinue.plumbing.settings import load
 
 if TYPE_CHECKING:
     from retinue.node.node import Node
-    from retinue.server.resp import RespServer
-    from retinue.server.resp.connections.idle import IdleConnection
 
-RESET_SIGNAL = signal.SIGUSR1
 _GARBAGE_BYTES = 16 << 20  # Collecting the old nodes takes as long as starting a new one.
-
-
-class _Resets:
-    """Ends each node of this process on `RESET_SIGNAL`, and carries its idle connections over to the next."""
-
-    def __init__(self) -> None:
-        self._server: RespServer | None = None
-        self._idle: list[IdleConnection] = []
-
-    def prepare(self) -> None:
-        asyncio.get_running_loop().add_signal_handler(RESET_SIGNAL, self._reset, asyncio.current_task())
-
-    async def attach(self, server: RespServer) -> None:
-        while self._idle:
-            with suppress(OSError):  # The client has left.
-                await self._idle.pop().attach(server)
-        self._server = server
-
-    def _reset(self, task: asyncio.Task[object] | None) -> None:
-        from retinue.server.resp.connections.idle import detach_idle
-
-        server, self._server = self._server, None
-        # Only the first node will lead. The clients of another leader must look for it, as after a failover.
-        if server is not None and (server.settings.role == "leader" or not server.node.cluster.leads):
-            self._idle = detach_idle(server)
-        assert task is not None
-        task.cancel()
 
 
 def _apply_network(node: Node, data_dir: Path) -> None:
@@ -81,7 +49,7 @@ def serve(data_dir: Path) -> int:
 
     gc.enable()
     collected_bytes = psutil.Process().memory_info().rss
-    resets = _Resets()
+    resets = Resets()
 
     def prepare(node: Node) -> None:
         _apply_network(node, data_dir)

@@ -14,11 +14,11 @@ from retinue.cli import main
 from retinue.cli.doctor.diagnosis import diagnose
 from retinue.cli.doctor.gathering import survey_cluster
 from retinue.client.blocking import call
+from retinue.cluster.home.process import own_url
 from retinue.errors import ClusterError
-from retinue.home.process import own_url
 from tests.cli.doctor.test_doctor import doctor, finds, metrics  # noqa: F401
-from tests.home.test_leaving import three
-from tests.home.test_repairs import findings
+from tests.cluster.home.test_leaving import three
+from tests.cluster.home.test_repairs import findings
 from tests.system.disks.damages import flip_bit_in, read_files, roll_back
 from tests.waiting import wait_until
 

@@ -8,7 +8,7 @@ import pytest
 
 from retinue import cli, tokens
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.lab.experiments.delay_variables import read_delays
 from retinue.plumbing.ports import free_ports
 from tests.lab.plots import without_rendering

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from retinue import cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.lab.experiments.quorum import WRITE, Quorum, QuorumSample, QuorumSettings
 from retinue.lab.options import Delivery, NetworkConditions
 from retinue.lab.targets.retinue import local_cluster

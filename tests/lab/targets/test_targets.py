@@ -12,7 +12,7 @@ import pytest
 from retinue import tokens
 from retinue.checking.replicas import Cell
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, InvalidValue, RetinueError, SettingsError, Unreachable
 from retinue.lab.options import Delivery, ExperimentSettings, NetworkConditions

@@ -16,8 +16,8 @@ import psutil
 import pytest
 
 from retinue.cli import main
-from retinue.cluster.local import Cluster
-from retinue.cluster.proxy import PROXY
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.proxy import PROXY
 from retinue.dashboard.process import DASHBOARD
 from retinue.plumbing import processes
 from retinue.plumbing.local_users import gate, sockets

@@ -12,7 +12,7 @@ import redis
 from retinue import AsyncClient, Client, tokens
 from retinue.cli import main
 from retinue.client.cluster_url import parse_cluster_url
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import BadRequest, NotLeader, SettingsError, Unreachable
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.tls.contexts import operator_context

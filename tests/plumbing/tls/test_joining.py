@@ -8,8 +8,8 @@ import pytest
 
 from retinue.cli import main
 from retinue.client.blocking import call
+from retinue.cluster.home import addresses, founding, joining, process
 from retinue.errors import Unreachable
-from retinue.home import addresses, founding, joining, process
 from retinue.node.ttl import now_ms
 from retinue.plumbing.files import entries
 from retinue.plumbing.tls import secret_files

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from retinue.home import joining
+from retinue.cluster.home import joining
 from retinue.node.ttl import now_ms
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import peer_address

@@ -16,7 +16,7 @@ import pytest
 
 from retinue import Client
 from retinue.cli import main
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.core.entries import Row
 from retinue.errors import ConditionFailed, NoQuorum, NotServing
 from retinue.plumbing.processes import RETINUE

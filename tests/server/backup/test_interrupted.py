@@ -10,9 +10,9 @@ import pytest
 
 from retinue import Client
 from retinue.cli import main
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.processes import RETINUE
-from tests.home.test_starting import advice
+from tests.cluster.home.test_starting import advice
 from tests.serving import ports_in_a_row
 from tests.waiting import wait_until
 

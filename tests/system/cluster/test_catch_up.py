@@ -9,7 +9,7 @@ import pytest
 
 from retinue import AsyncClient, LocalCluster
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from tests.clusters import RecordedCluster, StartCluster
 from tests.system.cluster.verification import follower, status, wait_for_agreement
 from tests.waiting import wait_until

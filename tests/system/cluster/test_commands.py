@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from retinue import cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 
 Capture = pytest.CaptureFixture[str]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from retinue.client.blocking import Client
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 from tests.system.cluster.verification import status, stop_cleanly, wait_for_agreement
 from tests.waiting import wait_until

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import ClusterError, Unreachable
 from tests.clusters import RecordedCluster, StartCluster
 from tests.system.cluster.verification import agree, dump, follower, put, status, wait_for_agreement

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 import pytest
 
 from retinue import cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import RetinueError
 from retinue.node.storage.copies import MAX_HEALINGS
 from retinue.node.storage.watermark import read_watermark

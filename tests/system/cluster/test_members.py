@@ -12,7 +12,7 @@ import pytest
 import redis
 
 from retinue import cli, tokens
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.dashboard import process as dashboard
 from retinue.errors import RetinueError
 from retinue.plumbing import processes
@@ -172,7 +172,7 @@ def test_refusals_change_nothing(operate, start_cluster):
 
 def test_a_local_addition_that_was_killed_after_starting_its_node_is_finished(operate):
     retinue = operate(1, write_quorum=1)
-    killed = "import os, sys; from pathlib import Path; from retinue.cluster.local import Cluster; "
+    killed = "import os, sys; from pathlib import Path; from retinue.cluster.local.cluster import Cluster; "
     killed += "Cluster.load(Path(sys.argv[1])).add(lambda _: os._exit(9))"
     assert subprocess.run([processes.RETINUE[0], "-c", killed, retinue.cluster.data_dir], check=False).returncode == 9
     retinue("member", "add")

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import MIB
 from tests.server.resp.serving import Raw, encoded

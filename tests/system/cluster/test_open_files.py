@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import RetinueError
 from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.serving import ports_in_a_row

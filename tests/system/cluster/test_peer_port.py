@@ -8,7 +8,7 @@ import pytest
 
 from retinue import tokens
 from retinue.client.blocking import call
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.messages import Ack, Append, Fetch, Heartbeat, Snapshot
 from retinue.node.links.frames import FrameReader, Ping, SnapshotHead, encode_frame

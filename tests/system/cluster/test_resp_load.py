@@ -11,8 +11,8 @@ import pytest
 
 from retinue.checking.history import Level, OperationOutcome
 from retinue.checking.recording import RETRY_PAUSE_S, Observation, RecordingClient
-from retinue.cluster.local import Cluster
-from retinue.cluster.supervisor import STOP_TIMEOUT_S
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError, QuorumTimeout
 from retinue.lab.results import YES
 from retinue.lab.targets.opening import Where

@@ -7,7 +7,7 @@ from typing import Any
 
 from retinue.checking.checks import AT_LEADER, FinalNode, check_final, check_history
 from retinue.checking.history import Operation
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import RetinueError
 from retinue.node.storage.store import Store
 from tests.waiting import wait_until

@@ -13,7 +13,7 @@ from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import NotSent, Response, ResponseLost, quoted
 from retinue.client.pool import Pools
 from retinue.client.writing import WriteOptions
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import NOT_WRITTEN, UNKNOWN, ConditionFailed, KeyNotFound, RetinueError
 from tests.waiting import wait_until
 

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 from retinue import Client
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.errors import RetinueError
 from retinue.plumbing import processes
 from retinue.plumbing.files import replace_file

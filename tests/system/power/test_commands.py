@@ -11,8 +11,8 @@ import sys
 import pytest
 
 from retinue import Client
-from retinue.cluster.local import Cluster
-from retinue.home import process
+from retinue.cluster.home import process
+from retinue.cluster.local.cluster import Cluster
 from retinue.plumbing import processes
 from retinue.plumbing.files import delete_file, make_directory, move, replace_file, sync_tree, write_output
 from retinue.plumbing.ports import free_ports
@@ -169,7 +169,7 @@ def test_a_unit_is_installed_and_removed(disk, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     isolated = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/systemd/system && exec "$@"', disk.path]
     for action, count in (("start", 2), ("uninstall", 0)):
-        code = f"from retinue.home.systemd import *; {action}(Home(Path.cwd()))"
+        code = f"from retinue.cluster.home.systemd import *; {action}(Home(Path.cwd()))"
         subprocess.run([*isolated, sys.executable, "-c", code], cwd=tmp_path, check=True)
         assert_survives(disk)
         assert len([*disk.path.rglob("*.service")]) == count

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from retinue import LocalCluster
-from retinue.cluster.sidecars import SUPERVISOR
+from retinue.cluster.local.sidecars import SUPERVISOR
 from tests.waiting import wait_until
 
 

@@ -20,7 +20,7 @@ from retinue.cli.doctor.diagnosis import (
 )
 from retinue.cli.doctor.gathering import Survey, survey_cluster, survey_home
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
-from retinue.cluster.lookup import DEFAULT_URL, running_cluster
+from retinue.cluster.local.lookup import DEFAULT_URL, running_cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION, Unreachable
 from retinue.plumbing import parsing
 

@@ -11,7 +11,7 @@ from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.damage import check_damage, salvage_beyond
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure, Machine, Report
-from retinue.home import addresses
+from retinue.cluster.home import addresses
 from retinue.plumbing.status import FollowerStatus, MemberStatus, Status
 
 MAX_LAG_MS = 5000

@@ -9,7 +9,7 @@ import msgspec
 from retinue.cli.doctor import survivors
 from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.gathering import Survey
-from retinue.home.addresses import DEFAULT_PORT
+from retinue.cluster.home.addresses import DEFAULT_PORT
 
 HERE = "this machine"
 NEW_MACHINE = "a new machine"

@@ -17,10 +17,10 @@ from retinue.client.blocking import call
 from retinue.client.dialing import wait_for_names
 from retinue.client.exchange import NotSent, Response, parse_address
 from retinue.client.trust import Ca
+from retinue.cluster.home import addresses, process
+from retinue.cluster.home.files import Home
 from retinue.core.origin import supersedes
 from retinue.errors import Forbidden, RetinueError, SettingsError, Unauthorized, Unreachable
-from retinue.home import addresses, process
-from retinue.home.files import Home
 from retinue.node.links.handshake import PROTOCOLS, UPGRADE_STEP
 from retinue.plumbing.status import Links, MemberStatus, Status
 

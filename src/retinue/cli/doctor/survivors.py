@@ -2,7 +2,7 @@
 
 from retinue.cli.doctor.gathering import Survey
 from retinue.cli.doctor.reports import Failure, Report
-from retinue.cluster.healing import NO_SOURCE_S
+from retinue.cluster.local.healing import NO_SOURCE_S
 from retinue.core.quorum import replicas_needed
 
 

@@ -18,8 +18,8 @@ from retinue.client.dialing import dialed_host
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
-from retinue.cluster.held import HeldCluster
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.held import HeldCluster
 from retinue.errors import NotLeader, RetinueError, SettingsError
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.cleaning import delete_keys

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from retinue import Client, cli
-from retinue.cluster.local import Cluster
+from retinue.cluster.local.cluster import Cluster
 from retinue.lab.advice.quorums import advise
 from tests.waiting import in_loop, until
 

@@ -26,8 +26,8 @@ from retinue.server.backup.importing.source import RedisSource
 from retinue.server.backup.importing.url import parse_url
 from retinue.server.backup.restoring import has_data, restore_into
 from retinue.server.resp.protocol.replies import array, bulk
+from tests.cluster.home.test_starting import advice
 from tests.fuzz.redis_replies import first_reply
-from tests.home.test_starting import advice
 from tests.server.backup.test_interrupted import options  # noqa: F401
 from tests.server.resp.psync import REDIS, VALKEY, everything, external_server, port_of
 from tests.serving import ports_in_a_row

@@ -1,0 +1,328 @@
+"""The faults of a `LocalCluster`, and waits that end when a fault or its cure has taken effect."""
+
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+import psutil
+
+from retinue.cluster.embedded import network
+from retinue.cluster.embedded.access import EmbeddedCluster
+from retinue.cluster.embedded.network import SimulatedNetwork
+from retinue.cluster.local.healing import HealingDeadline
+from retinue.cluster.local.health import START_TIMEOUT_S, poll
+from retinue.cluster.local.held import HeldCluster
+from retinue.errors import ClusterError, Conflict, RetinueError
+from retinue.plumbing import processes
+from retinue.plumbing.status import Status
+
+log = logging.getLogger("retinue")
+
+_logged_losses: set[tuple[int | None, str]] = set()
+"""Each with the process id of its node. A program may open its store for every request."""
+
+
+class ControlledCluster(EmbeddedCluster):
+    """Operations on nodes by name. Each raises `ClusterError`, with the logs, if its effect does not come."""
+
+    def __init__(self, nodes: HeldCluster) -> None:
+        super().__init__(nodes)
+        self._held_back: dict[str, psutil.Process] = {}
+        self._released_while_paused: set[str] = set()
+
+    @property
+    def held_back(self) -> set[str]:
+        """The followers that this program holds back. That ends with their process."""
+        return {name for name, process in self._held_back.copy().items() if processes.alive(process)}
+
+    @property
+    def _network(self) -> SimulatedNetwork:
+        return network.read(self.nodes.data_dir)
+
+    # --- the whole cluster ---
+
+    def forget_faults(self) -> None:
+        """Note that all nodes are about to be new."""
+        self._held_back.clear()
+        network.write(self.nodes.data_dir, SimulatedNetwork())
+
+    def wait_until_started(self) -> None:
+        """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
+        self._wait_for_ports(self.nodes.names)
+        self.apply_write_quorum()
+        self._wait_for_all()
+
+    def warn_of_lost_writes(self) -> None:
+        """Log it once in this program if a node serves without writes that it had. Nobody reads the node's own log."""
+        for name, status in self._statuses().items():
+            if status.damage is not None and status.damage.first_missing_version is not None:
+                loss = self.nodes.pid(name), status.damage.message
+                if loss not in _logged_losses:
+                    _logged_losses.add(loss)
+                    log.warning("%s", status.damage.message)
+
+    def apply_write_quorum(self) -> None:
+        """Put the setting into effect: a node that led last keeps its stored write quorum."""
+        quorum = self.nodes.leader_settings.write_quorum
+
+        def why_not() -> str:
+            try:
+                if self.wait_for_leader().write_quorum != quorum:
+                    self.configure({"write_quorum": quorum})
+            except Conflict as in_progress:  # A restarted leader may be applying its new setting by itself.
+                return in_progress.detail
+            return ""
+
+        self._wait(why_not, self.nodes.names)
+
+    def configure(self, changes: Mapping[str, Any]) -> None:
+        """Change the write quorum and the simulated network. Raises a node's refusal; then nothing has changed."""
+        for name in [self.leading()] if "write_quorum" in changes else self._listening(self.nodes.names)[:1]:
+            self._patch(name, changes)
+        if settings := {name: value for name, value in changes.items() if name != "write_quorum"}:
+            self._change_network(lambda old: SimulatedNetwork(old.settings | settings, old.partitions))
+        if 0 in (settings.get("max_delay_ms"), settings.get("loss")):
+            self._catch_up()
+
+    def partition(self, names: Collection[str]) -> None:
+        """Cut the links between these nodes and all others."""
+        self._change_network(lambda old: SimulatedNetwork(old.settings, [*(old.partitions or ()), sorted(names)]))
+
+    def end_partitions(self) -> None:
+        """Restore all links, and wait until the nodes have caught up."""
+        if self._network.partitions:
+            self._change_network(lambda old: SimulatedNetwork(old.settings, []))
+        self._catch_up()
+
+    # --- one node ---
+
+    def start_node(self, name: str) -> None:
+        """Start a node unless it runs, and wait until it has caught up."""
+        if self.nodes.launch([name]) or self._may_be_starting(name):
+            self._wait_for_ports([name])
+            self._catch_up()
+            self.warn_of_lost_writes()
+
+    def _may_be_starting(self, name: str) -> bool:
+        """Whether another program, such as the supervisor, has launched a node that is not ready yet."""
+        if self.nodes.find_process(name) == self.nodes.last_spawned.get(name) or self.nodes.paused(name):
+            return False
+        status = self._statuses().get(name)
+        return status is None or not (status.serving if status.role == "leader" else status.caught_up)
+
+    def pause_node(self, name: str) -> None:
+        """Pause a node. The signal takes effect only when the node next gets a core."""
+        self.nodes.pause(name)
+        self._wait(lambda: "" if self.nodes.paused(name) else f"{name} still runs", [name])
+
+    def resume_node(self, name: str) -> None:
+        """Resume a node, and wait until it has caught up."""
+        self.nodes.resume(name)
+        with self.nodes.locked():  # A paused node takes no request, so it has missed the changes.
+            self._send_network([name])
+        if name in self._released_while_paused:
+            self._released_while_paused.remove(name)
+            self._patch(name, {"held_back": False})
+        self._catch_up()
+
+    def hold_back(self, name: str) -> None:
+        """Let a follower catch up, and then get no more."""
+        process = self.nodes.process(name)
+        if self.nodes.paused(name) or name not in self._linked_with(self.leading()):
+            raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
+        self._catch_up()
+        self._patch(name, {"held_back": True})  # If the node refuses, no hold is recorded.
+        self._held_back[name] = process
+        self._released_while_paused.discard(name)
+
+    def release(self, name: str) -> None:
+        """Undo `hold_back`, and wait until the follower has caught up."""
+        if name in self.held_back:
+            del self._held_back[name]
+            if self.nodes.paused(name):
+                self._released_while_paused.add(name)
+            else:
+                self._patch(name, {"held_back": False})
+            self._catch_up()
+
+    # --- waits ---
+
+    def leading(self) -> str:
+        """The node that leads in the highest epoch, even if it cannot commit. Waits until there is one."""
+        found: list[Status] = []
+
+        def why_not() -> str:
+            statuses = self._statuses()
+            found.extend(_leaders(statuses))
+            return "" if found else _why_no_leader(statuses)
+
+        self._wait(why_not, self.nodes.names)
+        return found[0].node
+
+    def wait_for_serving_leader(self) -> None:
+        """Wait until any node has finished its take-over. Another program's faults may keep the others from it."""
+
+        def why_not() -> str:
+            statuses = self._statuses()
+            return "" if any(each.serving for each in statuses.values()) else _why_no_leader(statuses)
+
+        self._wait(why_not, self.nodes.names)
+
+    def wait_for_leader(self, timeout_s: float = START_TIMEOUT_S) -> Status:
+        """Wait until a leader takes writes, and the nodes that it can reach follow it. Returns its status."""
+
+        def why_not(leader: Status, followers: list[Status]) -> str:
+            held = f"{leader.node} needs a follower that is held back: release it."
+            return "" if self._can_commit(leader, followers) else held
+
+        return self._wait_for_leader(why_not, timeout_s)
+
+    def wait_for_replication(self, timeout_s: float = START_TIMEOUT_S) -> None:
+        """Wait until each follower that can has a vote and all writes so far, and Sentinel lists it."""
+        versions: list[int] = []
+
+        def why_not(leader: Status, followers: list[Status]) -> str:
+            versions.append(leader.last_version if self._can_commit(leader, followers) else leader.trusted)
+            voters = {each.name for each in leader.followers if each.voter}
+            for each in followers:
+                is_ready = each.trusted >= versions[0] and each.caught_up and each.voter and each.node in voters
+                if not is_ready and each.node not in self.held_back:
+                    return f"{each.node} has not caught up: it has version {each.trusted} of {versions[0]}."
+            return self._why_not_offered(leader, followers) if self.nodes.redis_port(leader.node) else ""
+
+        self._wait_for_leader(why_not, timeout_s)
+
+    def _why_not_offered(self, leader: Status, followers: list[Status]) -> str:
+        offered = {each.node for each in (leader, *followers)} - self.held_back
+        for each in (leader, *followers):
+            if unknown := offered.difference(each.redis_nodes):
+                self._patch(leader.node, {})  # That sends the pings which carry the Redis ports.
+                return f"The Sentinel of {each.node} does not list {min(unknown)}."
+        return ""
+
+    def _wait_for_leader(self, why_not_ready: Callable[[Status, list[Status]], str], timeout_s: float) -> Status:
+        seen: list[Status] = []
+
+        def why_not() -> str:
+            statuses = self._statuses()
+            seen[:] = _leaders(statuses)
+            if not seen:
+                return _why_no_leader(statuses)
+            leader = seen[0]
+            linked = {*self._linked_with(leader.node)} & {*self._awake()} & {each.name for each in leader.members}
+            if len(linked) < leader.write_quorum or not leader.writable:
+                return f"{leader.node} leads, but takes no writes. {leader.why_not_serving or _LACKS_FOLLOWERS}"
+            for name in linked:
+                if name not in statuses or (statuses[name].leader, statuses[name].epoch) != (leader.node, leader.epoch):
+                    return f"{name} does not follow {leader.node}."
+            return why_not_ready(leader, [statuses[name] for name in linked])
+
+        self._wait(why_not, self.nodes.names, timeout_s)
+        return seen[0]
+
+    def _can_commit(self, leader: Status, followers: list[Status]) -> bool:
+        return len({each.node for each in followers} - self.held_back) >= leader.write_quorum
+
+    def _catch_up(self) -> None:
+        """Wait for replication if it can be expected: all nodes can vote, or one leads and has a quorum of voters."""
+        voters = {name: status for name, status in self._statuses().items() if status.voter}
+        is_expected = len(voters) == len(self.nodes.names) and not self._network.partitions and not self.held_back
+        for leader in _leaders(voters)[:1]:
+            linked = [voters[name] for name in self._linked_with(leader.node) if name in voters]
+            is_expected |= self._can_commit(leader, linked)
+        if is_expected and self._network.settings.get("loss") != 1:
+            self.wait_for_replication()
+
+    def _wait_for_all(self) -> None:
+        """Wait for replication, which does not miss a follower that has exited."""
+        self.wait_for_replication()
+        self._check_running(self.nodes.names)
+
+    def _check_running(self, names: Sequence[str]) -> None:
+        if gone := [name for name in names if not self.nodes.running(name)]:
+            raise self.exit_failure(gone)
+
+    def _wait_for_ports(self, names: Sequence[str]) -> None:
+        health, deadline = self.nodes.health, HealingDeadline()
+
+        def why_not() -> str:
+            self._check_running(names)
+            not_listening = next(filter(None, map(health.why_not_listening, names)), "")
+            return not_listening or health.why_not_healed(names, deadline)
+
+        self._wait(why_not, names)
+
+    def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
+        """Poll until `why_not` returns "". The error has its last reason, and these nodes' logs.
+
+        A crash of one of them may be why it waits, so each crash ends one wait. A later one can wait for the others.
+        """
+
+        def why_not_unless_failed() -> str:
+            if reason := why_not():
+                self.nodes.check_held()
+                if crashed := [name for name in self.unreported_crashes() if name in names]:
+                    raise self.exit_failure(crashed)
+            return reason
+
+        if reason := poll(why_not_unless_failed, timeout_s):
+            raise self.failure(f"After {timeout_s:g} s: {reason}", names)
+
+    # --- requests ---
+
+    def _awake(self) -> list[str]:
+        return [name for name in self.nodes.names if self.nodes.running(name) and not self.nodes.paused(name)]
+
+    def _statuses(self) -> dict[str, Status]:
+        """The status of each node that responds."""
+        found = {}
+        for name in self._awake():
+            with suppress(RetinueError):
+                fields = self.nodes.request(name, "GET", "/status").checked().json_object
+                found[name] = msgspec.convert(fields, Status)
+        return found
+
+    def _linked_with(self, name: str) -> list[str]:
+        """The other nodes on the same side of every partition."""
+        simulated = self._network
+        return [other for other in self.nodes.names if other != name and not simulated.is_cut(name, other)]
+
+    def _listening(self, names: Sequence[str]) -> list[str]:
+        """Those of these nodes that are awake, after a wait for those that are restarting."""
+
+        def awake() -> list[str]:
+            return [name for name in self._awake() if name in names]
+
+        self._wait(lambda: next(filter(None, map(self.nodes.health.why_not_listening, awake())), ""), names)
+        return awake()
+
+    def _change_network(self, change: Callable[[SimulatedNetwork], SimulatedNetwork]) -> None:
+        with self.nodes.locked():
+            network.write(self.nodes.data_dir, change(self._network))
+            self._send_network(self.nodes.names)
+
+    def _send_network(self, names: Sequence[str]) -> None:
+        if (simulated := self._network) != SimulatedNetwork():
+            for name in self._listening(names):
+                self._patch(name, simulated.patch(name, self.nodes.names))
+
+    def _patch(self, name: str, changes: Mapping[str, object]) -> None:
+        self.nodes.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()
+
+
+_LACKS_FOLLOWERS = "It reaches too few followers for its write quorum, or its disk is nearly full."
+
+
+def _leaders(statuses: Mapping[str, Status]) -> list[Status]:
+    """The nodes that believe that they lead, the newest first."""
+    return sorted((each for each in statuses.values() if each.role == "leader"), key=lambda each: -each.epoch)
+
+
+def _why_no_leader(statuses: Mapping[str, Status]) -> str:
+    for each in statuses.values():
+        if each.damage is not None and each.damage.obstacle == "last_copy":
+            return f"No node leads. {each.damage.message}"
+    reasons = (each.no_leader or each.why_not_serving for each in statuses.values())
+    return f"No node leads. {next(filter(None, reasons), '' if statuses else 'None is running.')}".strip()

@@ -1,0 +1,54 @@
+"""Whether the directory of a local cluster has served data, so that it does not open empty once that is lost."""
+
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from retinue.cluster.local import owner
+from retinue.core.quorum import is_member_name
+from retinue.errors import ClusterError
+from retinue.node.storage.watermark import WATERMARK_NAME
+
+MARKER = "has-served"
+"""An empty file. Unlike a field of the state file, it outlasts an earlier release and the removal of that file."""
+
+_DATABASES = ("retinue.db", "retinue.db-healed")
+"""A node that was killed while it healed has only the second."""
+_OPENED = re.compile(rb"/retinue\.db (is new|was (not )?closed cleanly)")
+"""The line that a node logs when it has opened its database."""
+
+
+def record(data_dir: Path) -> None:
+    """Create the marker if a node has a database. A full disk must not fail a start or a stop."""
+    with suppress(OSError):
+        if _any_node_has(data_dir, *_DATABASES) and not (data_dir / MARKER).exists():
+            owner.write_record(data_dir / MARKER, b"")
+
+
+def is_lost(data_dir: Path) -> bool:
+    """Whether a node has had a database here, and none has one now."""
+    with suppress(OSError):  # The start reports a directory that cannot be read.
+        return not _any_node_has(data_dir, *_DATABASES) and _has_served(data_dir)
+    return False
+
+
+def check_not_lost(data_dir: Path) -> None:
+    """Raise `ClusterError` if the data `is_lost`."""
+    if is_lost(data_dir):
+        raise ClusterError(
+            f"{data_dir} has had a store, but no node's retinue.db is left: put the files back, restore a backup into "
+            "it, or delete the whole directory to begin with an empty store."
+        )
+
+
+def _has_served(data_dir: Path) -> bool:
+    """A directory lacks the marker if it is from an earlier release, or if its first start was killed."""
+    if (data_dir / MARKER).exists() or _any_node_has(data_dir, WATERMARK_NAME):
+        return True
+    with suppress(FileNotFoundError), (data_dir / "leader.log").open("rb") as lines:
+        return any(map(_OPENED.search, lines))
+    return False
+
+
+def _any_node_has(data_dir: Path, *names: str) -> bool:
+    return any(is_member_name(file.parent.name) for name in names for file in data_dir.glob(f"*/{name}"))
