@@ -58,7 +58,7 @@ MAY_WRITE_PLAINLY = {
         ),
     },
     "it is deleted after the run": {
-        *("exercise/compose/mounts.py", "exercise/compose/scratch.py", "exercise/compose/stack.py"),
+        *("lab/grader/compose/mounts.py", "lab/grader/compose/scratch.py", "lab/grader/compose/stack.py"),
         "lab/targets/engines/postgres.py",
     },
 }

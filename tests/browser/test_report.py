@@ -3,10 +3,10 @@
 import pytest
 from playwright.sync_api import expect
 
-from retinue.exercise import page as check_page
-from retinue.exercise.probes.findings import Finding, Grid, Mark, Timeline, Verdict
-from retinue.exercise.result import Checked
 from retinue.lab.experiments.quorum import AT_ONCE, SETTLED, Quorum, QuorumSettings
+from retinue.lab.grader import page as check_page
+from retinue.lab.grader.probes.findings import Finding, Grid, Mark, Timeline, Verdict
+from retinue.lab.grader.result import Checked
 from retinue.lab.reports.figures import DPI
 from retinue.lab.reports.page import write_report
 from tests.lab.experiments.test_quorum import CLASSIC, replica, write

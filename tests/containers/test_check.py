@@ -10,7 +10,7 @@ import pytest
 
 from tests.containers.compose import docker
 from tests.containers.engine import ROOT
-from tests.exercise.variants import FAULTS, draw, write_project
+from tests.lab.grader.variants import FAULTS, draw, write_project
 
 pytestmark = pytest.mark.timeout(1500)
 

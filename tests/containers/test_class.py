@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.containers.compose import docker
-from tests.exercise.variants import draw, write_project
+from tests.lab.grader.variants import draw, write_project
 
 pytestmark = [pytest.mark.timeout(1500), pytest.mark.usefixtures("docker_engine")]
 

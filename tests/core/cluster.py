@@ -44,7 +44,7 @@ from retinue.core.events import (
 from retinue.core.leader import Leadership
 from retinue.core.messages import Ack, Append, LongStep, Message
 from retinue.core.replica import Limits, Replica
-from retinue.simulator.disk import SimulatedDisk
+from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, L, names, value, write
 
 SAVES = get_args(Save)

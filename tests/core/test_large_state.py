@@ -11,7 +11,7 @@ from retinue.core.events import Install, LoadSnapshot, Received, SaveEntries, Sa
 from retinue.core.log import LoadedState, Log
 from retinue.core.messages import Ack, Snapshot
 from retinue.core.table import SMALL_KEYS
-from retinue.simulator.disk import SimulatedDisk
+from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import F1, L, member_image, only, replica, sent
 
 

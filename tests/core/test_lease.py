@@ -7,7 +7,7 @@ import pytest
 from retinue.core.events import CommitAwaited, LinkDown, Reason, Received, StrongRead
 from retinue.core.lease import BOUND_MS, LEASE_MS, RENEW_MS
 from retinue.core.messages import LEASE_ROUNDS, Confirm, Confirmed
-from retinue.simulator.mutants import MUTANTS
+from retinue.lab.simulator.mutants import MUTANTS
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, FOREVER, PROMOTED, L, sent, write
 

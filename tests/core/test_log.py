@@ -10,7 +10,7 @@ from retinue.core.compaction import Compaction
 from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, Slice, cut_slices
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import Log
-from retinue.simulator.disk import SimulatedDisk
+from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import batch, config, delete, member_image, noop, only, put, value
 
 KEYS = ["a", "ab", "b", "c"]

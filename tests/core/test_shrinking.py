@@ -6,7 +6,7 @@ from retinue.core.compaction import FALLING_TICKS, KEPT_FRACTION, MAX_ROWS, MAX_
 from retinue.core.entries import HardState, encode_batch
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.core.log import MARK_BYTES, Log
-from retinue.simulator.disk import SimulatedDisk
+from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import only
 
 LOG_BYTES, SLICE_BYTES = 1 << 20, 32 << 10

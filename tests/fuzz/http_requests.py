@@ -11,13 +11,13 @@ from uvicorn.server import ServerState
 
 from retinue.client.exchange import Request, parse_address
 from retinue.client.wire import encode_head, host_header
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.node.node import Node
 from retinue.node.storage.memory import MemoryStore
 from retinue.plumbing.settings import Settings
 from retinue.server.http.connection import BODY_WAIT_S, HttpConnection
 from retinue.server.http.outbox import Outbox
 from retinue.server.http.server import HttpServer
-from retinue.simulator.virtual_time import run_virtually
 from tests.fuzz.packets import splits
 from tests.server.http.one_key import ONE_KEY_ROUTES, requests_of
 from tests.server.http.raw_requests import REQUESTS

@@ -9,10 +9,10 @@ import numpy as np
 from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.options import NetworkConditions
 from retinue.lab.results import Plot, Summary
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.contract import Target, Written
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import SimulatedTarget
-from retinue.simulator.virtual_time import run_virtually
 
 FOLLOWERS = 5
 NO_DELAYS = NetworkConditions()

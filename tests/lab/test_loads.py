@@ -10,9 +10,9 @@ from retinue.errors import ClusterError, SettingsError
 from retinue.lab.loads import closed_loop, open_loop
 from retinue.lab.options import NetworkConditions
 from retinue.lab.settling import GRACE_MS, ReplicaDumps, replicas_after
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.contract import Action, Target, Written
 from retinue.lab.targets.simulated import SimulatedTarget
-from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import on_target
 
 Load = Callable[[Target, Iterable[int], Callable[[int], Awaitable[None]]], Awaitable[None]]

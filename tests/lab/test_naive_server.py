@@ -17,12 +17,12 @@ from typing import IO, Any
 
 import pytest
 
-from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_SENDS, RESURRECTED, TOO_FEW_REPLICAS
 from retinue.cli import main
 from retinue.errors import EXIT_VIOLATION, ClusterError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.faults import Faults, FaultsSettings
 from retinue.lab.experiments.faults_report import TrialResult
+from retinue.lab.histories.diagnosis import LAST_ARRIVAL, LOST_SENDS, RESURRECTED, TOO_FEW_REPLICAS
 from retinue.lab.targets.opening import Where, open_target
 from retinue.plumbing.ports import free_ports
 from tests.manual import ROOT, marked_part, shell_examples, shows

@@ -7,11 +7,11 @@ from threading import Event
 
 import pytest
 
-from retinue.checking.history import Operation, OperationKind, OperationOutcome, save_history
-from retinue.checking.replicas import Cell, Difference, DifferenceKind, Settled, compare
 from retinue.cli import main
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_NOT_WRITTEN, EXIT_USAGE, EXIT_VIOLATION
+from retinue.lab.histories.history import Operation, OperationKind, OperationOutcome, save_history
+from retinue.lab.histories.replicas import Cell, Difference, DifferenceKind, Settled, compare
 from retinue.lab.verify import Findings, differences_table
 from tests.lab.serving import serving, store_routes
 

@@ -15,8 +15,8 @@ import pytest
 from retinue import Client, tokens
 from retinue.errors import SettingsError
 from retinue.lab.experiments import EXPERIMENTS
-from tests.exercise import variants
-from tests.exercise.processes import running
+from tests.lab.grader import variants
+from tests.lab.grader.processes import running
 from tests.lab.serving import serving, store_routes
 from tests.platforms.systems import System
 from tests.serving import Nodes, StartLeader
@@ -58,7 +58,7 @@ for line in sys.argv[1:]:
 """
 
 IMPORTS = """
-import retinue.exercise.batch, retinue.lab.advice.probes.http, retinue.lab.advice.probes.redis
+import retinue.lab.grader.batch, retinue.lab.advice.probes.http, retinue.lab.advice.probes.redis
 from retinue.lab.reports.folder import describe_host, describe_versions
 
 print(describe_host()["kernel"], *describe_versions())

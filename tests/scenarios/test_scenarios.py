@@ -34,7 +34,7 @@ from retinue.core.entries import Change, Kind
 from retinue.core.events import ForeignMembers, Outcome, ReadResult, Reason, StrongRead, Write
 from retinue.core.messages import Append
 from retinue.core.replica import Limits, Replica
-from retinue.simulator.mutants import MUTANTS
+from retinue.lab.simulator.mutants import MUTANTS
 from tests.core.cluster import Cluster
 from tests.core.parts import FOREVER, value
 

@@ -1,7 +1,7 @@
 """The defects that `retinue check` finds."""
 
 from docs.tools.markup import table
-from retinue.exercise.probes.defects import DEFECTS, Defect
+from retinue.lab.grader.probes.defects import DEFECTS, Defect
 
 
 def render() -> str:

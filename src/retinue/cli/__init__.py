@@ -60,8 +60,8 @@ HEADINGS = {
 """Every subcommand under its heading, in the order of `retinue --help` and docs/reference/subcommands.md."""
 
 LABORATORY = {
-    "simulate": ("retinue.simulator.command", "run whole clusters on virtual time and check every guarantee"),
-    "check": ("retinue.exercise.command", "find what is wrong with a solution of the leader-and-followers exercise"),
+    "simulate": ("retinue.lab.simulator.command", "run whole clusters on virtual time and check every guarantee"),
+    "check": ("retinue.lab.grader.command", "find what is wrong with a solution of the leader-and-followers exercise"),
     "verify": ("retinue.lab.verify", "compare every node of a running cluster with its leader"),
     "lab": ("retinue.lab.command", "experiments: what a write quorum costs, and what it saves"),
     "bench": ("retinue.cli.bench", "measure latency and throughput of a cluster; see also `lab throughput`"),

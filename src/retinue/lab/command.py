@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue.checking.diagnosis import counted
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION, RetinueError, SettingsError
 from retinue.lab.experiments import EXPERIMENTS, load, packages_missing
 from retinue.lab.experiments.delay_variables import Delays, read_delays
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.options import (
     ENGINES,
     PRESETS,

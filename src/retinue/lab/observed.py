@@ -2,9 +2,9 @@
 
 from typing import NamedTuple
 
-from retinue.checking.history import Level, Operation, OperationOutcome
-from retinue.checking.recording import Observation, OperationMix, RecordingClient, newer_session
 from retinue.core.events import Outcome
+from retinue.lab.histories.history import Level, Operation, OperationOutcome
+from retinue.lab.histories.recording import Observation, OperationMix, RecordingClient, newer_session
 from retinue.lab.targets.contract import Target
 
 _OUTCOMES = {

@@ -14,9 +14,9 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from statistics import median
 
-from retinue.checking.history import OperationKind, by_key
-from retinue.checking.recording import RecordingClient
-from retinue.checking.replicas import Difference, KnownWrites, NodeFacts, Settled, known_from, node_facts
+from retinue.lab.histories.history import OperationKind, by_key
+from retinue.lab.histories.recording import RecordingClient
+from retinue.lab.histories.replicas import Difference, KnownWrites, NodeFacts, Settled, known_from, node_facts
 from retinue.lab.loads import closed_loop
 from retinue.lab.observed import Observed
 from retinue.lab.settling import POLL_S, Watch, settle

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from retinue.checking.checks import CheckResult
-from retinue.checking.history import Operation
-from retinue.checking.replicas import Cell, Dump, Settled, compare
 from retinue.errors import ClusterError, RetinueError
+from retinue.lab.histories.checks import CheckResult
+from retinue.lab.histories.history import Operation
+from retinue.lab.histories.replicas import Cell, Dump, Settled, compare
 from retinue.lab.results import NO, UNDECIDED, YES, answer_to
 from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks

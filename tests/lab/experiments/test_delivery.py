@@ -13,9 +13,9 @@ from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.quorum import PASSED_ON, WRITE, Quorum, QuorumSample, QuorumSettings
 from retinue.lab.options import Delivery
 from retinue.lab.results import NO, UNDECIDED, YES
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.simulated import SimulatedTarget
 from retinue.lab.theory import links_in_order
-from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import rows_of, run_simulated
 
 LINKS_IN_ORDER: dict[str, Any] = {"seed": 1, "max_delay_ms": 300.0, "delivery": Delivery.IN_ORDER}

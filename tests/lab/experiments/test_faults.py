@@ -9,14 +9,14 @@ import msgspec
 import pytest
 from matplotlib.image import imread
 
-from retinue.checking.checks import STRONG_ONLY, check_outcome
-from retinue.checking.history import Level, OperationKind, load_history
-from retinue.checking.replicas import NodeFacts
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, median_latency_ms, outages
 from retinue.lab.experiments.faults_report import Bin, FailureCount, FinalState, TrialResult
+from retinue.lab.histories.checks import STRONG_ONLY, check_outcome
+from retinue.lab.histories.history import Level, OperationKind, load_history
+from retinue.lab.histories.replicas import NodeFacts
 from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import NAMED

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from retinue import cli
-from retinue.checking.replicas import Cell
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.consistency import Consistency
@@ -21,13 +20,14 @@ from retinue.lab.experiments.quorum import Quorum
 from retinue.lab.experiments.restarts import restart_verdict, switch_quorum, with_restarts
 from retinue.lab.experiments.staleness import Staleness
 from retinue.lab.experiments.throughput import Throughput
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.measuring import Plan, effective_settings
 from retinue.lab.options import Delivery, ExperimentSettings
 from retinue.lab.reports.text import brief
 from retinue.lab.results import NO, UNDECIDED, YES, Summary, Verdict
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.opening import Where
-from retinue.simulator.virtual_time import run_virtually
 from tests.lab.plots import without_rendering
 from tests.lab.serving import serving, store_routes
 

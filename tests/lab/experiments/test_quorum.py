@@ -6,13 +6,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from retinue.checking.diagnosis import MORE_THAN_WAITING
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.quorum import AT_ONCE, READ, REPLICA, SETTLED, WRITE, Quorum, QuorumSample, QuorumSettings
+from retinue.lab.histories.diagnosis import MORE_THAN_WAITING
 from retinue.lab.options import PRESETS, UNKNOWN_DELAYS, ExperimentSettings
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.opening import Where, open_target
-from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import drawn, rows_of, run_simulated
 
 CLASSIC = QuorumSettings(seed=1, **PRESETS["classic"].settings)

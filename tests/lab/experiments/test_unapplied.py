@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from retinue import LocalCluster, cli
-from tests.exercise.processes import running
-from tests.exercise.variants import draw
+from tests.lab.grader.processes import running
+from tests.lab.grader.variants import draw
 from tests.lab.plots import without_rendering
 
 QUORUM = "quorum --writes=3 --warm-up=0 --quorums=1"

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from retinue.checking.replicas import Cell
 from retinue.client.exchange import Response
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.targets.contract import Acknowledgement
 from retinue.lab.targets.dialects import DIALECTS, named_dialect
 from retinue.lab.targets.retinue_responses import cell_from, cells_from, written_from

@@ -6,17 +6,17 @@ from typing import get_args
 
 import pytest
 
-from retinue.checking.replicas import Cell
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.schedules import REPAIRS
+from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.contract import Action, Seen, Written
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import BrokenSimulation, SimulatedTarget
 from retinue.node.links.network import LinkConditions, Network
 from retinue.plumbing.settings import Distribution
-from retinue.simulator.virtual_time import run_virtually
 from tests.lab.simulating import FOLLOWERS, NO_DELAYS, on_target, write_all
 
 SLOW = NetworkConditions(max_delay_ms=1000)

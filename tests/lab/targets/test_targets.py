@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from retinue import tokens
-from retinue.checking.replicas import Cell
 from retinue.client.blocking import call
 from retinue.cluster.local.cluster import Cluster
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, InvalidValue, RetinueError, SettingsError, Unreachable
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import Delivery, ExperimentSettings, NetworkConditions
 from retinue.lab.targets.contract import Action, Target
 from retinue.lab.targets.opening import Where, open_target

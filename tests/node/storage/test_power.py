@@ -17,9 +17,9 @@ import pytest
 from retinue.core.entries import Change, Entry, HardState, Image, Kind, Row, Slice, merge_changes
 from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DiskFull, SyncFailed
+from retinue.lab.simulator.disk import SimulatedDisk
 from retinue.node.storage.directory import Database
 from retinue.node.storage.store import Store
-from retinue.simulator.disk import SimulatedDisk
 from tests.selection import campaign_seeds
 
 SECTOR_BYTES = 512

@@ -14,10 +14,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from retinue.core.entries import Change, Configuration, Encoding, Entry, HardState, Image, Kind, Row, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
+from retinue.lab.simulator.disk import SimulatedDisk
 from retinue.node.storage.memory import AnyStore, MemoryStore
 from retinue.node.storage.store import Store
 from retinue.node.storage.tables import OLD_SLICES
-from retinue.simulator.disk import SimulatedDisk
 from tests.node.storage.samples import batch, numbers, parts, put, state
 from tests.selection import IS_LONG
 

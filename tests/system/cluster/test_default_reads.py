@@ -15,11 +15,11 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from retinue import Client, LocalCluster
-from retinue.checking.checks import AT_LEADER, check_history
-from retinue.checking.history import Level, Operation, OperationKind, OperationOutcome
 from retinue.cli import main
 from retinue.client.blocking import call
 from retinue.errors import KeyNotFound, RetinueError
+from retinue.lab.histories.checks import AT_LEADER, check_history
+from retinue.lab.histories.history import Level, Operation, OperationKind, OperationOutcome
 from tests.plumbing.tls.encrypted import application_url
 from tests.selection import IS_LONG
 from tests.server.resp.serving import Raw, encoded

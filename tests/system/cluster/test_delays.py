@@ -5,8 +5,8 @@ import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from retinue.checking.history import Operation, OperationKind, OperationOutcome
 from retinue.client.asynchronous import AsyncClient
+from retinue.lab.histories.history import Operation, OperationKind, OperationOutcome
 from tests.clusters import RecordedCluster
 from tests.system.cluster.verification import dump, follower, status
 from tests.system.cluster.workload import NodesClient

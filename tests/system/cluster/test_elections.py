@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from retinue.checking.history import OperationOutcome
+from retinue.lab.histories.history import OperationOutcome
 from tests.clusters import RecordedCluster, StartCluster
 from tests.selection import scaled
 from tests.system.cluster.verification import led, put, status, verify, wait_for_agreement

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from retinue.checking.history import Level, OperationOutcome
 from retinue.client.exchange import Response, ResponseLost
 from retinue.cluster.local.cluster import Cluster
+from retinue.lab.histories.history import Level, OperationOutcome
 from retinue.plumbing.ports import taken_port
 from tests.clusters import RecordedCluster
 from tests.system.cluster.verification import dump, follower, position, status, stop_cleanly, wait_for_agreement

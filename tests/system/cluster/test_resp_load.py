@@ -9,11 +9,11 @@ from collections import Counter
 import psutil
 import pytest
 
-from retinue.checking.history import Level, OperationOutcome
-from retinue.checking.recording import RETRY_PAUSE_S, Observation, RecordingClient
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError, QuorumTimeout
+from retinue.lab.histories.history import Level, OperationOutcome
+from retinue.lab.histories.recording import RETRY_PAUSE_S, Observation, RecordingClient
 from retinue.lab.results import YES
 from retinue.lab.targets.opening import Where
 from retinue.lab.targets.redis import RedisConnection

@@ -3,7 +3,7 @@
 import pytest
 
 from retinue import cli
-from retinue.checking.history import Operation, OperationOutcome
+from retinue.lab.histories.history import Operation, OperationOutcome
 from tests.clusters import StartCluster
 from tests.system.cluster.verification import led, status, verify
 from tests.system.cluster.workload import Load

@@ -16,9 +16,9 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from retinue import Client
-from retinue.checking.transactions import KeyEvent, Transaction, check_transactions
 from retinue.client.blocking import call
 from retinue.errors import RetinueError
+from retinue.lab.histories.transactions import KeyEvent, Transaction, check_transactions
 from retinue.node.writes.commands import LARGE_BYTES
 from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.system.cluster.verification import status

@@ -12,10 +12,10 @@ from urllib.request import urlopen
 import pytest
 
 from retinue import Client
-from retinue.checking.history import Operation
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.pool import Pools
 from retinue.cluster.local.cluster import Cluster
+from retinue.lab.histories.history import Operation
 from retinue.node.storage.store import Store
 from tests.clusters import StartCluster
 from tests.system.cluster.verification import put, status, stop_cleanly, wait_for_agreement

@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from retinue.checking.checks import AT_LEADER, FinalNode, check_final, check_history
-from retinue.checking.history import Operation
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import RetinueError
+from retinue.lab.histories.checks import AT_LEADER, FinalNode, check_final, check_history
+from retinue.lab.histories.history import Operation
 from retinue.node.storage.store import Store
 from tests.waiting import wait_until
 

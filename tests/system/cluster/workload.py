@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import Self
 
-from retinue.checking.history import ABSENT, Level, Operation, OperationOutcome
-from retinue.checking.recording import Observation, OperationMix, RecordingClient, run_workload
 from retinue.client.asynchronous import AsyncClient
 from retinue.client.exchange import NotSent, Response, ResponseLost, quoted
 from retinue.client.pool import Pools
 from retinue.client.writing import WriteOptions
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import NOT_WRITTEN, UNKNOWN, ConditionFailed, KeyNotFound, RetinueError
+from retinue.lab.histories.history import ABSENT, Level, Operation, OperationOutcome
+from retinue.lab.histories.recording import Observation, OperationMix, RecordingClient, run_workload
 from tests.waiting import wait_until
 
 REFUSED_STATUSES = (403, 503, 504)

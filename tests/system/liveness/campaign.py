@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from retinue.checking.history import Operation, OperationKind
+from retinue.lab.histories.history import Operation, OperationKind
 from tests.system.liveness.clients import ACTIVITIES, KEY
 from tests.system.liveness.conditions import Conditions
 from tests.system.liveness.faults import Faults

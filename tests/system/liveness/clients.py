@@ -24,9 +24,9 @@ from pathlib import Path
 import msgspec
 
 from retinue import AsyncClient, Client, KeyValue
-from retinue.checking.history import Level, Operation, OperationKind, OperationOutcome
 from retinue.client.cluster_url import parse_cluster_url
 from retinue.errors import NOT_WRITTEN, LockLost, RetinueError
+from retinue.lab.histories.history import Level, Operation, OperationKind, OperationOutcome
 
 KEY = "news"
 PAUSE_S = 0.5

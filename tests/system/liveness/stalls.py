@@ -12,10 +12,10 @@ from typing import IO, NamedTuple
 
 import msgspec
 
-from retinue.checking.checks import AT_LEADER, check_history, check_outcome
-from retinue.checking.history import Operation
-from retinue.checking.replicas import Cell
 from retinue.client.locks import DEFAULT_TTL_S
+from retinue.lab.histories.checks import AT_LEADER, check_history, check_outcome
+from retinue.lab.histories.history import Operation
+from retinue.lab.histories.replicas import Cell
 from tests.system.liveness.clients import ACTIVITIES, KEY, LOCKS, PAUSE_S, WATCHES, WRITES, Report, probe_name
 from tests.system.liveness.conditions import Conditions
 from tests.system.repair.machines import STARTED_S, Machine, log

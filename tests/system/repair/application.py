@@ -7,10 +7,10 @@ import time
 from contextlib import closing, suppress
 
 from retinue import Client
-from retinue.checking.checks import check_history
-from retinue.checking.history import Level, Operation, OperationKind, OperationOutcome
 from retinue.core.origin import base_version
 from retinue.errors import UNKNOWN, RetinueError
+from retinue.lab.histories.checks import check_history
+from retinue.lab.histories.history import Level, Operation, OperationKind, OperationOutcome
 from retinue.plumbing.tls.identity import split_certificates
 from tests.system.repair.machines import Site
 from tests.waiting import wait_until

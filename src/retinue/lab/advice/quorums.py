@@ -11,9 +11,9 @@ from urllib.parse import SplitResult
 
 import msgspec
 
-from retinue.checking.diagnosis import counted
 from retinue.errors import SettingsError
 from retinue.lab.advice.probes import TIMEOUT_MS, Choice, Probed
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.text import lines_of
 from retinue.lab.results import ResultTable, table
 from retinue.lab.urls import database_url, refusal

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from retinue.checking.diagnosis import counted
 from retinue.lab.advice.probes import TIMEOUT_MS
 from retinue.lab.advice.quorums import Advice, QuorumAdvice, last_to_ack, table_of
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.figures import COLOURS, INK, PANEL_INCHES, QUIET, new_axes, new_figure, title
 from retinue.lab.reports.page import REPORT, write_page
 from retinue.lab.reports.phrases import rounded

@@ -16,14 +16,14 @@ from matplotlib.colors import ListedColormap
 from matplotlib.lines import Line2D
 from msgspec import Meta
 
-from retinue.checking.diagnosis import LAST_ARRIVAL, LOST_DELETES, LOST_SENDS, LOST_WRITES, counted
-from retinue.checking.replicas import difference
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.catching_up import snapshots_after
 from retinue.lab.experiments.consistency_answers import BEHIND, DIVERGED, EQUAL_AFTER, explain_equality, explain_lag
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
 from retinue.lab.experiments.restarts import switch_quorum
+from retinue.lab.histories.diagnosis import LAST_ARRIVAL, LOST_DELETES, LOST_SENDS, LOST_WRITES, counted
+from retinue.lab.histories.replicas import difference
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.reports.figures import INK, PANEL_INCHES, Panel, Series, curve, new_figure, plot, title

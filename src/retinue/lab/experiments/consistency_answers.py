@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from retinue.checking.diagnosis import counted
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.phrases import ends, listed, rounded
 from retinue.lab.results import NO, YES, Row, Verdict
 

@@ -20,10 +20,6 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from retinue.checking.checks import AT_LEADER, STRONG_ONLY, check_outcome
-from retinue.checking.history import Level, OperationOutcome, encode_history
-from retinue.checking.recording import run_workload
-from retinue.checking.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
 from retinue.lab.experiments.contract import (
@@ -47,6 +43,10 @@ from retinue.lab.experiments.faults_report import (
     summarize,
 )
 from retinue.lab.experiments.restarts import switch_quorum
+from retinue.lab.histories.checks import AT_LEADER, STRONG_ONLY, check_outcome
+from retinue.lab.histories.history import Level, OperationOutcome, encode_history
+from retinue.lab.histories.recording import run_workload
+from retinue.lab.histories.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.lab.loads import closed_loop
 from retinue.lab.observed import Attempt, Observed
 from retinue.lab.options import Count, ExperimentSettings

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from statistics import fmean
 from typing import TYPE_CHECKING
 
-from retinue.checking.diagnosis import counted
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.results import YES, Verdict
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 

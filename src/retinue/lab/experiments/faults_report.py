@@ -10,9 +10,9 @@ from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
-from retinue.checking.diagnosis import Facts, NamedDefect, counted, diagnose
-from retinue.checking.replicas import NodeFacts, summed
 from retinue.lab.experiments.faults_answers import explain_availability, explain_losses
+from retinue.lab.histories.diagnosis import Facts, NamedDefect, counted, diagnose
+from retinue.lab.histories.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, LEGEND_STYLE, PANEL_INCHES, QUIET, new_axes, new_figure, title
 from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, Summary, Verdict, all_of, grouped, table
 from retinue.lab.schedules import REPAIRS, ActionRecord

@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.checking.replicas import NodeFacts
 from retinue.errors import SettingsError
 from retinue.lab.experiments import load
 from retinue.lab.experiments.contract import Experiment
+from retinue.lab.histories.replicas import NodeFacts
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.reports.folder import RunRecord, Samples, from_table, settings_from
 from retinue.lab.results import NO, UNDECIDED, YES, Row

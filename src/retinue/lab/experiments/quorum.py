@@ -8,7 +8,6 @@ import asyncio
 import itertools
 from collections.abc import Sequence
 
-from retinue.checking.replicas import compare
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.catching_up import snapshots_after
@@ -32,6 +31,7 @@ from retinue.lab.experiments.quorum_samples import (
     QuorumSettings,
 )
 from retinue.lab.experiments.restarts import switch_quorum
+from retinue.lab.histories.replicas import compare
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.targets.contract import Target, Written
 

@@ -6,9 +6,9 @@ They must hold for any target and for an incomplete run, so each one depends on 
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
-from retinue.checking.diagnosis import counted, slower_than_all
 from retinue.lab.experiments.quorum_answers import latency_answer, replicas_answer
 from retinue.lab.experiments.quorum_samples import BEHIND, DIVERGED, QuorumSettings
+from retinue.lab.histories.diagnosis import counted, slower_than_all
 from retinue.lab.options import Delivery
 from retinue.lab.reports.phrases import ends, listed
 from retinue.lab.results import Row, Verdict

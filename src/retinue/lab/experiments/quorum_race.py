@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 from typing import NamedTuple
 
-from retinue.checking.diagnosis import counted
 from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings, acknowledged
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.options import Delivery
 from retinue.lab.reports.figures import Panel, Series, plot
 from retinue.lab.reports.phrases import listed

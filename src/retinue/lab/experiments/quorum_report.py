@@ -9,7 +9,6 @@ from typing import Any
 
 import numpy as np
 
-from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.lab.experiments.contract import (
     Report,
@@ -35,6 +34,7 @@ from retinue.lab.experiments.quorum_samples import (
     acknowledged,
     compared_cells,
 )
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.inference import (
     STANDARD_ERRORS,
     allowed_ms,

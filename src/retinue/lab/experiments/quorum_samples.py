@@ -8,8 +8,8 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
-from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.results import grouped
 from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated

@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 from scipy import stats
 
-from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.lab.early_responses import GRACE_MS, MOST_WRITES, Acknowledged, proof_of_early_responses
 from retinue.lab.experiments.contract import Run, choose_quorum
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.results import NO, UNDECIDED, YES, QuorumProbe, Summary, Verdict, grouped, table

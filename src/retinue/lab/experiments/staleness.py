@@ -18,7 +18,6 @@ import numpy as np
 from msgspec import Meta
 from scipy import stats
 
-from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import (
@@ -30,6 +29,7 @@ from retinue.lab.experiments.contract import (
     simulate_network,
 )
 from retinue.lab.experiments.restarts import switch_quorum
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.inference import BLOCKS, standard_error
 from retinue.lab.loads import new_key_prefix, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums

@@ -19,12 +19,12 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from retinue.checking.diagnosis import counted
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
 from retinue.lab.experiments.restarts import switch_quorum
 from retinue.lab.experiments.throughput_answers import explain_latencies, explain_rates
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.loads import closed_loop, new_key_prefix, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
 from retinue.lab.reports.figures import Panel, Series, plot, points

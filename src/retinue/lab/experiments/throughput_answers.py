@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from retinue.checking.diagnosis import counted
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.phrases import but_failed, ends, listed, rounded
 from retinue.lab.results import grouped
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from retinue.checking.diagnosis import counted
 from retinue.errors import SettingsError
+from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.figures import Panel, Series, mark_simulated, plot
 from retinue.lab.reports.folder import COMPLETE, RunRecord
 from retinue.lab.reports.page import REPORT, format_value, shown_settings, write_page

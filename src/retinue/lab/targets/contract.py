@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
-from retinue.checking.replicas import Cell
 from retinue.client.exchange import Response
 from retinue.core.events import Outcome
 from retinue.errors import EXIT_USAGE, RetinueError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import Delivery, NetworkConditions
 
 if TYPE_CHECKING:

@@ -5,12 +5,12 @@ from abc import abstractmethod
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from retinue.checking.diagnosis import counted
-from retinue.checking.replicas import Cell
 from retinue.client.exchange import NotSent, Response, ResponseLost
 from retinue.client.pool import Pool
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError, Unreachable
+from retinue.lab.histories.diagnosis import counted
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.dialects import MS, Dialect, Route
 from retinue.plumbing.redaction import redact

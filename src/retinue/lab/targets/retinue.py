@@ -13,7 +13,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from retinue.checking.replicas import Cell
 from retinue.client.dialing import dialed_host
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pools
@@ -21,6 +20,7 @@ from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.held import HeldCluster
 from retinue.errors import NotLeader, RetinueError, SettingsError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.cleaning import delete_keys
 from retinue.lab.targets.contract import Action, Seen, Written

@@ -4,10 +4,10 @@ from typing import Any
 
 import msgspec
 
-from retinue.checking.replicas import Cell
 from retinue.client.exchange import Response
 from retinue.core.events import Outcome
 from retinue.errors import NOT_WRITTEN, UNKNOWN
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.targets.contract import Acknowledgement, Written
 from retinue.lab.targets.dialects import MS, error_message
 

@@ -11,7 +11,6 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from retinue.checking.replicas import Cell
 from retinue.core.entries import Change, Kind, Row
 from retinue.core.events import (
     Condition,
@@ -27,14 +26,15 @@ from retinue.core.events import (
 )
 from retinue.core.replica import Replica
 from retinue.errors import EXIT_VIOLATION, ClusterError, RetinueError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import NetworkConditions
+from retinue.lab.simulator.cluster import SimulatedCluster
+from retinue.lab.simulator.network import Call, CallResult, NoResponse, Query
+from retinue.lab.simulator.virtual_time import VirtualLoop
 from retinue.lab.targets.contract import Acknowledgement, Action, Seen, Target, Written
 from retinue.node.admin.control import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
 from retinue.node.refusals import read_error, takeover_error, write_error
 from retinue.plumbing.settings import DEFAULT_WRITE_QUORUM, Settings
-from retinue.simulator.cluster import SimulatedCluster
-from retinue.simulator.network import Call, CallResult, NoResponse, Query
-from retinue.simulator.virtual_time import VirtualLoop
 
 POLL_S = 0.01
 

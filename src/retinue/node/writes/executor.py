@@ -4,7 +4,7 @@ Commands wait in the queue (`queue.py`) until the driver calls `take`. Then a st
 free (`conflicts.py`), and batches the writes that the limits allow (`admission.py`). The simplest writes take
 `fast_paths.py`, and blocking commands wait in `waiters.py`. No part does I/O, so the simulator runs them too.
 
-The rules, each with a mutant in `simulator/executor_mutants.py` or `collection_mutants.py`:
+The rules, each with a mutant in `lab/simulator/executor_mutants.py` or `collection_mutants.py`:
 
 - *Same step.* Commands run in the step of the core that gives their entry its version, and never during a leadership
   transfer. So no other write gets between what they read and what they write, and nothing is retried.

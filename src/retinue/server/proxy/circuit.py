@@ -6,7 +6,7 @@ subscriptions, and the requests of an open transaction.
 *A read of an idle circuit takes no position.* It has no effect, and nothing follows it before its reply, so it may run
 twice. Input that has only reads (`count_reads`) goes to the leader as it has arrived, and both sides skip the
 bookkeeping of a round. If the link is lost, the reads that have no reply become a round. These rules have mutants in
-`simulator/circuit_mutants.py`.
+`lab/simulator/circuit_mutants.py`.
 
 Only the proxy knows whether a client has got a popped job. So a circuit that has popped outlives its client until it
 has *settled*: the leader has dropped the pop receipts of the jobs that were delivered, and given back the others.

@@ -1,7 +1,7 @@
 """Cutting a client's requests into rounds, each of which can be sent again if its replies are lost.
 
 *A blocking command travels alone.* When it is woken, it runs outside the order of its connection's other writes. This
-rule has a mutant in `simulator/circuit_mutants.py`.
+rule has a mutant in `lab/simulator/circuit_mutants.py`.
 """
 
 from collections import deque

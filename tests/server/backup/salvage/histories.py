@@ -10,10 +10,10 @@ from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveState
 from retinue.core.log import Log
 from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.streams import LAST_ID, encode_words, id_field
+from retinue.lab.simulator.collection_model import Value, value_of
+from retinue.lab.simulator.disk import SimulatedDisk
+from retinue.lab.simulator.simulation import Simulation
 from retinue.server.backup.untrusted import taken_over
-from retinue.simulator.collection_model import Value, value_of
-from retinue.simulator.disk import SimulatedDisk
-from retinue.simulator.simulation import Simulation
 
 FAR_MS = 1 << 45
 

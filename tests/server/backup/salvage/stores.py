@@ -4,10 +4,10 @@ import tempfile
 from pathlib import Path
 
 from retinue.core.table import Table
+from retinue.lab.simulator.collection_model import Value, value_of
 from retinue.node.storage.store import Store
 from retinue.server.backup.reading import open_backup
 from retinue.server.backup.salvage.saving import Salvaged, salvage
-from retinue.simulator.collection_model import Value, value_of
 from tests.server.backup.salvage.histories import Commits
 
 DATABASE, WAL, WATERMARK = "retinue.db", "retinue.db-wal", "watermark"

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from retinue.errors import DataDirError
-from retinue.simulator.collection_model import Value
+from retinue.lab.simulator.collection_model import Value
 from tests.selection import scaled
 from tests.server.backup.salvage.histories import Commits, SingleNode, keys_after, simulated_members
 from tests.server.backup.salvage.stores import (

@@ -11,10 +11,10 @@ from contextlib import ExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import Any
 
-from retinue.checking.replicas import Cell
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pool
 from retinue.errors import ClusterError, QuorumTimeout, RetinueError, Unauthorized, Unreachable
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST, DelayProxy

@@ -17,8 +17,8 @@ from typing import Any
 
 import psycopg
 
-from retinue.checking.replicas import Cell
 from retinue.errors import ClusterError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST

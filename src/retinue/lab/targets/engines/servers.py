@@ -15,10 +15,10 @@ from typing import ClassVar, Self
 
 import psutil
 
-from retinue.checking.diagnosis import counted
-from retinue.checking.replicas import Cell
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError
+from retinue.lab.histories.diagnosis import counted
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import NetworkConditions
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.engines.proxies import DelayProxy

@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
-from retinue.checking.replicas import Cell
 from retinue.errors import ClusterError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST

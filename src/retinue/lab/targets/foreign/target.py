@@ -5,11 +5,11 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Any
 
-from retinue.checking.replicas import Cell
 from retinue.client.exchange import Response
 from retinue.client.pool import Pool
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, RetinueError
+from retinue.lab.histories.replicas import Cell
 from retinue.lab.targets.contract import Seen, Written
 from retinue.lab.targets.dialects import MS, Dialect, error_message, excerpt
 from retinue.lab.targets.foreign.discovery import PROBE_PREFIX, Api, DiscoveryOptions, NotDiscovered, discover

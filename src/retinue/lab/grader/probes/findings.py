@@ -1,0 +1,80 @@
+"""The result of a probe, and the pictures of its evidence."""
+
+import enum
+from typing import Literal
+
+import msgspec
+
+from retinue.lab.grader.probes.defects import DEFECTS
+
+
+class Verdict(enum.StrEnum):
+    """How a probe ended."""
+
+    OK = "ok"
+    """The run gave the defect its chance to show, and it did not."""
+    FOUND = "found"
+    UNDECIDED = "undecided"
+    """It ran, and the evidence is not enough."""
+    SKIPPED = "skipped"
+    """It does not apply, or cannot run here."""
+
+
+RUN_AGAIN = "run the check again when the machine is less busy"
+"""The advice where only noise stood in the way."""
+CURE_LOST_SENDS = "cure the lost sends, and check again"
+
+Tone = Literal["good", "bad", "neutral"]
+
+
+class Grid(msgspec.Struct, tag=True):
+    """What each node holds: a row per node, a column per key."""
+
+    caption: str
+    columns: list[str]
+    rows: dict[str, list[tuple[str, Tone]]]
+
+
+class Mark(msgspec.Struct):
+    """An event on a timeline: a dot, or a bar for a response."""
+
+    at_ms: float
+    tone: Tone
+    is_response: bool = False
+
+
+class Timeline(msgspec.Struct, tag=True):
+    """What happened when: a row per node or client."""
+
+    caption: str
+    rows: dict[str, list[Mark]]
+
+
+class Finding(msgspec.Struct):
+    """The result of the probe for one defect."""
+
+    fault: str
+    """The name of the defect, under the key that JSON has for it."""
+    verdict: Verdict
+    evidence: str
+    picture: Grid | Timeline | None = None
+    reproduce: list[str] = []
+    """Shell lines that show the defect."""
+    advice: str = ""
+    """What to do about an undecided probe."""
+    preparation: str = ""
+    """What to know before running the lines of `reproduce`."""
+    hidden_by: str = ""
+    """The defect because of which this probe was skipped."""
+
+    @property
+    def label(self) -> str:
+        """`FAIL` or `NOTE` for a defect that was found, else the verdict."""
+        if self.verdict is not Verdict.FOUND:
+            return self.verdict.value
+        return "FAIL" if DEFECTS[self.fault].is_demanded else "NOTE"
+
+    @property
+    def title(self) -> str:
+        """The words that go with the label: the defect if it was found, else what the probe expects."""
+        return self.fault if self.verdict is Verdict.FOUND else DEFECTS[self.fault].expected

@@ -1,0 +1,70 @@
+"""One write while some followers are down: whether it waits for them, measured from when the others have it."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from retinue.lab.grader.probes.subject import Put, Subject
+from retinue.lab.grader.probes.tracking import tracking
+
+MARGIN_MS = 800.0
+"""A response that has not come this long after the copies, and the noise, is waiting for something."""
+PROMPT_MS = 300.0
+"""One that comes within this time has not waited for a timeout."""
+NOISE_TIMES = 3
+
+
+class Pace(NamedTuple):
+    """How fast the healthy cluster is."""
+
+    slowest_ms: float
+    """The longest that a write takes."""
+    max_delay_ms: float
+    idle_ms: float
+    """The noise of the machine."""
+
+
+class Watched(NamedTuple):
+    """A write, and what the running followers had of it."""
+
+    put: Put | None
+    """`None` if it had no response in time."""
+    has_copies: bool
+    """All running followers were seen to have it."""
+    is_prompt: bool
+    """It was acknowledged without a wait for anything else."""
+    waited_ms: float
+    """From its beginning to the response, or to when it was abandoned."""
+    unsent_ms: float
+    """For how long no follower had it."""
+
+    @property
+    def is_acknowledged(self) -> bool:
+        """Whether it succeeded in time."""
+        return self.put is not None and self.put.is_acknowledged
+
+
+async def watch(subject: Subject, running: Sequence[str], pace: Pace) -> Watched:
+    """Write, and wait for the response until well after the `running` followers have the write, or should have."""
+    now_ms = subject.target.now_ms
+    async with tracking(subject) as tracker:
+        write = tracker.write(running)
+        tracker.poll([write], reads_leader=False)
+
+        def is_overdue() -> bool:
+            margin_ms = MARGIN_MS + NOISE_TIMES * max(pace.idle_ms, write.follower_read_ms)
+            due_ms = write.begun_ms + pace.slowest_ms
+            copied_ms = min(write.arrived_ms, due_ms + (margin_ms if write.copies else 0))
+            return now_ms() > max(copied_ms + margin_ms, due_ms + PROMPT_MS)
+
+        await tracker.wait(lambda: write.put is not None or is_overdue(), write.begun_ms + pace.slowest_ms + 20_000)
+        put, ended_ms = write.put, now_ms()
+        if put is not None and not put.is_acknowledged:
+            await tracker.wait_for_copies(write, PROMPT_MS)
+    copied_ms = write.begun_ms + max(write.delayed_ms, pace.max_delay_ms)
+    return Watched(
+        put=put,
+        has_copies=bool(write.copies) and all(copy.has_arrived for copy in write.copies),
+        is_prompt=put is not None and write.acknowledged_ms < copied_ms + PROMPT_MS,
+        waited_ms=ended_ms - write.begun_ms,
+        unsent_ms=min((copy.absent_ms for copy in write.copies), default=write.begun_ms) - write.begun_ms,
+    )

@@ -1,0 +1,244 @@
+"""The oracle: invariants of a simulated run, checked continuously by an observer that sees all disks.
+
+* A node never retracts a promise or its trusted prefix, as long as it keeps its disk.
+* Whatever is trusted, acknowledged or read as committed has been durable on `W` nodes in one epoch.
+* No version has two different committed entries.
+* A version is acknowledged only for the requests of its entry, and a request for one version only.
+* Every conditional write that was committed met its condition.
+
+Violations are collected, not raised, so that the run continues and the history is checked too. A run ends early only
+if an assertion in the core fails, or a node's memory breaks one of the `invariants`.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+
+from retinue.core.collection import HASH
+from retinue.core.entries import Configuration, Entry, HardState, Kind, Row
+from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
+from retinue.core.log import decode_configuration
+from retinue.core.membership import lacks
+from retinue.core.quorum import replicas_needed
+from retinue.core.standing import Verdict
+from retinue.lab.histories.checks import Violation
+from retinue.lab.histories.history import PRESENT
+from retinue.lab.simulator.disk import SimulatedDisk
+
+_MOST_VIOLATIONS = 20
+
+
+class BrokenPromise(Exception):
+    """The core has broken one of its invariants, so the run cannot continue."""
+
+    def __init__(self, check: str, detail: str) -> None:
+        super().__init__(f"{check}: {detail}")
+        self.violation = Violation(check, detail)
+
+
+class Oracle:
+    """The invariant checker of one run."""
+
+    def __init__(self, members: Sequence[str], write_quorum: int) -> None:
+        self.ambiguous = False
+        """The write quorum changes, or disks are replaced.
+
+        The oracle then counts replicas that the nodes did not, and several entries of a version may seem to have
+        enough.
+        """
+        self.bits = {name: 1 << index for index, name in enumerate(members)}
+        self.replicas = replicas_needed(write_quorum)
+        """How many nodes must hold an entry, by the smallest write quorum of the run."""
+        self.violations: list[Violation] = []
+        self.conditions: dict[str, tuple[tuple[str, int], ...]] = {}
+        """By request id, the keys on which a write depends and their required versions. Clients fill this in.
+
+        `PRESENT` and `ABSENT` mean the same as in `Operation.expected`.
+        """
+        self.decided: dict[int, Entry] = {}
+        self.acknowledged: dict[int, str] = {}
+        self.version_of: dict[str, int] = {}
+        self.verdicts: dict[str, Verdict] = {}
+        """The last verdict of each node that has shut itself out."""
+        self._accepts: dict[int, dict[int, tuple[int, Entry]]] = defaultdict(dict)
+        self._hard: dict[str, HardState] = {}
+        self._leaders: dict[int, str] = {}
+
+    def report(self, check: str, detail: str) -> None:
+        """Record a violation."""
+        if len(self.violations) < _MOST_VIOLATIONS:
+            self.violations.append(Violation(check, detail))
+
+    # --- node events ---
+
+    def leads(self, name: str, epoch: int) -> None:
+        """Record that a node leads in an epoch, and check that no other does."""
+        leader = self._leaders.get(epoch)
+        if leader is None:
+            self._leaders[epoch] = name
+        elif leader != name:
+            self.report("one leader per epoch", f"{name} and {leader} in epoch {epoch}")
+
+    @property
+    def last_epoch(self) -> int:
+        """The highest epoch that has had a leader."""
+        return max(self._leaders, default=0)
+
+    @property
+    def take_overs(self) -> int:
+        """The number of completed take-overs."""
+        return len(self._leaders)
+
+    def committed(self, name: str, saves: Sequence[Save], disk: SimulatedDisk) -> None:
+        """Check a transaction that has become durable on a node."""
+        bit = self.bits[name]
+        for save in saves:
+            if isinstance(save, SaveEntries):
+                for entry in save.entries:
+                    if not entry.epoch:
+                        continue  # a provisional entry
+                    accepts = self._accepts[entry.version]
+                    held, _ = accepts.get(entry.epoch, (0, entry))
+                    accepts[entry.epoch] = (held | bit, entry)
+            elif isinstance(save, Install):
+                for part in save.slices:
+                    for key, state in part.rows.items():
+                        if state.encoding < HASH:  # `collection_checks.py` checks the others.
+                            self.shown(name, key, state, "snapshot")
+        before = self._hard[name]
+        if disk.hard is not before:
+            self.holds(name, disk.hard)
+            for version in range(before.trusted + 1, disk.hard.trusted + 1):
+                row = disk.log.get(version)
+                if row is not None and version > disk.hard.floor:
+                    self._decide(version, f"{name} trusts", partial(_same_content, row))
+                    self._compare(row, f"{name} trusts")
+
+    def shut_out(self, name: str, verdict: Verdict, *, is_astray: bool) -> None:
+        """Check the verdict that a node has reached about itself."""
+        self.verdicts[name] = verdict
+        if verdict is Verdict.REMOVED:
+            entries = [entry for accepts in self._accepts.values() for _, entry in accepts.values()]
+            is_right = any(lacks(decode_configuration(entry), name) for entry in entries if entry.kind == Kind.CONFIG)
+        else:
+            is_right = verdict is Verdict.SECOND_CLUSTER and is_astray
+        if not is_right:
+            self.report("no member is shut out", f"{name}: {verdict}")
+
+    def forget(self, name: str) -> None:
+        """Allow a node's hard state to go back once, because its disk does."""
+        del self._hard[name]
+
+    def holds(self, name: str, hard: HardState) -> None:
+        """Check a node's hard state, at its start or after a transaction."""
+        before = self._hard.get(name)
+        if before is not None and before.node_id == hard.node_id:
+            if hard.promised < before.promised:
+                self.report("a promise is kept", f"{name} went from epoch {before.promised} to {hard.promised}")
+            if hard.trusted < before.trusted:
+                self.report("trust is final", f"{name} went from version {before.trusted} to {hard.trusted}")
+        self._hard[name] = hard
+
+    # --- decided entries ---
+
+    def _decide(self, version: int, who: str, fits: Callable[[Entry], bool]) -> Entry | None:
+        """The committed entry of a version, fixed when a node first treats the version as committed.
+
+        The entry must have been on enough nodes in one epoch. If that seems true of several, the first one that `fits`
+        this node's claim is chosen.
+        """
+        decided = self.decided.get(version)
+        if decided is not None:
+            return decided
+        enough = [entry for held, entry in self._accepts[version].values() if held.bit_count() >= self.replicas]
+        if self.ambiguous and len(enough) > 1:
+            enough = [entry for entry in enough if fits(entry)] or enough
+        if not enough:
+            self.report("enough copies", f"{who} version {version}, never on {self.replicas} nodes in one epoch")
+            return None
+        self.decided[version] = enough[0]
+        for other in enough[1:]:
+            self._compare(other, "another epoch committed")
+        return enough[0]
+
+    def history(self, log: Mapping[int, Entry], trusted: int) -> list[Entry]:
+        """The entries up to `trusted`: those in a leader's final log, and those that it has compacted."""
+        versions = range(1, trusted + 1)
+        found = (log.get(each) or self._decide(each, "the leader trusts", lambda _: True) for each in versions)
+        return [entry for entry in found if entry is not None]
+
+    def _compare(self, entry: Entry, who: str) -> None:
+        decided = self.decided.get(entry.version)
+        if decided is None or decided is entry or _same_content(decided, entry):
+            return
+        self.report("one entry per version", f"{who} {entry}, decided was {decided}")
+
+    # --- results returned to clients ---
+
+    def on_result(self, name: str, request_id: str, result: Result) -> None:
+        """Check the result that a node returned for a write."""
+        if len(dict(result.acked_by)) < len(result.acked_by):
+            self.report("each follower counts once", f"{name}: {request_id} by {result.acked_by}")
+        if result.outcome is not Outcome.COMMITTED:
+            return
+        version = result.version
+        decided = self._decide(version, f"{name} acknowledges", lambda entry: request_id in entry.request_ids())
+        if decided is None:
+            return
+        if request_id not in decided.request_ids():
+            self.report("acknowledged what is decided", f"{name}: {request_id} at {version}, which is {decided}")
+        if self.acknowledged.setdefault(version, request_id) not in {request_id, *decided.request_ids()}:
+            self.report("one request per version", f"{version}: {self.acknowledged[version]} and {request_id}")
+        if self.version_of.setdefault(request_id, version) != version:
+            self.report("one version per request", f"{request_id}: {self.version_of[request_id]} and {version}")
+
+    def shown(self, name: str, key: str, row: Row | None, level: str) -> None:
+        """Check a row that a node returned as committed."""
+        if row is None:
+            return
+        decided = self._decide(row.version, f"{name} shows by a {level} read", lambda entry: _shows(entry, key, row))
+        if decided is not None and not _shows(decided, key, row):
+            self.report(
+                "reads show what is decided", f"{name}: {level} read of {key} gave {row}, decided was {decided}"
+            )
+
+    def replay(self) -> None:
+        """At the end, check that every decided conditional write met its conditions in the state before it.
+
+        The check stops at the first version whose entry is unknown.
+        """
+        state: dict[str, int] = {}
+        for version in range(1, max(self.decided, default=0) + 1):
+            entry = self.decided.get(version)
+            if entry is None:
+                return
+            for key, expected in self.conditions.get(entry.request_id, ()):
+                current = state.get(key, 0)
+                if expected != (PRESENT if expected == PRESENT and current else current):
+                    detail = f"version {version} ({entry.request_id}) wanted {key} at {expected}, it was at {current}"
+                    self.report("conditions hold", detail)
+            for key, row in entry.rows().items():
+                state[key] = 0 if row.deleted else version
+
+    def check_rosters(self, configuration: Configuration, founders: Sequence[str]) -> None:
+        """At the end, check that each version was on `W` members of the roster before it, in one epoch."""
+        for version in range(1, len(self.decided) + 1 if len(founders) < len(self.bits) else 0):
+            if (entry := self.decided.get(version)) is None:
+                return
+            members = sum(self.bits[name] for name in configuration.roster or founders)
+            counts = [(held & members).bit_count() for held, _ in self._accepts[version].values()]
+            if max(counts) < replicas_needed(configuration.write_quorum):
+                self.report("enough members", f"version {version} was on {max(counts)} members of {configuration}")
+            if entry.kind == Kind.CONFIG:
+                configuration = decode_configuration(entry)
+
+
+def _shows(entry: Entry, key: str, row: Row) -> bool:
+    new = entry.rows().get(key)
+    return new is not None and (row.deleted or new.value == row.value)
+
+
+def _same_content(one: Entry, other: Entry) -> bool:
+    if (one.kind, one.key, one.request_id) != (other.kind, other.key, other.request_id):
+        return False
+    return (one.value, one.encoding, one.expires_ms) == (other.value, other.encoding, other.expires_ms)
