@@ -1,8 +1,8 @@
 """Rows of collections, built without a node."""
 
-from retinue.core.collection import STREAM, Changes, encode_patch
 from retinue.core.entries import CollectionRow, Row, patched_row
-from retinue.core.streams import LAST_ID, encode_words
+from retinue.core.keyspace.collection import STREAM, Changes, encode_patch
+from retinue.core.keyspace.stream_layout import LAST_ID, encode_words
 
 
 def patch_row(type_: int, changes: Changes, version: int = 1, expires_ms: int = 0, *, is_fresh: bool = False) -> Row:

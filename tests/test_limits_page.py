@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 
 from retinue.cli.local_options import MAX_FOLLOWERS
+from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.core.replica import Limits
-from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.memory import data_bytes_within
 from retinue.node.writes.commands import LISTED_KEYS

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Kind, merge_changes
 from retinue.core.events import Outcome, Write
+from retinue.core.keyspace.collection import HASH, encode_patch
 from tests.core.cluster import silent
 from tests.core.parts import F1, F2, F3, FOREVER, L, write
 

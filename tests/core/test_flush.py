@@ -4,9 +4,9 @@ import pytest
 
 from retinue.core.entries import Change, Entry, HardState, Image, Kind, RichValue, Slice, encode_batch
 from retinue.core.events import Write
+from retinue.core.keyspace.names import INTERNAL_EXPIRES_MS, RECORDS_PREFIX
+from retinue.core.keyspace.table import SMALL_KEYS
 from retinue.core.log import Log
-from retinue.core.names import INTERNAL_EXPIRES_MS, RECORDS_PREFIX
-from retinue.core.table import SMALL_KEYS
 from tests.core.cluster import Cluster, silent
 from tests.core.parts import F1, F2, F3, FOREVER, L, put, write
 

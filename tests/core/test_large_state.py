@@ -8,9 +8,9 @@ import pytest
 from retinue.core.compaction import Compaction
 from retinue.core.entries import Configuration, HardState, Image, Row, Slice, encode_batch
 from retinue.core.events import Install, LoadSnapshot, Received, SaveEntries, SaveState
+from retinue.core.keyspace.table import SMALL_KEYS
 from retinue.core.log import LoadedState, Log
 from retinue.core.messages import Ack, Snapshot
-from retinue.core.table import SMALL_KEYS
 from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import F1, L, member_image, only, replica, sent
 

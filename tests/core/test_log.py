@@ -5,10 +5,10 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from retinue.core.collection import HASH
 from retinue.core.compaction import Compaction
 from retinue.core.entries import Change, Configuration, Entry, HardState, Image, Kind, Row, Slice, cut_slices
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
+from retinue.core.keyspace.collection import HASH
 from retinue.core.log import Log
 from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import batch, config, delete, member_image, noop, only, put, value

@@ -6,8 +6,8 @@ import hashlib
 import msgspec
 
 from retinue.core.entries import Row
-from retinue.core.names import Names
-from retinue.core.table import Table
+from retinue.core.keyspace.names import Names
+from retinue.core.keyspace.table import Table
 from retinue.server.backup.format import BackupError, Encoder, Trailer
 from retinue.server.backup.reading import Reader, _as_text
 from tests.fuzz.packets import reader_of, splits

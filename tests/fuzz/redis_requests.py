@@ -1,7 +1,7 @@
 """Redis requests: the parser, and the fast paths that bypass it."""
 
 from retinue.core.entries import content_of
-from retinue.core.names import MARK_BYTE
+from retinue.core.keyspace.names import MARK_BYTE
 from retinue.server.resp.connections.fast_path import leading_sets, lone_get, lone_set, only_sets
 from retinue.server.resp.protocol.frames import request
 from retinue.server.resp.protocol.parser import SHORT_INPUT_BYTES, Oversized, RequestParser, whole_requests

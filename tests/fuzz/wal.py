@@ -11,9 +11,9 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice, merge_changes
 from retinue.core.events import SaveEntries, SaveEpoch, SaveSlice, SaveState
+from retinue.core.keyspace.collection import HASH, encode_patch
 from retinue.node.storage.wal import HEADER_BYTES, RecoveredWal, _checksum
 from tests.server.backup.salvage.histories import keys_after
 from tests.server.backup.salvage.stores import DATABASE, WAL, WATERMARK, salvaged, stored, wrong_keys

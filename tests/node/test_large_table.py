@@ -7,7 +7,7 @@ from itertools import islice
 
 import pytest
 
-from retinue.core.table import SMALL_KEYS
+from retinue.core.keyspace.table import SMALL_KEYS
 from retinue.node.driver.loading import LoadingTable
 from retinue.node.node import PAGE_EXPIRED_KEYS
 from retinue.node.reads import MAX_SNAPSHOTS

@@ -1,5 +1,7 @@
 """Consensus protocol: the rules by which a write commits and stays committed.
 
+It imports no other package of retinue. Begin with `quorum.py`, and follow the reading order below.
+
 Guarantees
 ----------
 A write whose result is `committed` is on the leader's disk and on the disks of `k` followers, and no later leader will
@@ -63,9 +65,8 @@ Reading order
 -------------
 1. `quorum`: the two counting rules, and who owns an epoch.
 2. `entries`: stored types. `messages`: wire types. `events`: the inputs and outputs of the core.
-3. `log`: versions with holes, and the trusted prefix. `table` has the row of each key, `sorted_keys` their order.
-   `collection`: the values that are not strings, and their patches; `containers` and `streams` hold their elements.
-   `names`: how the keys of all databases share the table.
+3. `log`: versions with holes, and the trusted prefix. It applies entries to the keys and values in `keyspace/`, which
+   you need not read to understand the protocol.
 4. `follower`: how a node responds to a leader. `Follower._acknowledge` is where it acknowledges writes.
    `readiness` decides when it has caught up enough to be offered for reads.
 5. `leader`: the write path. `Leadership.may_commit` is the commit rule. `progress` is the leader's state

@@ -14,8 +14,8 @@ A leader that is about to stop starts the same procedure, by offering the leader
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from retinue.core.collection import DRAIN_MS
 from retinue.core.events import Reason, Send, Write
+from retinue.core.keyspace.collection import DRAIN_MS
 from retinue.core.messages import TransferOffer, TransferReady
 from retinue.core.takeover import Mode, Stage
 

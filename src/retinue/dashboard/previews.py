@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode
 
-from retinue.core.names import Names
+from retinue.core.keyspace.names import Names
 from retinue.dashboard.newest import may_fill_gaps
 from retinue.dashboard.replicas import Replicas
 from retinue.node.status.previews import unescaped

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 
 from retinue.core.entries import Entry
-from retinue.core.table import Table
+from retinue.core.keyspace.table import Table
 from retinue.node.driver.driver import Driver
 
 Listener = Callable[[], None]

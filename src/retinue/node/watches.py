@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from retinue.core.collection import HASH
 from retinue.core.entries import ROW_BYTES, Entry, Row
-from retinue.core.names import is_internal
+from retinue.core.keyspace.collection import HASH
+from retinue.core.keyspace.names import is_internal
 from retinue.errors import Compacted, NotServing, StorageError, StoreDamaged
 from retinue.node.driver.driver import Driver
 from retinue.node.turns import Turns

@@ -12,7 +12,7 @@ from decimal import Decimal
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from retinue.core.names import TEXT_KEY_BYTES
+from retinue.core.keyspace.names import TEXT_KEY_BYTES
 
 Parse = Callable[[object], object]
 """Parses one value, from text or from TOML. The message of its `ValueError` states what to use instead.

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Literal, get_args
 from urllib.parse import urlsplit
 
-from retinue.core.names import TEXT_KEY_BYTES
+from retinue.core.keyspace.names import TEXT_KEY_BYTES
 from retinue.errors import SettingsError
 from retinue.plumbing.files import read_at_most
 from retinue.plumbing.parsing import (

@@ -3,10 +3,19 @@
 from contextlib import closing
 
 from retinue.cluster.home import recovering
-from retinue.core.collection import HASH, STREAM, encode_patch
 from retinue.core.entries import COLLECTIONS_FLAG, GROUPS_FLAG, Entry, Kind
+from retinue.core.keyspace.collection import HASH, STREAM, encode_patch
+from retinue.core.keyspace.stream_layout import (
+    LAST_ID,
+    UNKNOWN,
+    Consumer,
+    Cursor,
+    Head,
+    Pending,
+    encode_words,
+    id_field,
+)
 from retinue.core.log import Log
-from retinue.core.streams import LAST_ID, UNKNOWN, Consumer, Cursor, Head, Pending, encode_words, id_field
 from retinue.node.storage.store import Store
 from retinue.server.backup.seeding import SLICE_BYTES
 from tests.cluster.home.test_repairs import stored_home

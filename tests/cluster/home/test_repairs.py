@@ -16,8 +16,8 @@ from retinue.cluster.home import addresses, founding, process, recovering
 from retinue.cluster.home.files import Home
 from retinue.core.entries import Configuration, Entry, Kind
 from retinue.core.events import SaveEntries, SaveEpoch, SaveState
+from retinue.core.keyspace.names import Names
 from retinue.core.log import Log
-from retinue.core.names import Names
 from retinue.core.origin import base_version, restored_cluster_id, supersedes
 from retinue.errors import DataDirError, RetinueError
 from retinue.node.storage.directory import connect_sqlite

@@ -10,8 +10,8 @@ from itertools import permutations
 import msgspec
 import pytest
 
-from retinue.core.collection import LIST, encode_patch
 from retinue.core.entries import Entry, Kind
+from retinue.core.keyspace.collection import LIST, encode_patch
 from retinue.core.messages import Confirm
 from retinue.core.replica import Replica
 from retinue.lab.simulator import command as simulate_command

@@ -2,9 +2,9 @@
 
 import math
 
-from retinue.core.collection import LIST
-from retinue.core.datatypes import List
 from retinue.core.events import PromoteRequested
+from retinue.core.keyspace.collection import LIST
+from retinue.core.keyspace.datatypes import List
 from retinue.core.quorum import founder_names
 from retinue.lab.simulator.cluster import SimulatedCluster
 from retinue.lab.simulator.simulation import Simulation

@@ -9,8 +9,8 @@ from contextlib import suppress
 import msgspec
 import pytest
 
-from retinue.core.collection import STREAM, encode_patch
 from retinue.core.entries import Change, Configuration, Entry, Kind, Row, Slice, merge_changes
+from retinue.core.keyspace.collection import STREAM, encode_patch
 from retinue.core.messages import Ack, Append, Heartbeat, Promise, Snapshot
 from retinue.node.links.frames import (
     CHUNK_BYTES,

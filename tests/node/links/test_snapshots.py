@@ -7,8 +7,8 @@ import pytest
 
 from retinue.core.entries import Configuration, Row, Slice
 from retinue.core.events import LinkDown, SnapshotArriving, SnapshotLeft
+from retinue.core.keyspace.table import Table
 from retinue.core.messages import Heartbeat, Snapshot
-from retinue.core.table import Table
 from retinue.node.links.network import NetworkPatch
 from tests.node.links.linking import linked
 from tests.waiting import in_loop, until

@@ -4,10 +4,10 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
 from retinue.core.entries import Change, Encoding, Entry, Kind, Row, Slice, encode_batch
 from retinue.core.events import SaveEntries, SaveSlice
-from retinue.core.names import POP_RECEIPTS_NAME, RECORDS_PREFIX
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME, RECORDS_PREFIX
 from tests.node.storage.samples import batch, load, put, tamper, write
 
 PATCH = encode_patch((False, {b"secret": b"x"}))

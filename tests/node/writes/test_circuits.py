@@ -2,7 +2,7 @@
 
 import msgspec
 
-from retinue.core.names import HORIZONS_NAME
+from retinue.core.keyspace.names import HORIZONS_NAME
 from retinue.node.writes.batch import internal_content
 from retinue.node.writes.circuits import Horizons
 from tests.core.cluster import Cluster

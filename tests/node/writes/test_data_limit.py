@@ -10,7 +10,7 @@ from retinue import Client, errors
 from retinue.cli import main
 from retinue.core.entries import Change, Kind, RichValue
 from retinue.core.events import Condition, LinkDown, Outcome, Reason
-from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
+from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.writes.commands import Renewal
 from retinue.node.writes.data_limit import NEAR_BYTES
 from tests.core.cluster import Cluster, silent

@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from retinue.core.collection import LIST
 from retinue.core.events import Proposed
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.collection import LIST
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from retinue.node.writes.batch import FULL_BYTES
 from retinue.node.writes.commands import Lane
 from retinue.node.writes.host import flag_request

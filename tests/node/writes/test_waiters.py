@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from retinue.core.collection import LIST
+from retinue.core.keyspace.collection import LIST
 from retinue.node.writes.batch import FULL_BYTES
 from retinue.node.writes.commands import Lane
 from retinue.node.writes.host import flag_request

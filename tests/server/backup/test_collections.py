@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Change, CollectionRow, Kind, Row
+from retinue.core.keyspace.collection import HASH, LIST, SET, ZSET
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from retinue.core.log import Log
-from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.node.storage.store import Store
 from retinue.server.backup.format import BackupError, Encoder
 from retinue.server.backup.reading import check

@@ -6,9 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from retinue.core.collection import STREAM, Changes, encode_patch
 from retinue.core.entries import Change, Kind, Row
-from retinue.core.streams import LAST_ID, UNKNOWN, Consumer, Cursor, Head, Pending, decode_part, encode_words
+from retinue.core.keyspace.collection import STREAM, Changes, encode_patch
+from retinue.core.keyspace.stream_layout import (
+    LAST_ID,
+    UNKNOWN,
+    Consumer,
+    Cursor,
+    Head,
+    Pending,
+    decode_part,
+    encode_words,
+)
 from retinue.node.storage.store import Store
 from retinue.server.backup.format import BackupError, Encoder
 from retinue.server.backup.incomplete_streams import made_consistent

@@ -8,7 +8,7 @@ import pytest
 import redis
 
 from retinue.cli import main
-from retinue.core.streams import MAX_DELIVERIES, Consumer, Cursor, Pending, decode_part, is_group_field
+from retinue.core.keyspace.stream_layout import MAX_DELIVERIES, Consumer, Cursor, Pending, decode_part, is_group_field
 from retinue.plumbing.settings import RESP_PORT_OFFSET
 from retinue.server.backup.format import BackupError
 from retinue.server.backup.importing.connection import PERMISSIONS, Connection, connect

@@ -1,7 +1,7 @@
 """Writes patches of collections, also those that no Redis command would."""
 
-from retinue.core.collection import Changes, encode_patch
 from retinue.core.entries import Change, Kind
+from retinue.core.keyspace.collection import Changes, encode_patch
 from retinue.node.node import Node
 
 

@@ -8,8 +8,8 @@ import redis
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.collection import LIST
-from retinue.core.names import TAKEN_JOBS_NAME
+from retinue.core.keyspace.collection import LIST
+from retinue.core.keyspace.names import TAKEN_JOBS_NAME
 from retinue.node.status.keyspace import REMEMBERED
 from retinue.node.status.previews import VALUE_CHARACTERS, escaped, unescaped
 from retinue.server.feed.canvas import PAINTED

@@ -11,9 +11,9 @@ import pytest
 
 from retinue import AsyncClient, Client
 from retinue.cli import main
-from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET
-from retinue.core.names import POP_RECEIPTS_NAME
-from retinue.core.streams import LAST_ID, Cursor, encode_words, id_field
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, ZSET
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.stream_layout import LAST_ID, Cursor, encode_words, id_field
 from retinue.errors import EXIT_DONE, EXIT_FAILED, EXIT_VIOLATION, CollectionTooLarge, LockLost, WrongType
 from retinue.node.status import previews
 from retinue.server.feed.events import TickEvent, WriteEvent

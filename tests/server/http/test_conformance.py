@@ -8,7 +8,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from retinue import tokens
-from retinue.core.collection import HASH
+from retinue.core.keyspace.collection import HASH
 from retinue.plumbing.settings import peer_address
 from retinue.server.http.openapi import describe
 from retinue.server.http.routes import ROUTES

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from retinue.core.names import is_internal
+from retinue.core.keyspace.names import is_internal
 from tests.serving import Cluster, Host, Served, StartLeader, wait_until
 
 pytestmark = pytest.mark.quick

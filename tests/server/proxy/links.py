@@ -4,7 +4,7 @@ from contextlib import ExitStack, closing
 from unittest import mock
 
 from retinue.core.events import DiskLow
-from retinue.core.names import RECORDS_PREFIX
+from retinue.core.keyspace.names import RECORDS_PREFIX
 from retinue.server.proxy.circuit import Circuit
 from retinue.server.resp.protocol import frames
 from tests.server.resp.serving import Raw, encoded

@@ -10,7 +10,7 @@ import redis
 
 from retinue import LocalCluster
 from retinue.core.events import DiskLow
-from retinue.core.names import HORIZONS_NAME
+from retinue.core.keyspace.names import HORIZONS_NAME
 from retinue.errors import InvalidValue
 from retinue.plumbing import processes
 from retinue.plumbing.ports import free_ports

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from tests.server.proxy.process import ProxyProcess
 from tests.server.proxy.serving import Proxied, ask, read, send
 from tests.server.resp.serving import Raw

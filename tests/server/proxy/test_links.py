@@ -4,7 +4,7 @@ from unittest import mock
 
 import pytest
 
-from retinue.core.names import RECORDS_PREFIX
+from retinue.core.keyspace.names import RECORDS_PREFIX
 from retinue.node.writes import circuits, messages, pop_receipts
 from retinue.server.resp.protocol import frames
 from tests.server.proxy.links import Client

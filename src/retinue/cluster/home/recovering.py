@@ -14,8 +14,8 @@ import msgspec
 from retinue.cluster.home import founding, process
 from retinue.cluster.home.files import Home
 from retinue.core.entries import Configuration, Image
+from retinue.core.keyspace.names import DATABASES_FLAG, likely_mark
 from retinue.core.log import Log
-from retinue.core.names import DATABASES_FLAG, likely_mark
 from retinue.core.origin import BASE_STEP, successor_id
 from retinue.errors import ClusterError, DiskFull
 from retinue.node.admin import tickets

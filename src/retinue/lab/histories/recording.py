@@ -172,7 +172,7 @@ async def run_workload(
     client: RecordingClient, keys: Sequence[str], nodes: Sequence[str], mix: OperationMix, ended: Callable[[], bool]
 ) -> None:
     """Read and write at random until `ended`; session reads go to any of `nodes`, others to the leader."""
-    rng = random.Random(client.name)  # noqa: S311 - repeatable, not secret
+    rng = random.Random(client.name)
     versions: dict[str, int] = {}
     while not ended():
         key, draw = rng.choice(keys), rng.random()

@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from retinue.core.collection import LIST
 from retinue.core.events import Effect, Event, Started
+from retinue.core.keyspace.collection import LIST
 from retinue.core.replica import Replica
 from retinue.lab.simulator.circuit_links import DISK_FULL, MESSAGE, NULL, OK, SimulatedLink, Stream
 from retinue.lab.simulator.cluster import SimulatedCluster

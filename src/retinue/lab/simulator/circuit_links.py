@@ -11,12 +11,12 @@ from itertools import islice
 
 import msgspec
 
-from retinue.core.collection import LIST
-from retinue.core.datatypes import List
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
-from retinue.core.names import HORIZONS_NAME
-from retinue.core.table import Table
+from retinue.core.keyspace.collection import LIST
+from retinue.core.keyspace.datatypes import List
+from retinue.core.keyspace.names import HORIZONS_NAME
+from retinue.core.keyspace.table import Table
 from retinue.lab.simulator.node import SimulatedNode
 from retinue.lab.simulator.virtual_time import VirtualTime
 from retinue.node.writes.batch import State, patch_content

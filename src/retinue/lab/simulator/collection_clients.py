@@ -7,10 +7,10 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from retinue.core.collection import HASH, LIST, ZSET
-from retinue.core.datatypes import DATATYPES, List, SortedSet
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Effect, Event, Reason, Result, Started
+from retinue.core.keyspace.collection import HASH, LIST, ZSET
+from retinue.core.keyspace.datatypes import DATATYPES, List, SortedSet
 from retinue.core.replica import Replica
 from retinue.lab.simulator.collection_checks import CollectionLedger
 from retinue.lab.simulator.collection_model import MIXED_KEYS, QUEUES, USUAL_KEY, Action

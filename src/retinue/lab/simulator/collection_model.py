@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, ZSET
-from retinue.core.datatypes import SortedSet
 from retinue.core.entries import CollectionRow, Entry, Row
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.collection import HASH, LIST, ZSET
+from retinue.core.keyspace.datatypes import SortedSet
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 
 QUEUES = ("queue/a", "queue/b")
 """Lists that are only pushed to and popped from, so that each element can be accounted for."""

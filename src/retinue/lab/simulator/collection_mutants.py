@@ -4,13 +4,13 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from retinue.core.collection import STREAM, Collection
 from retinue.core.commit_order import CommitOrder
 from retinue.core.entries import CollectionRow, Content, Row
 from retinue.core.events import Outcome, Result
+from retinue.core.keyspace.collection import STREAM, Collection
+from retinue.core.keyspace.table import Table, TableSnapshot
 from retinue.core.leader import Leadership
 from retinue.core.log import Log
-from retinue.core.table import Table, TableSnapshot
 from retinue.core.transfer import LeadershipTransfer
 from retinue.lab.simulator.faults import draw_collections, draw_waiting
 from retinue.lab.simulator.mutant_registry import mutant

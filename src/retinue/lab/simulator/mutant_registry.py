@@ -9,6 +9,7 @@ import msgspec
 from retinue.core.commit_order import CommitOrder
 from retinue.core.election import Election
 from retinue.core.follower import Follower
+from retinue.core.keyspace.table import Table
 from retinue.core.leader import Leadership
 from retinue.core.lease import Lease
 from retinue.core.log import Log
@@ -17,7 +18,6 @@ from retinue.core.member_changes import MemberChanges
 from retinue.core.membership import Membership
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
-from retinue.core.table import Table
 from retinue.core.takeover import Merge, Takeover
 from retinue.core.transfer import LeadershipTransfer
 from retinue.lab.simulator.faults import SeedPlan, draw_plan

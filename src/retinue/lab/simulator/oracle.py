@@ -14,9 +14,9 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
-from retinue.core.collection import HASH
 from retinue.core.entries import Configuration, Entry, HardState, Kind, Row
 from retinue.core.events import Install, Outcome, Result, Save, SaveEntries
+from retinue.core.keyspace.collection import HASH
 from retinue.core.log import decode_configuration
 from retinue.core.membership import lacks
 from retinue.core.quorum import replicas_needed

@@ -11,7 +11,7 @@ import msgspec
 from zlib_ng.zlib_ng import crc32
 
 from retinue.core.entries import Configuration
-from retinue.core.names import INTERNAL_PREFIX
+from retinue.core.keyspace.names import INTERNAL_PREFIX
 from retinue.core.quorum import founder_names
 from retinue.core.replica import Replica
 from retinue.lab.histories.checks import (

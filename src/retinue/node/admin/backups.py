@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from retinue.core.entries import Row
+from retinue.core.keyspace.table import TableSnapshot
 from retinue.core.origin import base_version
-from retinue.core.table import TableSnapshot
 from retinue.errors import NotServing, StorageError
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import Reads

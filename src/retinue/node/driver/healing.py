@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from retinue.core.table import TableReplaced
+from retinue.core.keyspace.table import TableReplaced
 from retinue.errors import DiskFull, StorageError, StoreDamaged
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.rewriting import Rewrite

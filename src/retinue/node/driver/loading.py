@@ -6,8 +6,8 @@ from typing import Any, NoReturn
 import msgspec
 
 from retinue.core.events import LoadSnapshot, Received
+from retinue.core.keyspace.table import Table
 from retinue.core.log import LoadedState, Log
-from retinue.core.table import Table
 from retinue.errors import NotServing
 
 

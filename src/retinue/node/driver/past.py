@@ -15,7 +15,7 @@ from zlib import crc32
 import msgspec
 
 from retinue.core.entries import FLUSH_KINDS, Entry
-from retinue.core.names import PREFIX_LENGTH, is_internal, seems_marked
+from retinue.core.keyspace.names import PREFIX_LENGTH, is_internal, seems_marked
 
 DEPTH = 3
 SLOTS = 512

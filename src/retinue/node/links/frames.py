@@ -16,11 +16,11 @@ from collections.abc import Generator, Iterable, Iterator
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH, decode_patch
 from retinue.core.entries import Entry, Kind, RichValue, Slice, check_batch, cut_slices, decode_migrated
+from retinue.core.keyspace.collection import HASH, decode_patch
+from retinue.core.keyspace.table import TableSnapshot
 from retinue.core.log import decode_configuration
 from retinue.core.messages import Append, Message, Snapshot
-from retinue.core.table import TableSnapshot
 from retinue.node.links.network import NetworkPatch
 
 # The largest frame holds one entry with three of the largest values.

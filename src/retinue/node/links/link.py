@@ -23,9 +23,9 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, cast, get_args
 
 from retinue.core.events import Received, SnapshotArriving
+from retinue.core.keyspace.table import TableReplaced
 from retinue.core.messages import Append, LongStep
 from retinue.core.sizes import LARGE_BYTES
-from retinue.core.table import TableReplaced
 from retinue.node.links.announcements import Announcements
 from retinue.node.links.encryption import ONLY_REMOTE_HAS_TLS, TLS_HELLO, tls_refusal
 from retinue.node.links.frames import (

@@ -15,12 +15,12 @@ import msgspec
 from msgspec import Meta, Struct
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Collection
-from retinue.core.containers import ScoredMap, Series
-from retinue.core.datatypes import Hash, Stream
-from retinue.core.datatypes.groups import groups_of
 from retinue.core.entries import CollectionRow, Encoding
-from retinue.core.streams import decode_words, id_text
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, ZSET, Collection
+from retinue.core.keyspace.containers import ScoredMap, Series
+from retinue.core.keyspace.datatypes import Hash, Stream
+from retinue.core.keyspace.datatypes.groups import groups_of
+from retinue.core.keyspace.stream_layout import decode_words, id_text
 from retinue.node.node import Node
 from retinue.node.status import previews
 from retinue.node.status.previews import Preview, escaped, score_text

@@ -8,9 +8,9 @@ import asyncio
 import heapq
 from collections.abc import Generator, Iterable
 
-from retinue.core.collection import LIST
 from retinue.core.entries import CollectionRow
-from retinue.core.names import INTERNAL_NAMES, is_internal
+from retinue.core.keyspace.collection import LIST
+from retinue.core.keyspace.names import INTERNAL_NAMES, is_internal
 from retinue.node.node import Node
 from retinue.node.ttl import alive
 from retinue.plumbing import clock

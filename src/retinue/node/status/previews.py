@@ -13,14 +13,14 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Raw, Struct, msgpack
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET, Collection
-from retinue.core.containers import SMALL_ELEMENTS
-from retinue.core.datatypes import Hash, List, SortedSet, Stream
-from retinue.core.datatypes.groups import count_groups
 from retinue.core.entries import CollectionRow, Encoding, Row
-from retinue.core.names import TEXT_KEY_BYTES, Database, Names
-from retinue.core.streams import decode_words, id_text
-from retinue.core.table import place_of
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET, Collection
+from retinue.core.keyspace.containers import SMALL_ELEMENTS
+from retinue.core.keyspace.datatypes import Hash, List, SortedSet, Stream
+from retinue.core.keyspace.datatypes.groups import count_groups
+from retinue.core.keyspace.names import TEXT_KEY_BYTES, Database, Names
+from retinue.core.keyspace.stream_layout import decode_words, id_text
+from retinue.core.keyspace.table import place_of
 from retinue.node.node import Node
 from retinue.node.ttl import alive, now_ms
 

@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import COLLECTION_NAMES, HASH
 from retinue.core.entries import Encoding, Entry, Kind, Number, RichValue, Row, Slice, content_of, make_row
-from retinue.core.names import INTERNAL_NAMES, INTERNAL_PREFIX
+from retinue.core.keyspace.collection import COLLECTION_NAMES, HASH
+from retinue.core.keyspace.names import INTERNAL_NAMES, INTERNAL_PREFIX
 
 FORMAT = 9
 """The format of a store without marked values. Formats 4 to 8 have the same layout; `migration` converts format 3."""

@@ -4,7 +4,6 @@ from collections.abc import Callable, Container, Iterable, Sequence
 
 import msgspec
 
-from retinue.core.collection import Patch
 from retinue.core.entries import (
     ROW_BYTES,
     Change,
@@ -19,9 +18,10 @@ from retinue.core.entries import (
     make_row,
 )
 from retinue.core.events import Result, Write
-from retinue.core.names import INTERNAL_EXPIRES_MS, Database
+from retinue.core.keyspace.collection import Patch
+from retinue.core.keyspace.names import INTERNAL_EXPIRES_MS, Database
+from retinue.core.keyspace.table import TTL_OVERHEAD_BYTES
 from retinue.core.replica import Replica
-from retinue.core.table import TTL_OVERHEAD_BYTES
 from retinue.node.ttl import alive
 
 FULL_BYTES = 128 << 10

@@ -10,11 +10,11 @@ Only the executor asks, so replication, take-over and a start are never refused.
 from collections import deque
 from collections.abc import Iterable, Mapping
 
-from retinue.core.collection import HASH, Collection
 from retinue.core.entries import Change, Content, Kind, RichValue, Row
-from retinue.core.names import POP_RECEIPTS_NAME, TAKEN_JOBS_NAME
+from retinue.core.keyspace.collection import HASH, Collection
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME, TAKEN_JOBS_NAME
+from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.core.replica import Replica
-from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.writes.batch import Batch, PatchContent, content_bytes
 from retinue.node.writes.commands import Load, SoloWrite, Writes
 

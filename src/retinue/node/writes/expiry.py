@@ -1,7 +1,8 @@
 """Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`).
 
-The leader's table keeps an index of its TTLs up to date (`core/ttl_index.py`); a task fills it after a take-over. Each
-tick takes the keys that are due out of it, and deletes them with ordinary commands of the executor, many keys in each.
+The leader's table keeps an index of its TTLs up to date (`core/keyspace/ttl_index.py`); a task fills it after a
+take-over. Each tick takes the keys that are due out of it, and deletes them with ordinary commands of the executor,
+many keys in each.
 
 A backlog is paced by commits: each result makes room for the next command. The number of keys in flight, the *window*,
 grows with the TTLs that clients write during one such round trip, so they cannot write faster than expiry deletes.
@@ -11,9 +12,9 @@ from collections.abc import Callable, Generator, Sequence
 
 from retinue.core.entries import ROW_BYTES
 from retinue.core.events import Outcome, Result
-from retinue.core.names import is_internal
-from retinue.core.table import Table
-from retinue.core.ttl_index import TtlIndex
+from retinue.core.keyspace.names import is_internal
+from retinue.core.keyspace.table import Table
+from retinue.core.keyspace.ttl_index import TtlIndex
 from retinue.node.limits import JSON_BYTES_PER_BYTE, StepLimits
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, Writes

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from retinue.core.names import MESSAGES_PREFIX
+from retinue.core.keyspace.names import MESSAGES_PREFIX
 from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.batch import internal_content
 from retinue.node.writes.commands import Writes

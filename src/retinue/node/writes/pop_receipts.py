@@ -21,12 +21,12 @@ from typing import Any
 
 import msgspec
 
-from retinue.core.collection import HASH, Collection, Patch
-from retinue.core.datatypes import DATATYPES, Hash, List, SortedSet
 from retinue.core.entries import CollectionRow, Content
 from retinue.core.events import Outcome, Result
 from retinue.core.idle import MAX_IDLE_MS
-from retinue.core.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME
+from retinue.core.keyspace.collection import HASH, Collection, Patch
+from retinue.core.keyspace.datatypes import DATATYPES, Hash, List, SortedSet
+from retinue.core.keyspace.names import INTERNAL_EXPIRES_MS, POP_RECEIPTS_NAME
 from retinue.node.writes.batch import PIPELINE_BYTES, State, patch_content
 from retinue.node.writes.commands import Flush, LaneOwner, Writes
 from retinue.node.writes.queue import InternalCommand, WriteQueue

@@ -17,10 +17,10 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple, Protocol
 
-from retinue.core.collection import STREAM
-from retinue.core.datatypes import Group, Stream
 from retinue.core.entries import CollectionRow, Row
 from retinue.core.events import Outcome, Reason, Result
+from retinue.core.keyspace.collection import STREAM
+from retinue.core.keyspace.datatypes import Group, Stream
 from retinue.node.writes.batch import State
 from retinue.node.writes.commands import Lane, LaneOwner, Writes
 from retinue.node.writes.pop_receipts import Popped, PopReceipts

@@ -4,10 +4,10 @@ import weakref
 from collections.abc import Callable
 from typing import NamedTuple
 
-from retinue.core.collection import STREAM
-from retinue.core.containers import Container
-from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow, Row
+from retinue.core.keyspace.collection import STREAM
+from retinue.core.keyspace.containers import Container
+from retinue.core.keyspace.datatypes import Stream
 
 
 class StreamState(NamedTuple):

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes, pages_of
+from retinue.core.keyspace.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes, pages_of
 from retinue.server.backup import streams
 from retinue.server.backup.words import Word, raw_of, word_of
 

@@ -11,10 +11,10 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from retinue.core.collection import COLLECTION_NAMES, STREAM, Collection, encode_patch
 from retinue.core.entries import CollectionRow, Encoding, Number, Row, Timestamp, encoding_of_bytes
-from retinue.core.names import DATABASES, Names
-from retinue.core.stream_copy import StreamCopy
+from retinue.core.keyspace.collection import COLLECTION_NAMES, STREAM, Collection, encode_patch
+from retinue.core.keyspace.names import DATABASES, Names
+from retinue.core.keyspace.stream_copy import StreamCopy
 from retinue.errors import RetinueError
 from retinue.server.backup import streams
 from retinue.server.backup.chunks import decode_chunk, encode_chunks

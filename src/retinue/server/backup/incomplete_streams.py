@@ -2,11 +2,11 @@
 
 import msgspec
 
-from retinue.core.collection import STREAM, Changes
-from retinue.core.datatypes import Stream
-from retinue.core.datatypes.groups import groups_of
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import STREAM, Changes
+from retinue.core.keyspace.datatypes import Stream
+from retinue.core.keyspace.datatypes.groups import groups_of
+from retinue.core.keyspace.stream_layout import (
     CONSUMERS,
     CURSORS,
     LAST_ID,

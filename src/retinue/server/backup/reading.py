@@ -21,7 +21,7 @@ import msgspec
 from msgspec import UNSET
 
 from retinue.core.entries import Row
-from retinue.core.names import Names, new_mark
+from retinue.core.keyspace.names import Names, new_mark
 from retinue.plumbing.settings import MIB, VALUE_BYTES_MAX
 from retinue.server.backup.format import (
     COLLECTIONS_VERSION,

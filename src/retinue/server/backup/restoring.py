@@ -12,7 +12,7 @@ from typing import Protocol
 import msgspec
 
 from retinue.core.entries import Configuration, Row, Slice
-from retinue.core.names import Names
+from retinue.core.keyspace.names import Names
 from retinue.core.origin import BASE_STEP, base_version, restored_cluster_id
 from retinue.errors import DataDirError, DiskFull, SettingsError
 from retinue.node.storage.directory import DATABASE_NAME, DataDirectory

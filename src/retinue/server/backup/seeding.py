@@ -11,13 +11,13 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.collection import HASH, STREAM, decode_patch
 from retinue.core.entries import COLLECTIONS_FLAG, GROUPS_FLAG, Configuration, Row, Slice, cut_slices
 from retinue.core.events import SaveSlice, SaveState
-from retinue.core.names import Names
+from retinue.core.keyspace.collection import HASH, STREAM, decode_patch
+from retinue.core.keyspace.names import Names
+from retinue.core.keyspace.stream_layout import LAST_ID, Head
 from retinue.core.origin import base_version
 from retinue.core.quorum import next_epoch
-from retinue.core.streams import LAST_ID, Head
 from retinue.errors import DataDirError, DiskFull
 from retinue.node.storage.directory import DATABASE_NAME
 from retinue.node.storage.store import Store

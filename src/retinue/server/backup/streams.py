@@ -7,8 +7,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from retinue.core.collection import Changes
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import Changes
+from retinue.core.keyspace.stream_layout import (
     CONSUMERS,
     CURSORS,
     LAST_ID,

@@ -10,10 +10,10 @@ from itertools import chain, islice
 
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH
 from retinue.core.entries import Change, Entry, Row
+from retinue.core.keyspace.collection import HASH
+from retinue.core.keyspace.names import is_internal
 from retinue.core.leader import Leadership
-from retinue.core.names import is_internal
 from retinue.server.feed.events import CELLS
 
 COLUMNS = 16

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from retinue.core.entries import Change, Kind
 from retinue.core.events import Effect, Outcome, Reason, Received, Replicate, Reply, Result, Write
+from retinue.core.keyspace.names import is_internal
 from retinue.core.leader import Leadership
 from retinue.core.messages import Ack
-from retinue.core.names import is_internal
 from retinue.node.links.delays import DrawnDelays
 from retinue.node.requests import CoreResult
 from retinue.plumbing import clock

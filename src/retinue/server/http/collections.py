@@ -17,11 +17,11 @@ from typing import Any, cast
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET, own_bytes_of
-from retinue.core.datatypes import Hash, Set, SortedSet, Stream
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import decode_words, id_text
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET, own_bytes_of
+from retinue.core.keyspace.datatypes import Hash, Set, SortedSet, Stream
+from retinue.core.keyspace.stream_copy import StreamCopy
+from retinue.core.keyspace.stream_layout import decode_words, id_text
 from retinue.errors import CollectionTooLarge, WrongType
 from retinue.server.http.schemas import CollectionType
 

@@ -12,9 +12,9 @@ import msgspec
 from msgspec import UNSET
 from starlette.responses import Response
 
-from retinue.core.collection import HASH
 from retinue.core.entries import Change, CollectionRow, Encoding, Kind
 from retinue.core.events import Condition
+from retinue.core.keyspace.collection import HASH
 from retinue.errors import BadRequest, CollectionTooLarge, ConditionFailed, InvalidValue, KeyNotFound
 from retinue.node.writes.commands import Renewal
 from retinue.server.http import expiry

@@ -9,10 +9,20 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta, Struct
 
-from retinue.core.collection import COLLECTION_NAMES, HASH, LIST, SET, STREAM, ZSET, Changes, encode_patch, own_bytes_of
 from retinue.core.entries import CollectionRow, Row, Timestamp
-from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import decode_words, is_group_field
+from retinue.core.keyspace.collection import (
+    COLLECTION_NAMES,
+    HASH,
+    LIST,
+    SET,
+    STREAM,
+    ZSET,
+    Changes,
+    encode_patch,
+    own_bytes_of,
+)
+from retinue.core.keyspace.stream_copy import StreamCopy
+from retinue.core.keyspace.stream_layout import decode_words, is_group_field
 from retinue.errors import InvalidValue, TooLarge
 from retinue.plumbing.settings import MIB
 from retinue.server.backup import streams

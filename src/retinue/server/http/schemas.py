@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal, get_type_hints
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from retinue.core.names import DATABASES
+from retinue.core.keyspace.names import DATABASES
 from retinue.errors import BadRequest, InvalidValue
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.node.links.network import LinkPatch, NetworkPatch

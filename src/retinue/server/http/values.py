@@ -12,7 +12,7 @@ import msgspec
 
 from retinue.core.entries import Change, Encoding
 from retinue.core.events import Condition
-from retinue.core.names import is_internal
+from retinue.core.keyspace.names import is_internal
 from retinue.errors import BadRequest, InvalidValue, TooLarge
 from retinue.plumbing.settings import KEY_LIMIT_BYTES
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from starlette.responses import Response
 
-from retinue.core.collection import HASH
+from retinue.core.keyspace.collection import HASH
 from retinue.errors import BadRequest, NotServing, RetinueError
 from retinue.node.versions import check_cluster
 from retinue.server.http.collections import type_of

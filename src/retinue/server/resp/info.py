@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from retinue._version import __version__
-from retinue.core.names import DATABASES
+from retinue.core.keyspace.names import DATABASES
 from retinue.plumbing import clock
 from retinue.plumbing.platforms import IS_MACOS
 from retinue.server.resp.protocol.replies import array, integer, leader_address, strings, text

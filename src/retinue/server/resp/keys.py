@@ -9,12 +9,12 @@ from functools import partial
 from itertools import islice, repeat, takewhile
 from typing import TYPE_CHECKING
 
-from retinue.core.collection import HASH, TYPE_NAMES
-from retinue.core.datatypes import Datatype
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.garbage import Garbage
-from retinue.core.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
-from retinue.core.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
+from retinue.core.keyspace.collection import HASH, TYPE_NAMES
+from retinue.core.keyspace.datatypes import Datatype
+from retinue.core.keyspace.garbage import Garbage
+from retinue.core.keyspace.names import KEY_BYTES, MARK_BYTE, PREFIX_LENGTH, TEXT_KEY_BYTES, Database
+from retinue.core.keyspace.table import PLACE_BITS, SMALL_SCAN_KEYS, Table, TableReplaced, from_place, place_of
 from retinue.errors import NotServing
 from retinue.node.limits import ITEM_BYTES, LONG_BYTES, StepLimits
 from retinue.node.tasks import Pause, TaskQueue

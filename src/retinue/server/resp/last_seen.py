@@ -2,7 +2,7 @@
 
 from collections import OrderedDict
 
-from retinue.core.streams import Consumer
+from retinue.core.keyspace.stream_layout import Consumer
 
 CONSUMERS = 100_000
 """The consumers that are remembered. Of any other, only the stored time is known."""

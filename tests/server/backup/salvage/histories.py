@@ -3,13 +3,13 @@
 import random
 from collections.abc import Sequence
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
 from retinue.core.compaction import Compaction
 from retinue.core.entries import Change, Configuration, HardState, Image, Kind, merge_changes
 from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveState
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, ZSET, encode_patch
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.stream_layout import LAST_ID, encode_words, id_field
 from retinue.core.log import Log
-from retinue.core.names import POP_RECEIPTS_NAME
-from retinue.core.streams import LAST_ID, encode_words, id_field
 from retinue.lab.simulator.collection_model import Value, value_of
 from retinue.lab.simulator.disk import SimulatedDisk
 from retinue.lab.simulator.simulation import Simulation

@@ -3,7 +3,7 @@
 import tempfile
 from pathlib import Path
 
-from retinue.core.table import Table
+from retinue.core.keyspace.table import Table
 from retinue.lab.simulator.collection_model import Value, value_of
 from retinue.node.storage.store import Store
 from retinue.server.backup.reading import open_backup

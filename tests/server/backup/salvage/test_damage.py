@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from retinue.core.collection import HASH, encode_patch
 from retinue.core.entries import Change, Configuration, HardState, Kind, Row, Slice
 from retinue.core.events import Install, SaveEntries, SaveEpoch, SaveState
+from retinue.core.keyspace.collection import HASH, encode_patch
 from retinue.errors import DataDirError
 from retinue.node.storage.store import Store
 from retinue.node.storage.wal import FRAME_HEADER_BYTES

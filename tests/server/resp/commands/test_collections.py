@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 import redis
 
-from retinue.core.collection import POSITION_GAP
-from retinue.core.datatypes import List, lists
+from retinue.core.keyspace.collection import POSITION_GAP
+from retinue.core.keyspace.datatypes import List, lists
 from retinue.server.resp.commands import elements, streams
 from retinue.server.resp.connections.connection import RespConnection
 from tests.server.resp.serving import Connect, encoded

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 import redis
 
-from retinue.core.names import KEY_BYTES
+from retinue.core.keyspace.names import KEY_BYTES
 from retinue.server.resp.keys import PASSED_KEYS
 from tests.server.resp.psync import VALKEY, everything, external_server, port_of
 from tests.server.resp.serving import encoded

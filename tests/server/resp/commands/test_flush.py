@@ -9,7 +9,7 @@ import pytest
 
 from retinue import Client
 from retinue.core.entries import Change, Kind
-from retinue.core.names import HORIZONS_NAME, INTERNAL_EXPIRES_MS
+from retinue.core.keyspace.names import HORIZONS_NAME, INTERNAL_EXPIRES_MS
 from retinue.node.writes.circuits import Horizons
 from retinue.node.writes.commands import LISTED_KEYS, Lane
 from retinue.plumbing.ports import free_ports

@@ -5,7 +5,7 @@ import time
 import pytest
 import redis
 
-from retinue.core.streams import DELIVERY_BYTES, MAX_DELIVERIES
+from retinue.core.keyspace.stream_layout import DELIVERY_BYTES, MAX_DELIVERIES
 from retinue.plumbing.settings import MIB
 from tests.server.resp.counting import counting_calls
 from tests.server.resp.execution.test_blocking import block, fail_over, three  # noqa: F401

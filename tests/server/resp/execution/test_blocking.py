@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import redis
 
-from retinue.core.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from retinue.node.resignation import resign
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, State
 from retinue.server.resp.execution.blocking import BlockedCommand

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from retinue import tokens
-from retinue.core.names import SCRIPTS_PREFIX
+from retinue.core.keyspace.names import SCRIPTS_PREFIX
 from retinue.server.resp.execution.scripts import CACHE_BYTES
 from tests.server.resp.commands.test_flush import fill
 from tests.server.resp.serving import encoded, in_threads

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import redis
 
-from retinue.core.collection import HASH, LIST, SET, ZSET
 from retinue.core.entries import Row
-from retinue.core.names import POP_RECEIPTS_NAME, Names
+from retinue.core.keyspace.collection import HASH, LIST, SET, ZSET
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME, Names
 from retinue.server.resp.replication import rdb
 from retinue.server.resp.replication.translation import Translator
 from tests.collection_rows import collection_row, patch_row, stream_row

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from itertools import chain, islice
 from typing import NamedTuple
 
-from retinue.core.collection import HASH, LIST, STREAM
-from retinue.core.datatypes import Hash, Stream
 from retinue.core.entries import CollectionRow, RichValue
-from retinue.core.names import Names
+from retinue.core.keyspace.collection import HASH, LIST, STREAM
+from retinue.core.keyspace.datatypes import Hash, Stream
+from retinue.core.keyspace.names import Names
+from retinue.core.keyspace.stream_layout import is_group_field
 from retinue.core.replica import Replica
-from retinue.core.streams import is_group_field
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Writes
 from retinue.node.writes.jobs.payloads import is_digest_key, is_worker_key

@@ -6,7 +6,7 @@ a job whose record fails for another reason goes back to its queue.
 
 from collections.abc import Sequence
 
-from retinue.core.collection import HASH, LIST
+from retinue.core.keyspace.collection import HASH, LIST
 from retinue.node.limits import WORKER_BYTES, with_envelope
 from retinue.node.writes.batch import PatchContent
 from retinue.node.writes.commands import Writes

@@ -13,8 +13,8 @@ The size of the reserve does not depend on its use, so a new leader continues wh
 
 from dataclasses import dataclass
 
-from retinue.core.collection import HASH, LIST, STREAM, ZSET
-from retinue.core.names import TAKEN_JOBS_NAME
+from retinue.core.keyspace.collection import HASH, LIST, STREAM, ZSET
+from retinue.core.keyspace.names import TAKEN_JOBS_NAME
 from retinue.core.replica import Replica
 from retinue.node.limits import StepLimits
 from retinue.node.writes.commands import Lane, Writes

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from retinue.core.datatypes import SortedSet
+from retinue.core.keyspace.datatypes import SortedSet
 from retinue.node.limits import StepLimits, with_envelope
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit

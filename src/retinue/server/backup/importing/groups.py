@@ -10,8 +10,8 @@ entry has an owner, so it goes to the group's first consumer. It is idle since 1
 from collections.abc import Iterator
 from typing import Any
 
-from retinue.core.collection import Changes
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import Changes
+from retinue.core.keyspace.stream_layout import (
     MAX_DELIVERIES,
     UNKNOWN,
     Consumer,

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from retinue.core.names import DATABASES, KEY_BYTES
+from retinue.core.keyspace.names import DATABASES, KEY_BYTES
 from retinue.plumbing.settings import VALUE_BYTES_MAX
 
 _SHOWN_KEYS, _SHOWN_BYTES = 20, 200

@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from retinue.core.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes
-from retinue.core.streams import MAX_ID, SEQUENCE_BITS, encode_words, id_field, id_text
+from retinue.core.keyspace.collection import HASH, LIST, POSITION_GAP, SET, STREAM, ZSET, Changes
+from retinue.core.keyspace.stream_layout import MAX_ID, SEQUENCE_BITS, encode_words, id_field, id_text
 from retinue.server.backup.importing.connection import Command, Connection
 
 PAGE_BYTES, PIPELINE_BYTES = 1 << 20, 8 << 20

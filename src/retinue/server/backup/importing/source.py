@@ -13,11 +13,19 @@ from typing import Any
 
 import msgspec
 
-from retinue.core.collection import CONTAINER_BYTES, HASH, STREAM, Changes, decode_patch, element_bytes, encode_patch
 from retinue.core.entries import Row, Slice
-from retinue.core.names import Names, new_mark
-from retinue.core.streams import is_group_field
-from retinue.core.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
+from retinue.core.keyspace.collection import (
+    CONTAINER_BYTES,
+    HASH,
+    STREAM,
+    Changes,
+    decode_patch,
+    element_bytes,
+    encode_patch,
+)
+from retinue.core.keyspace.names import Names, new_mark
+from retinue.core.keyspace.stream_layout import is_group_field
+from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.node.limits import StepLimits
 from retinue.node.memory import default_max_data_bytes, usable_bytes
 from retinue.plumbing.settings import Settings

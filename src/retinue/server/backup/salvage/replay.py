@@ -10,10 +10,10 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from retinue.core.collection import HASH, STREAM, decode_patch
 from retinue.core.entries import FLUSH_KINDS, CollectionRow, Entry, Row, patched_row
-from retinue.core.names import is_internal
-from retinue.core.streams import LAST_ID, Cursor
+from retinue.core.keyspace.collection import HASH, STREAM, decode_patch
+from retinue.core.keyspace.names import is_internal
+from retinue.core.keyspace.stream_layout import LAST_ID, Cursor
 from retinue.node.storage.rows import slices_of
 from retinue.server.backup.incomplete_streams import made_consistent, rewound
 from retinue.server.backup.salvage.history import Checkpoint, History

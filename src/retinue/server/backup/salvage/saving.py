@@ -11,13 +11,13 @@ from pathlib import Path
 
 import msgspec
 
-from retinue.core.collection import STREAM
-from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow, Kind, Row
+from retinue.core.keyspace.collection import STREAM
+from retinue.core.keyspace.datatypes import Stream
+from retinue.core.keyspace.names import DATABASES_FLAG, Names, likely_mark, new_mark
+from retinue.core.keyspace.stream_layout import Cursor, id_text
 from retinue.core.log import decode_configuration
-from retinue.core.names import DATABASES_FLAG, Names, likely_mark, new_mark
 from retinue.core.origin import supersedes
-from retinue.core.streams import Cursor, id_text
 from retinue.errors import DataDirError
 from retinue.node.storage.directory import COPY_NAME
 from retinue.node.storage.rows import NEWEST_FORMAT

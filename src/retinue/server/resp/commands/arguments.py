@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from retinue.core.names import DATABASES
+from retinue.core.keyspace.names import DATABASES
 from retinue.node.integers import parse_integer
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.protocol.replies import CommandError

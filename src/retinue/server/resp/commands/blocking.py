@@ -5,7 +5,7 @@ from functools import partial
 
 import msgspec
 
-from retinue.core.collection import LIST, STREAM, ZSET
+from retinue.core.keyspace.collection import LIST, STREAM, ZSET
 from retinue.node.integers import INTEGER_MAX
 from retinue.node.writes.pop_receipts import Popped
 from retinue.server.resp.client_state import ClientState

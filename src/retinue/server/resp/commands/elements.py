@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from functools import partial, wraps
 from typing import Any, NamedTuple
 
-from retinue.core.datatypes import Hash, Keyed, Ranked, Set, SortedSet
+from retinue.core.keyspace.datatypes import Hash, Keyed, Ranked, Set, SortedSet
 from retinue.node.integers import INTEGER_MAX
 from retinue.node.limits import ITEM_BYTES, StepLimits
 from retinue.node.tasks import SLICE_S

@@ -1,6 +1,6 @@
 """Commands on hashes."""
 
-from retinue.core.datatypes import Hash
+from retinue.core.keyspace.datatypes import Hash
 from retinue.node.integers import INTEGER_MAX, INTEGER_MIN
 from retinue.node.writes.jobs.workers import jobs_in_fields
 from retinue.server.resp.client_state import ClientState

@@ -1,6 +1,6 @@
 """Commands that find, describe, move and delete keys, whatever their values are."""
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, TYPE_NAMES, ZSET
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import (
     SYNTAX_ERROR,

@@ -1,6 +1,6 @@
 """Commands on lists."""
 
-from retinue.core.datatypes import List, NoRoom
+from retinue.core.keyspace.datatypes import List, NoRoom
 from retinue.node.integers import INTEGER_MAX
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import each_option, integer_of

@@ -3,9 +3,9 @@
 from collections.abc import Generator
 from typing import NamedTuple
 
-from retinue.core.collection import ZSET
-from retinue.core.datatypes import Set, SortedSet, algebra
-from retinue.core.datatypes.algebra import Aggregate, Operand, Scores, add_scores
+from retinue.core.keyspace.collection import ZSET
+from retinue.core.keyspace.datatypes import Set, SortedSet, algebra
+from retinue.core.keyspace.datatypes.algebra import Aggregate, Operand, Scores, add_scores
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import SYNTAX_ERROR, each_option, integer_of, unknown_option, word_of
 from retinue.server.resp.commands.elements import NO_KEYS, at_least, editing, listing, reading, set_head

@@ -2,7 +2,7 @@
 
 import random
 
-from retinue.core.datatypes import Set
+from retinue.core.keyspace.datatypes import Set
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.elements import (
     all_of,

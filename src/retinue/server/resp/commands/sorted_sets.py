@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterable
 
-from retinue.core.datatypes import Scored, SortedSet
+from retinue.core.keyspace.datatypes import Scored, SortedSet
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import SYNTAX_ERROR, word_of
 from retinue.server.resp.commands.elements import (

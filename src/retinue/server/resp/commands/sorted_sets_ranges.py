@@ -6,7 +6,7 @@ from functools import partial
 from itertools import accumulate
 from typing import NamedTuple
 
-from retinue.core.datatypes import SortedSet
+from retinue.core.keyspace.datatypes import SortedSet
 from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.jobs.workers import jobs_in_range
 from retinue.server.resp.client_state import ClientState

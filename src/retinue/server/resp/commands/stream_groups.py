@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from retinue.core.collection import ELEMENT_BYTES, STREAM
-from retinue.core.datatypes import Group, Stream
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import ELEMENT_BYTES, STREAM
+from retinue.core.keyspace.datatypes import Group, Stream
+from retinue.core.keyspace.stream_layout import (
     DELIVERY_BYTES,
     MAX_DELIVERIES,
     MAX_ID,

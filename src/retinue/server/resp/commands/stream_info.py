@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator
 from itertools import chain
 
-from retinue.core.datatypes import Group, Stream
-from retinue.core.datatypes.groups import count_groups, groups_of
-from retinue.core.streams import UNKNOWN, Consumer, Pending, id_text, idle_ms
+from retinue.core.keyspace.datatypes import Group, Stream
+from retinue.core.keyspace.datatypes.groups import count_groups, groups_of
+from retinue.core.keyspace.stream_layout import UNKNOWN, Consumer, Pending, id_text, idle_ms
 from retinue.node.integers import INTEGER_MAX
 from retinue.node.work import COPIES_PER_ITEM
 from retinue.server.resp.client_state import ClientState

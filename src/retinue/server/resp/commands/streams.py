@@ -6,10 +6,10 @@ from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
-from retinue.core.collection import CONTAINER_BYTES
-from retinue.core.datatypes import Stream
 from retinue.core.entries import CollectionRow
-from retinue.core.streams import ID_BYTES, MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
+from retinue.core.keyspace.collection import CONTAINER_BYTES
+from retinue.core.keyspace.datatypes import Stream
+from retinue.core.keyspace.stream_layout import ID_BYTES, MAX_ID, MAX_SEQUENCE, SEQUENCE_BITS
 from retinue.node.integers import INTEGER_MAX
 from retinue.node.limits import StepLimits
 from retinue.server.resp.client_state import ClientState

@@ -21,10 +21,10 @@ dispatch are not timed, so a very low threshold of the slow log closes them.
 from functools import partial
 from typing import TYPE_CHECKING
 
-from retinue.core.collection import HASH
 from retinue.core.entries import Change, RichValue, content_of
 from retinue.core.events import Outcome, Result
-from retinue.core.names import MARK_BYTE, MARK_START
+from retinue.core.keyspace.collection import HASH
+from retinue.core.keyspace.names import MARK_BYTE, MARK_START
 from retinue.node.work import WINDOW_ITEMS
 from retinue.node.writes.batch import State, put_bytes
 from retinue.node.writes.commands import LARGE_BYTES, Writes

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from retinue.core.collection import ELEMENT_BYTES
-from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import TAKEN_JOBS_NAME
-from retinue.core.sorted_keys import SortedKeys
-from retinue.core.table import PLACE_BITS, place_of
+from retinue.core.keyspace.collection import ELEMENT_BYTES
+from retinue.core.keyspace.containers import SMALL_ELEMENTS
+from retinue.core.keyspace.names import TAKEN_JOBS_NAME
+from retinue.core.keyspace.sorted_keys import SortedKeys
+from retinue.core.keyspace.table import PLACE_BITS, place_of
 from retinue.node.limits import ITEM_BYTES
 from retinue.node.ttl import alive
 from retinue.node.writes.batch import State

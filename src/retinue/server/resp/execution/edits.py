@@ -4,10 +4,10 @@ from collections.abc import Mapping
 
 import msgspec
 
-from retinue.core.collection import Collection, Patch
-from retinue.core.datatypes import Datatype, Hash, Keyed, List, Set, SortedSet, Stream
 from retinue.core.entries import CollectionRow
-from retinue.core.names import KEY_BYTES
+from retinue.core.keyspace.collection import Collection, Patch
+from retinue.core.keyspace.datatypes import Datatype, Hash, Keyed, List, Set, SortedSet, Stream
+from retinue.core.keyspace.names import KEY_BYTES
 from retinue.node.limits import ITEM_BYTES
 from retinue.server.resp.execution.draft import Draft
 from retinue.server.resp.execution.writes import StoredValue

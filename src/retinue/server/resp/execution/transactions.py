@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from retinue.core.events import Outcome, Result
-from retinue.core.names import Database
+from retinue.core.keyspace.names import Database
 from retinue.node.writes.watched_keys import WatchedKeys, WatchedStream, stream_state
 from retinue.server.resp.execution.atomic import AtomicCommand
 from retinue.server.resp.execution.draft import Atomic, Draft

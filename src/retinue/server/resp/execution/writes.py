@@ -5,10 +5,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from retinue.core.collection import HASH, Patch
 from retinue.core.entries import Change, CollectionRow, Content, Encoding, RichValue, Row, content_of
 from retinue.core.events import Result
-from retinue.core.names import Database
+from retinue.core.keyspace.collection import HASH, Patch
+from retinue.core.keyspace.names import Database
 from retinue.node.limits import ITEM_BYTES
 from retinue.node.writes.batch import State, patch_content
 from retinue.node.writes.commands import LARGE_BYTES, Writes

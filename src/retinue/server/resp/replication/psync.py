@@ -13,7 +13,7 @@ import logging
 import secrets
 from typing import TYPE_CHECKING
 
-from retinue.core.table import Table, TableReplaced
+from retinue.core.keyspace.table import Table, TableReplaced
 from retinue.errors import RetinueError
 from retinue.server.resp.replication import rdb
 from retinue.server.resp.replication.translation import Translator, command

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import starmap
 from typing import Any
 
-from retinue.core.collection import (
+from retinue.core.entries import CollectionRow, Row
+from retinue.core.keyspace.collection import (
     CONTAINER_BYTES,
     ELEMENT_BYTES,
     HASH,
@@ -21,10 +22,18 @@ from retinue.core.collection import (
     Page,
     pages_of,
 )
-from retinue.core.entries import CollectionRow, Row
-from retinue.core.names import Names, is_internal
-from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import CONSUMERS, CURSORS, ID_BYTES, OWNED, PENDING, Cursor, decode_words, prefix_of
+from retinue.core.keyspace.names import Names, is_internal
+from retinue.core.keyspace.stream_copy import StreamCopy
+from retinue.core.keyspace.stream_layout import (
+    CONSUMERS,
+    CURSORS,
+    ID_BYTES,
+    OWNED,
+    PENDING,
+    Cursor,
+    decode_words,
+    prefix_of,
+)
 from retinue.server.resp.replication.translation import Translator
 
 log = logging.getLogger(__name__)

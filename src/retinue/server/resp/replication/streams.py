@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
 
-from retinue.core.collection import Changes
-from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import Changes
+from retinue.core.keyspace.stream_copy import StreamCopy
+from retinue.core.keyspace.stream_layout import (
     CONSUMERS,
     CURSORS,
     LAST_ID,

@@ -12,13 +12,13 @@ from typing import Any
 
 from sortedcontainers import SortedList
 
-from retinue.core.collection import HASH, LIST, SET, STREAM, ZSET, Changes, decode_patch
-from retinue.core.containers import SMALL_ELEMENTS
 from retinue.core.entries import Row
-from retinue.core.garbage import Garbage
-from retinue.core.names import Names
-from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import CURSORS
+from retinue.core.keyspace.collection import HASH, LIST, SET, STREAM, ZSET, Changes, decode_patch
+from retinue.core.keyspace.containers import SMALL_ELEMENTS
+from retinue.core.keyspace.garbage import Garbage
+from retinue.core.keyspace.names import Names
+from retinue.core.keyspace.stream_copy import StreamCopy
+from retinue.core.keyspace.stream_layout import CURSORS
 from retinue.server.resp.protocol.replies import array, bulk
 from retinue.server.resp.replication.streams import ReplicaStream
 

@@ -7,9 +7,9 @@ from typing import Protocol
 
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH, SET, element_bytes
-from retinue.core.containers import SMALL_ELEMENTS, Elements, Map
-from retinue.core.datatypes.datatype import Datatype
+from retinue.core.keyspace.collection import HASH, SET, element_bytes
+from retinue.core.keyspace.containers import SMALL_ELEMENTS, Elements, Map
+from retinue.core.keyspace.datatypes.datatype import Datatype
 
 
 class Rng(Protocol):

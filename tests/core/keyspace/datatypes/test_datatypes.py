@@ -5,12 +5,12 @@ import random
 
 import pytest
 
-from retinue.core import ranked_list
-from retinue.core.datatypes import Hash, List, NoRoom, Set, SortedSet, Stream, algebra, lists
-from retinue.core.datatypes.algebra import Operand
-from retinue.core.garbage import Garbage
-from retinue.core.streams import encode_words, id_field
-from tests.core.test_collections import built, finish
+from retinue.core.keyspace import ranked_list
+from retinue.core.keyspace.datatypes import Hash, List, NoRoom, Set, SortedSet, Stream, algebra, lists
+from retinue.core.keyspace.datatypes.algebra import Operand
+from retinue.core.keyspace.garbage import Garbage
+from retinue.core.keyspace.stream_layout import encode_words, id_field
+from tests.core.keyspace.test_collections import built, finish
 
 
 class Unlimited:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.sorted_keys import CHUNK, SortedKeys
+from retinue.core.keyspace.sorted_keys import CHUNK, SortedKeys
 
 names = st.sampled_from(["", "a", "a\0", "ab", "b", "ba", "\U0001f600", "z"])
 steps = st.lists(st.tuples(st.sampled_from(["add", "remove", "list"]), names, names | st.none()), max_size=40)

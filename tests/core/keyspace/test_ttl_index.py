@@ -4,9 +4,9 @@ import gc
 import random
 
 from retinue.core.entries import RichValue, encode_batch
-from retinue.core.sorted_keys import CHUNK
-from retinue.core.table import Table
-from retinue.core.ttl_index import TtlIndex
+from retinue.core.keyspace.sorted_keys import CHUNK
+from retinue.core.keyspace.table import Table
+from retinue.core.keyspace.ttl_index import TtlIndex
 
 
 def test_the_index_has_exactly_the_rows_with_a_ttl():

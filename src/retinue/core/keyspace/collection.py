@@ -17,8 +17,8 @@ from typing import Any, cast
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.containers import SMALL_ELEMENTS, Container, Elements, Map, ScoredMap, Series
-from retinue.core.garbage import Garbage
+from retinue.core.keyspace.containers import SMALL_ELEMENTS, Container, Elements, Map, ScoredMap, Series
+from retinue.core.keyspace.garbage import Garbage
 
 HASH, SET, ZSET, LIST, STREAM = range(2, 7)
 """The types, as the `encoding` of a row. Lower ones are strings."""

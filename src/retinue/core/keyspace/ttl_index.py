@@ -8,7 +8,7 @@ the garbage collector does not visit it.
 from bisect import bisect_right
 from collections.abc import Generator
 
-from retinue.core.sorted_keys import CHUNK, shrink
+from retinue.core.keyspace.sorted_keys import CHUNK, shrink
 
 
 class TtlIndex:

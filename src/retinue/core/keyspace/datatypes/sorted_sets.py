@@ -5,10 +5,10 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from operator import itemgetter
 
-from retinue.core.collection import ZSET, Changes
-from retinue.core.containers import Elements, ScoredMap
-from retinue.core.datatypes.datatype import Ranked
-from retinue.core.datatypes.maps import Keyed
+from retinue.core.keyspace.collection import ZSET, Changes
+from retinue.core.keyspace.containers import Elements, ScoredMap
+from retinue.core.keyspace.datatypes.datatype import Ranked
+from retinue.core.keyspace.datatypes.maps import Keyed
 
 Scored = tuple[float, bytes]
 """A score with its member."""

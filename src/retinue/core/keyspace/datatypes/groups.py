@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from itertools import starmap
 from typing import Any, cast
 
-from retinue.core.datatypes.datatype import Budget
-from retinue.core.datatypes.streams import NO_ID, Stream
-from retinue.core.streams import (
+from retinue.core.keyspace.datatypes.datatype import Budget
+from retinue.core.keyspace.datatypes.streams import NO_ID, Stream
+from retinue.core.keyspace.stream_layout import (
     CONSUMERS,
     CURSORS,
     MAX_ID,

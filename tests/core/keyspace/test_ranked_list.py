@@ -5,8 +5,8 @@ from bisect import bisect_left, insort
 
 import pytest
 
-from retinue.core import ranked_list
-from retinue.core.ranked_list import RankedList
+from retinue.core.keyspace import ranked_list
+from retinue.core.keyspace.ranked_list import RankedList
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -23,10 +23,10 @@ from typing import Any
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.collection import HASH, LIST
 from retinue.core.entries import CollectionRow, Content, Entry, Kind, Row, patched_row
-from retinue.core.garbage import Garbage
-from retinue.core.names import (
+from retinue.core.keyspace.collection import HASH, LIST
+from retinue.core.keyspace.garbage import Garbage
+from retinue.core.keyspace.names import (
     INTERNAL_NAMES,
     INTERNAL_PREFIX,
     MARK_LENGTH,
@@ -35,8 +35,8 @@ from retinue.core.names import (
     Database,
     is_internal,
 )
-from retinue.core.sorted_keys import SortedKeys, shrink
-from retinue.core.ttl_index import TtlIndex
+from retinue.core.keyspace.sorted_keys import SortedKeys, shrink
+from retinue.core.keyspace.ttl_index import TtlIndex
 
 PLACE_BITS = 32
 SHARDS = 4096

@@ -4,9 +4,9 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import compress, count, islice, repeat
 from operator import eq, itemgetter
 
-from retinue.core.collection import LIST, POSITION_GAP, Changes
-from retinue.core.containers import Elements, Series
-from retinue.core.datatypes.datatype import Budget, Ranked
+from retinue.core.keyspace.collection import LIST, POSITION_GAP, Changes
+from retinue.core.keyspace.containers import Elements, Series
+from retinue.core.keyspace.datatypes.datatype import Budget, Ranked
 
 SEARCH_STEP = 10_000
 

@@ -1,11 +1,11 @@
-"""Streams. `core/streams.py` has their layout: the first element is the head, so entries have ranks from 1."""
+"""Streams, as `stream_layout.py` arranges them: the first element is the head, so entries have ranks from 1."""
 
 from collections.abc import Callable, Iterable, Sequence
 
-from retinue.core.collection import STREAM, Changes, own_bytes_of
-from retinue.core.containers import Elements, Series
-from retinue.core.datatypes.datatype import Budget, Ranked
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import STREAM, Changes, own_bytes_of
+from retinue.core.keyspace.containers import Elements, Series
+from retinue.core.keyspace.datatypes.datatype import Budget, Ranked
+from retinue.core.keyspace.stream_layout import (
     CURSORS,
     ID_BYTES,
     LAST_ID,

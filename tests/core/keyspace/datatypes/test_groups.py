@@ -5,12 +5,12 @@ from collections import Counter
 
 import pytest
 
-from retinue.core.collection import STREAM, Collection, pages_of
-from retinue.core.datatypes import Group, Stream
-from retinue.core.datatypes.groups import count_groups, groups_of
 from retinue.core.entries import GROUPS_FLAG, Configuration
-from retinue.core.stream_copy import StreamCopy
-from retinue.core.streams import (
+from retinue.core.keyspace.collection import STREAM, Collection, pages_of
+from retinue.core.keyspace.datatypes import Group, Stream
+from retinue.core.keyspace.datatypes.groups import count_groups, groups_of
+from retinue.core.keyspace.stream_copy import StreamCopy
+from retinue.core.keyspace.stream_layout import (
     CURSORS,
     MAX_ID,
     UNKNOWN,
@@ -22,7 +22,7 @@ from retinue.core.streams import (
     idle_ms,
     is_group_field,
 )
-from tests.core.datatypes.test_datatypes import Unlimited
+from tests.core.keyspace.datatypes.test_datatypes import Unlimited
 
 NAMES = b"", b"a", b"a\0", b"ab", b"\xff"
 """Each but the last is a prefix of another."""

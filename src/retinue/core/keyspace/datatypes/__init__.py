@@ -4,12 +4,12 @@ Each is a `Patch`: it shows a collection with its own changes so far, and never 
 So `Hash(row.collection).get(field)` reads a row, and after `put` the same object is what the log gets.
 """
 
-from retinue.core.datatypes.datatype import Budget, Datatype, Ranked
-from retinue.core.datatypes.groups import Group
-from retinue.core.datatypes.lists import List, NoRoom
-from retinue.core.datatypes.maps import Hash, Keyed, Set
-from retinue.core.datatypes.sorted_sets import Scored, SortedSet
-from retinue.core.datatypes.streams import Stream
+from retinue.core.keyspace.datatypes.datatype import Budget, Datatype, Ranked
+from retinue.core.keyspace.datatypes.groups import Group
+from retinue.core.keyspace.datatypes.lists import List, NoRoom
+from retinue.core.keyspace.datatypes.maps import Hash, Keyed, Set
+from retinue.core.keyspace.datatypes.sorted_sets import Scored, SortedSet
+from retinue.core.keyspace.datatypes.streams import Stream
 
 __all__ = [
     "DATATYPES",

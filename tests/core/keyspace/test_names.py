@@ -6,8 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from retinue.core.entries import Entry, HardState, Image, Kind
-from retinue.core.log import Log
-from retinue.core.names import (
+from retinue.core.keyspace.names import (
     HORIZONS_NAME,
     INTERNAL_EXPIRES_MS,
     INTERNAL_NAMES,
@@ -17,7 +16,8 @@ from retinue.core.names import (
     likely_mark,
     new_mark,
 )
-from retinue.core.table import Table
+from retinue.core.keyspace.table import Table
+from retinue.core.log import Log
 
 NAMES = Names("\x7fabcdefghij")
 MARK = NAMES.mark.encode()

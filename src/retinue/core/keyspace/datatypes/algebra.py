@@ -6,10 +6,10 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
-from retinue.core.containers import SMALL_ELEMENTS, Elements
-from retinue.core.datatypes.maps import Set
-from retinue.core.datatypes.sorted_sets import Scored, SortedSet
-from retinue.core.garbage import Garbage
+from retinue.core.keyspace.containers import SMALL_ELEMENTS, Elements
+from retinue.core.keyspace.datatypes.maps import Set
+from retinue.core.keyspace.datatypes.sorted_sets import Scored, SortedSet
+from retinue.core.keyspace.garbage import Garbage
 
 STEP = 4000
 

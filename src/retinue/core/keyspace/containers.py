@@ -19,8 +19,8 @@ from typing import Any
 
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core.garbage import Garbage, Parts
-from retinue.core.ranked_list import RankedList
+from retinue.core.keyspace.garbage import Garbage, Parts
+from retinue.core.keyspace.ranked_list import RankedList
 
 SMALL_ELEMENTS = 128
 """A container up to this size is scanned in one page, and freed at once."""

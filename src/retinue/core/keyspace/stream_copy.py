@@ -1,11 +1,11 @@
-"""Reading a whole stream, for as long as that takes. `streams.py` has its layout."""
+"""Reading a whole stream, for as long as that takes. `stream_layout.py` has its layout."""
 
 from collections.abc import Iterator
 from itertools import starmap
 from typing import Any
 
-from retinue.core.collection import Collection
-from retinue.core.streams import CURSORS, OWNED, Head, decode_part, end_of, id_field
+from retinue.core.keyspace.collection import Collection
+from retinue.core.keyspace.stream_layout import CURSORS, OWNED, Head, decode_part, end_of, id_field
 
 
 class StreamCopy:

@@ -8,9 +8,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from retinue.core.collection import HASH, LIST, encode_patch
 from retinue.core.entries import Change, Kind, RichValue, Row, encode_batch, merge_changes
-from retinue.core.table import KEY_OVERHEAD_BYTES, PAGE_KEYS, SHARDS, SMALL_KEYS, Table, TableReplaced, place_of
+from retinue.core.keyspace.collection import HASH, LIST, encode_patch
+from retinue.core.keyspace.table import (
+    KEY_OVERHEAD_BYTES,
+    PAGE_KEYS,
+    SHARDS,
+    SMALL_KEYS,
+    Table,
+    TableReplaced,
+    place_of,
+)
 
 keys, numbers = st.sampled_from("abc"), st.integers(0, 2**53 - 1)
 values = st.text().map(str.encode) | st.binary() | st.just(b"x" * 300)

@@ -4,7 +4,7 @@ from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import ClassVar, Protocol, Self
 
-from retinue.core.collection import CONTAINER_BYTES, ZSET, Changes, Collection, Patch, own_bytes_of
+from retinue.core.keyspace.collection import CONTAINER_BYTES, ZSET, Changes, Collection, Patch, own_bytes_of
 
 
 class Budget(Protocol):

@@ -8,8 +8,10 @@ import msgspec
 import pytest
 from zlib_ng.zlib_ng import crc32
 
-from retinue.core import streams
-from retinue.core.collection import (
+from retinue.core.entries import COLLECTIONS_FLAG, Change, Configuration, Entry, HardState, Image, Kind, Row, cut_slices
+from retinue.core.events import SessionRead, Write
+from retinue.core.keyspace import stream_layout
+from retinue.core.keyspace.collection import (
     DRAIN_MS,
     HASH,
     LIST,
@@ -21,14 +23,12 @@ from retinue.core.collection import (
     encode_patch,
     own_bytes_of,
 )
-from retinue.core.containers import SMALL_ELEMENTS, PlaceIndex
-from retinue.core.entries import COLLECTIONS_FLAG, Change, Configuration, Entry, HardState, Image, Kind, Row, cut_slices
-from retinue.core.events import SessionRead, Write
-from retinue.core.garbage import FREED_PER_STEP, Garbage
+from retinue.core.keyspace.containers import SMALL_ELEMENTS, PlaceIndex
+from retinue.core.keyspace.garbage import FREED_PER_STEP, Garbage
+from retinue.core.keyspace.names import POP_RECEIPTS_NAME
+from retinue.core.keyspace.table import SMALL_SCAN_KEYS, Table
 from retinue.core.log import Log
-from retinue.core.names import POP_RECEIPTS_NAME
 from retinue.core.replica import Limits
-from retinue.core.table import SMALL_SCAN_KEYS, Table
 from tests.core.cluster import Cluster, silent
 from tests.core.parts import F1, F2, F3, FOREVER, L, write
 
@@ -149,9 +149,11 @@ def test_a_fresh_patch_replaces_the_state(type_, count):
 
 
 def test_the_ids_of_a_stream_sort_as_numbers_and_after_its_last_id():
-    fields = [streams.id_field(number) for number in (0, 255, 256, streams.MAX_SEQUENCE + 1, streams.MAX_ID)]
-    assert sorted([*fields, streams.LAST_ID]) == [streams.LAST_ID, *fields]
-    assert list(map(streams.id_text, fields[2:])) == [b"0-256", b"1-0", b"%d-%d" % (2**64 - 1, 2**64 - 1)]
+    fields = [
+        stream_layout.id_field(number) for number in (0, 255, 256, stream_layout.MAX_SEQUENCE + 1, stream_layout.MAX_ID)
+    ]
+    assert sorted([*fields, stream_layout.LAST_ID]) == [stream_layout.LAST_ID, *fields]
+    assert list(map(stream_layout.id_text, fields[2:])) == [b"0-256", b"1-0", b"%d-%d" % (2**64 - 1, 2**64 - 1)]
 
 
 def test_only_the_flag_allows_collections():
