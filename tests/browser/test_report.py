@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 from retinue.lab.experiments.quorum import AT_ONCE, SETTLED, Quorum, QuorumSettings
 from retinue.lab.grader import page as check_page
-from retinue.lab.grader.probes.findings import Finding, Grid, Mark, Timeline, Verdict
+from retinue.lab.grader.probes.findings import Grid, Mark, ProbeOutcome, ProbeResult, Timeline
 from retinue.lab.grader.result import Checked
 from retinue.lab.reports.figures import DPI
 from retinue.lab.reports.page import write_report
@@ -75,7 +75,7 @@ def test_the_printed_report_of_check_is_whole_and_has_nine_points(tmp_path, open
     timeline = Timeline("Sends.", {node: [Mark(900.0, "good")]})
     command = "curl -s " + "http://127.0.0.1:8101/get/" * 9
     findings = [
-        Finding(name, Verdict.FOUND, f"it got {command}", picture, [command])
+        ProbeResult(name, ProbeOutcome.FOUND, f"it got {command}", picture, [command])
         for name, picture in (("lost sends", grid), ("sends one by one", timeline))
     ]
     results = [Checked(name="submissions/" + "team_" * 20, findings=findings)] * projects

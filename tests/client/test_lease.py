@@ -9,14 +9,14 @@ import pytest
 
 from retinue.client.blocking_pool import Connections
 from retinue.client.exchange import Request, ResponseLost
-from retinue.client.lease import Lease, Pause
+from retinue.client.lease import LockLease, Pause
 from retinue.client.router import Router
 from retinue.errors import LockError, QuorumTimeout
 from tests.waiting import wait_until
 
 
 def new_lease(leader, ttl_s=600, retry=True):
-    return Lease(Router(leader.http.url, has_token=False, timeout_s=20, retry=retry), "job", ttl_s, lambda: False)
+    return LockLease(Router(leader.http.url, has_token=False, timeout_s=20, retry=retry), "job", ttl_s, lambda: False)
 
 
 def run(steps, *faults):

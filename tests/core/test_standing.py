@@ -8,7 +8,7 @@ from retinue.core.events import Joined, Reason, Received, Renounced, ShutOut, St
 from retinue.core.messages import RolledBack, RosterSeal, Seal
 from retinue.core.origin import restored_cluster_id, successor_id
 from retinue.core.replica import Limits, Replica
-from retinue.core.standing import Standing, Verdict, judge, judge_address, standing_of, was_rolled_back
+from retinue.core.standing import ExclusionReason, Standing, judge, judge_address, standing_of, was_rolled_back
 from tests.core.cluster import Cluster
 from tests.core.parts import F1, F2, F3, L, names, write
 from tests.core.test_members import NEW, Growing
@@ -41,15 +41,15 @@ def roll_back(cluster, name):
 
 def test_only_the_earlier_cluster_is_superseded_also_at_second_hand():
     old, new = node(), node(cluster_id=RECOVERED)
-    assert judge(old, standing_of(new, {})) is Verdict.SUPERSEDED
+    assert judge(old, standing_of(new, {})) is ExclusionReason.SUPERSEDED
     assert judge(new, standing_of(old, {}), F1) is None
-    assert judge(node(F2), standing_of(old, {}, Verdict.SUPERSEDED, RECOVERED)) is Verdict.SUPERSEDED
+    assert judge(node(F2), standing_of(old, {}, ExclusionReason.SUPERSEDED, RECOVERED)) is ExclusionReason.SUPERSEDED
     assert judge(node(cluster_id=""), standing_of(new, {})) is None
 
 
 def test_a_removal_is_proved_only_by_a_sound_node_of_the_same_cluster():
     without = Configuration(1, roster=dict.fromkeys((L, F2), NEW), next_number=3)
-    assert judge(node(), standing_of(node(F2, configuration=without), {})) is Verdict.REMOVED
+    assert judge(node(), standing_of(node(F2, configuration=without), {})) is ExclusionReason.REMOVED
     assert judge(node(F3), standing_of(node(F2, configuration=without), {})) is None, "it is being added"
     assert judge(node(), standing_of(node(F2, configuration=without, quarantined=True), {})) is None
     assert judge(node(), standing_of(node(F2, configuration=without, cluster_id="other"), {})) is None
@@ -58,7 +58,7 @@ def test_a_removal_is_proved_only_by_a_sound_node_of_the_same_cluster():
 @pytest.mark.parametrize(
     ("own", "called", "verdict"),
     [
-        ({}, L, Verdict.SECOND_CLUSTER),
+        ({}, L, ExclusionReason.SECOND_CLUSTER),
         ({}, F3, None),
         ({"bootstrapped": False}, L, None),
         ({"first_node_ids": {F1: "seen"}}, L, None),
@@ -86,21 +86,24 @@ def test_the_addresses_of_another_cluster_prove_nothing():
 
 
 def test_the_followers_of_a_second_cluster_learn_it_from_its_first_node():
-    first = standing_of(node(L, bootstrapped=True), {}, Verdict.SECOND_CLUSTER, "real")
-    assert (judge(node(), first), first.authority) == (Verdict.SECOND_CLUSTER, "real")
-    assert judge(node(L), standing_of(node(), {}, Verdict.SECOND_CLUSTER, "real")) is None
-    assert {each for each in Verdict if each.ends_cluster} == {Verdict.SECOND_CLUSTER, Verdict.SUPERSEDED}
+    first = standing_of(node(L, bootstrapped=True), {}, ExclusionReason.SECOND_CLUSTER, "real")
+    assert (judge(node(), first), first.authority) == (ExclusionReason.SECOND_CLUSTER, "real")
+    assert judge(node(L), standing_of(node(), {}, ExclusionReason.SECOND_CLUSTER, "real")) is None
+    assert {each for each in ExclusionReason if each.ends_cluster} == {
+        ExclusionReason.SECOND_CLUSTER,
+        ExclusionReason.SUPERSEDED,
+    }
 
 
 @pytest.mark.parametrize(
     ("own", "voting", "occupant", "verdict"),
     [
-        ({}, "disk", "disk", Verdict.CLONE),
+        ({}, "disk", "disk", ExclusionReason.CLONE),
         ({}, "disk", None, None),
         ({}, "disk", "another", None),
-        ({}, "new", None, Verdict.REPLACED),
+        ({}, "new", None, ExclusionReason.REPLACED),
         ({"voter": False}, "new", None, None),
-        ({"voter": False}, "new", "new", Verdict.REPLACED),
+        ({"voter": False}, "new", "new", ExclusionReason.REPLACED),
         ({"configuration_version": 9}, "new", "disk", None),
     ],
 )
@@ -111,7 +114,7 @@ def test_what_an_address_proves_that_does_not_lead_to_this_process(own, voting, 
 
 def test_a_member_that_has_found_the_original_is_believed_unless_its_roster_is_older():
     other = Standing(F2, "other disk", OLD, configured=5, original="host:9000")
-    assert [judge(node(configuration_version=own), other) for own in (5, 6)] == [Verdict.CLONE, None]
+    assert [judge(node(configuration_version=own), other) for own in (5, 6)] == [ExclusionReason.CLONE, None]
 
 
 def test_a_node_that_is_shut_out_steps_down_and_leads_again_only_when_it_is_let_in():

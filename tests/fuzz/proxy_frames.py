@@ -49,7 +49,7 @@ def with_header(header):
 
 def received(decoder, packets, header_limit_bytes=HEADER_LIMIT_BYTES):
     """The complete frames as encoded headers with their payloads, or `ValueError`."""
-    reader, complete, chunks = frames.FrameReader(decoder, header_limit_bytes), [], []
+    reader, complete, chunks = frames.ProxyFrameReader(decoder, header_limit_bytes), [], []
     try:
         for packet in packets:
             for header, chunk, is_last in reader.feed(packet):

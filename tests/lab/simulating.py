@@ -8,7 +8,7 @@ import numpy as np
 
 from retinue.lab.experiments.contract import Experiment, Run
 from retinue.lab.options import NetworkConditions
-from retinue.lab.results import Plot, Summary
+from retinue.lab.results import Plot, RunSummary
 from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.contract import Target, Written
 from retinue.lab.targets.opening import Where, open_target
@@ -71,12 +71,12 @@ def drawn(plot: Plot, name: str) -> list[float]:
     return [float(height) for height in np.asarray(line.get_ydata())]
 
 
-def rows_of(summary: Summary, number: int = 0) -> list[dict[str, Any]]:
+def rows_of(summary: RunSummary, number: int = 0) -> list[dict[str, Any]]:
     """The rows of the first table, or of another one, by column."""
     table = summary.tables[number]
     return [dict(zip(table.columns, row, strict=True)) for row in table.rows]
 
 
-def answers_of(summary: Summary) -> list[str]:
+def answers_of(summary: RunSummary) -> list[str]:
     """The first sentence of each analysis, without its full stop."""
     return [analysis.text.partition(". ")[0].removesuffix(".") for analysis in summary.analyses]

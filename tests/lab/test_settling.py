@@ -2,7 +2,7 @@
 
 import asyncio
 
-from retinue.lab.settling import Watch
+from retinue.lab.settling import KeyPoller
 from tests.lab.simulating import on_target
 
 
@@ -10,7 +10,7 @@ def test_a_slow_poll_does_not_undo_what_a_faster_one_has_seen():
     """The key would seem to have gone and come back."""
 
     async def scenario(target):
-        watch = Watch(target)
+        watch = KeyPoller(target)
         watch.keys = [f"other{number}" for number in range(200)]
         slow = asyncio.create_task(watch.poll())
         await target.write("key", "value")
@@ -25,7 +25,7 @@ def test_a_slow_poll_does_not_undo_what_a_faster_one_has_seen():
 
 def test_all_keys_are_compared_although_only_some_are_recorded():
     async def scenario(target):
-        watch, leader = Watch(target), await target.leader()
+        watch, leader = KeyPoller(target), await target.leader()
         watch.recorded = {"key"}
         for value in ("first", "second"):
             await target.write("key", value)

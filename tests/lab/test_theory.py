@@ -12,7 +12,7 @@ from retinue.lab.inference import REJECTION_LEVEL, fit_p_value
 from retinue.lab.theory import (
     Array,
     DrawnLatency,
-    Load,
+    SimulatedLoad,
     Tabulated,
     acks_in_order,
     delay_dist,
@@ -116,7 +116,7 @@ def test_drawn_writes_wait_as_computed() -> None:
     delay = delay_dist(*UNIFORM)
 
     def latency(quorum: int, **load: Any) -> DrawnLatency:
-        drawn = simulated(delay, Load(writes=200, quorum=quorum, followers=N, **load))
+        drawn = simulated(delay, SimulatedLoad(writes=200, quorum=quorum, followers=N, **load))
         return DrawnLatency((drawn.acked_ms - drawn.begun_ms)[:, 50:])
 
     for k in QUORUMS:

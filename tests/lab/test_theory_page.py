@@ -9,7 +9,7 @@ from scipy import stats
 from retinue.lab.experiments.consistency import ExpectedLag
 from retinue.lab.inference import allowed_ms
 from retinue.lab.theory import (
-    Load,
+    SimulatedLoad,
     acks_in_order,
     delay_dist,
     latency_dist,
@@ -109,7 +109,7 @@ def test_expected_lag() -> None:
     in_turns = tuple(f"key{write % 10}" for write in range(100))
     for (_, *cells), keys in zip(table("lag"), (key_by_key, in_turns), strict=True):
         for quorum, cell in zip(QUORUMS, cells, strict=True):
-            load = Load(writes=100, clients=10, quorum=quorum, followers=N)
+            load = SimulatedLoad(writes=100, clients=10, quorum=quorum, followers=N)
             behind = ExpectedLag(UNIFORM, keys, load).cells_behind([0.0])[0]
             # The count of one burst has a standard deviation below 5.5, so the mean of 2000 has one of 0.12 at most.
             assert behind == pytest.approx(float(cell), abs=0.3)
@@ -127,7 +127,7 @@ def test_numbers_in_the_text() -> None:
 @pytest.mark.parametrize("quorum", QUORUMS)
 def test_closed_loop(quorum: int) -> None:
     for clients, (name, *cells) in zip((1, 10), table("closed-loop"), strict=True):
-        load = Load(writes=320, quorum=quorum, followers=N, in_order=True, clients=clients)
+        load = SimulatedLoad(writes=320, quorum=quorum, followers=N, in_order=True, clients=clients)
         drawn = simulated(delay_dist("uniform", 0.0, 100.0), load)
         assert (name, len(cells)) == (str(clients), N)
         assert cells[quorum - 1] == f"{(drawn.acked_ms - drawn.begun_ms)[:, 20:].mean():.0f}"

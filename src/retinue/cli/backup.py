@@ -115,12 +115,12 @@ def _backup(parsed: argparse.Namespace) -> int:
     return output.result(parsed, document, lambda: (output.note if is_piped else output.print_line)(message))
 
 
-def _check(file: Path) -> reading.Summary:
+def _check(file: Path) -> reading.BackupSummary:
     with key_progress() as stage:
         return reading.check(file, stage("verifying"))
 
 
-def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None]) -> reading.Summary:
+def _save(parsed: argparse.Namespace, file: Path, on_kept: Callable[[Path], None]) -> reading.BackupSummary:
     sink = sys.stdout.buffer  # The progress bar replaces sys.stdout.
     with destination.resolve(parsed).client() as client, key_progress() as stage, interruptible():
         try:

@@ -296,7 +296,7 @@ def _print_table(grid: _Grid, points: list[Point]) -> None:
 
 def _write_plots(folder: Path, points: list[Point]) -> Iterator[str]:
     """Write `writes.png` and `reads.png`, with a line for each case, and yield the file names."""
-    from retinue.lab.reports.figures import Panel, Series, plot, png
+    from retinue.lab.reports.figures import Panel, PlotSeries, plot, png
     from retinue.lab.reports.folder import write_file
 
     for operation in ("write", "read"):
@@ -309,7 +309,7 @@ def _write_plots(folder: Path, points: list[Point]) -> Iterator[str]:
         clients, panels = sorted({point["clients"] for point in matching}), []
         for heading, unit, field in (("Throughput", "requests/s", "per_second"), ("p99 latency", "ms", "p99_ms")):
             series = [
-                Series(name, [(point["clients"], point[field]) for point in line], joined=True)
+                PlotSeries(name, [(point["clients"], point[field]) for point in line], joined=True)
                 for name, line in lines.items()
             ]
             panels.append(Panel(heading, "clients", unit, series, clients, "x"))

@@ -13,7 +13,7 @@ from retinue.cli.loading import Loader, count_checked
 from retinue.cli.options import Subparsers, add_subcommand, add_url_option
 from retinue.cli.progress import key_progress
 from retinue.cli.record_files import FAILED_EXPORT, PARTIAL_EXPORT, error_line, open_records
-from retinue.client.records import TIMEOUT_S, Page, RecordsClient
+from retinue.client.records import TIMEOUT_S, RecordsClient, RecordsResponse
 from retinue.errors import EXIT_DONE, RetinueError
 from retinue.plumbing.processes import interruptible
 from retinue.server.backup.reading import OnProgress
@@ -66,7 +66,7 @@ def _mark_incomplete(sink: IO[bytes], reason: str) -> None:
 
 def _print_pages(client: RecordsClient, prefix: str, sink: IO[bytes], progress: OnProgress | None) -> bool:
     """Print all records with a prefix, and warn of the keys that are left out. Returns whether there are none."""
-    page, count, is_whole = Page([], [], ""), 0, True
+    page, count, is_whole = RecordsResponse([], [], ""), 0, True
     while page.next is not None:
         page = client.page(prefix, page.next)
         if sink.isatty():

@@ -7,7 +7,7 @@ from retinue.cli import output
 from retinue.cli.changes import start_node, stop_node
 from retinue.cli.doctor import survivors
 from retinue.cli.doctor.gathering import Survey, survey_home
-from retinue.cli.doctor.reports import Report
+from retinue.cli.doctor.reports import NodeReport
 from retinue.cli.home import first_ticket
 from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.home import process
@@ -71,11 +71,11 @@ def _invite(parsed: argparse.Namespace, home: Home, fields: dict[str, object]) -
     return output.result(parsed, fields | ticket, lambda: output.print_line(lines[0]))
 
 
-def _is_alone(own: Report) -> bool:
+def _is_alone(own: NodeReport) -> bool:
     return len(own.status.members) == 1 and own.status.voter and not own.status.shut_out
 
 
-def _checked(home: Home, *, force: bool) -> tuple[Survey, Report]:
+def _checked(home: Home, *, force: bool) -> tuple[Survey, NodeReport]:
     """Ask all members, and return this node's report too. Raises unless a recovery here is the best repair."""
     deadline_s = time.monotonic() + LEADER_TIMEOUT_S
     while _silent_leader(survey := survey_home(home)) and time.monotonic() < deadline_s:
@@ -99,7 +99,7 @@ def _silent_leader(survey: Survey) -> str:
     return next((survey.label(leader) for leader in leaders if leader and leader not in survey.nodes), "")
 
 
-def _refusal(survey: Survey, own: Report) -> str:
+def _refusal(survey: Survey, own: NodeReport) -> str:
     assert survey.reference is not None
     status, reference = own.status, survey.reference.status
     if supersedes(reference.cluster_id, status.cluster_id):
@@ -127,7 +127,7 @@ def _refusal(survey: Survey, own: Report) -> str:
     return ""
 
 
-def _consequences(survey: Survey, own: Report, others: list[str]) -> str:
+def _consequences(survey: Survey, own: NodeReport, others: list[str]) -> str:
     name, listed = own.status.own_label, " and ".join(others) or "other machines"
     responding = [survey.label(each) for each in survey.nodes if each != own.status.node]
     return (

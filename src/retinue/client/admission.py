@@ -8,7 +8,7 @@ from retinue.errors import RetinueError, Unreachable
 from retinue.plumbing.clock import now_s
 
 
-class Admission:
+class ConcurrencyLimit:
     """Lets `limit` operations run at a time, and queues the others in order.
 
     Time in the queue does not count against an operation's timeout, so on a healthy cluster any number of them succeed.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from retinue.client.blocks import Block
 from retinue.client.interruptions import suppress_own
-from retinue.client.lease import CHECK_S, Lease, LockSteps, Pause
+from retinue.client.lease import CHECK_S, LockLease, LockSteps, Pause
 from retinue.client.wakeup import Wakeup
 from retinue.plumbing.clock import now_s
 
@@ -24,7 +24,7 @@ _competitors: dict[object, ClaimQueue] = {}
 class Claim:
     """One caller's wait for a lock, and then its hold. It does not keep the lock object alive."""
 
-    def __init__(self, lock: object, lease: Lease, caller: object, block: Block | None) -> None:
+    def __init__(self, lock: object, lease: LockLease, caller: object, block: Block | None) -> None:
         self.lock, self.lease, self.block = weakref.ref(lock), lease, block
         self.owner: weakref.ref[object] | None = weakref.ref(caller)
         """The thread or task that would wait for itself if it claimed the lock again."""

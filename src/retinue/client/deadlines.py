@@ -6,7 +6,7 @@ from contextlib import closing
 from msgspec import structs
 
 from retinue.client.exchange import NotSent, ResponseLost
-from retinue.client.retries import Steps
+from retinue.client.retries import Flow
 from retinue.plumbing.clock import now_s
 
 MIN_REQUEST_S = 0.005
@@ -22,7 +22,7 @@ def deadline_after(timeout_s: float | None) -> float:
     return math.inf if timeout_s is None else now_s() + timeout_s
 
 
-def until[T](deadline_s: float, steps: Steps[T]) -> Steps[T]:
+def until[T](deadline_s: float, steps: Flow[T]) -> Flow[T]:
     """Run an operation with its backoffs and request timeouts shortened to the deadline. Raises `DeadlinePassed`."""
     with closing(steps):
         try:

@@ -31,7 +31,7 @@ from retinue.client.deadlines import DeadlinePassed, until
 from retinue.client.exchange import EVENTS, Request, query_of
 from retinue.client.interruptions import reraise_interruption, suppress_own
 from retinue.client.results import WriteReceipt
-from retinue.client.retries import MAX_BACKOFF_S, MIN_BACKOFF_S, Steps
+from retinue.client.retries import MAX_BACKOFF_S, MIN_BACKOFF_S, Flow
 from retinue.client.router import Router
 from retinue.client.sse import EventParser
 from retinue.errors import UNKNOWN, CollectionTooLarge, ConditionFailed, LockError, QuorumTimeout, RetinueError
@@ -76,7 +76,7 @@ LockStep = Request | Pause | Read
 type LockSteps[T] = Generator[LockStep, Any, T]
 
 
-class Lease:
+class LockLease:
     """One acquisition of a lock. Run `acquire`; then `keep` until `try_end` and `release`, or else `abandon`.
 
     `keep` may run in another thread than the rest. `is_closed` reports whether the client is closed.
@@ -170,7 +170,7 @@ class Lease:
             self._put_id = _request_id()
         raise LockError(f"Lock {self._name!r} expires before a write completes: raise its ttl of {self._ttl_s:g} s.")
 
-    def _put(self) -> Steps[WriteReceipt]:
+    def _put(self) -> Flow[WriteReceipt]:
         self._start_s, self._put_in_doubt = now_s(), True
         put = self._router.put(self._name, self._holder, if_absent=True, ttl=self._ttl_s, request_id=self._put_id)
         try:
@@ -183,7 +183,7 @@ class Lease:
         self._generation = self._router.seen.state.generation
         return receipt
 
-    def _confirm(self, receipt: WriteReceipt) -> Steps[bool]:
+    def _confirm(self, receipt: WriteReceipt) -> Flow[bool]:
         """Whether a put has left enough of the lease, if need be after a renewal. A replayed one may be of any age."""
         if receipt.answer.get("replayed") or now_s() >= self._renew_s:
             try:
@@ -254,7 +254,7 @@ class Lease:
                 log.info("Lock %r was not renewed: %r", self._name, error)
                 yield self._backoff(self._end_s)
 
-    def _renew(self, request_id: str, start_s: float) -> Steps[None]:
+    def _renew(self, request_id: str, start_s: float) -> Flow[None]:
         renewal = self._router.renew(self._name, self._ttl_s, if_version=self._version, request_id=request_id)
         self._version = (yield from _conditional(renewal)).version
         self._start_s = start_s
@@ -267,7 +267,7 @@ class Lease:
         caller = caller or object()
         return self._ended.setdefault("by", caller) is caller
 
-    def release(self) -> Steps[None]:
+    def release(self) -> Flow[None]:
         """Delete the key, after `try_end`. This may still discover a loss."""
         if self.is_inherited:
             return
@@ -280,7 +280,7 @@ class Lease:
             if not was_held and not self._loss and now_s() < self._end_s:
                 self._loss = _TAKEN_AWAY
 
-    def _delete(self) -> Steps[bool]:
+    def _delete(self) -> Flow[bool]:
         """Delete the key if it is this holder's. A renewal that is in flight or in doubt may change its version."""
         version = 0 if self._is_of_old_cluster else self._version  # No key has version 0.
         while True:
@@ -294,7 +294,7 @@ class Lease:
                 return False
             version = found.version
 
-    def abandon(self) -> Steps[None]:
+    def abandon(self) -> Flow[None]:
         """Delete the key after a failed or interrupted call, so that others need not wait for the TTL."""
         if not self.may_have_written:
             return
@@ -312,7 +312,7 @@ def _request_id() -> str:
     return secrets.token_urlsafe(16)
 
 
-def _conditional[T](write: Steps[T]) -> Steps[T]:
+def _conditional[T](write: Flow[T]) -> Flow[T]:
     """Raise `ConditionFailed` after an unknown outcome even if it is not final, as on a leader of release 0.26.
 
     Had that attempt been applied, the retry would have got its receipt. If a put is applied later, the next one gets

@@ -23,7 +23,7 @@ from retinue.client.blocks import Block, tracked_exit
 from retinue.client.claims import Claim, ClaimQueue
 from retinue.client.deadlines import deadline_after
 from retinue.client.interruptions import suppress_own
-from retinue.client.lease import Lease, LockSteps, log
+from retinue.client.lease import LockLease, LockSteps, log
 from retinue.client.router import Router
 from retinue.client.wakeup import Wakeup
 from retinue.errors import BadRequest, LockError, LockLost, LockTimeout
@@ -122,7 +122,7 @@ class _LockState:
             raise LockError(f"Lock {self.name!r} is being released already.")
         claim.wakeup.set()
 
-    def _raise_if_lost(self, lease: Lease) -> None:
+    def _raise_if_lost(self, lease: LockLease) -> None:
         if reason := lease.loss():
             raise LockLost(
                 f"Lock {self.name!r} was lost, because {reason}. Another holder may have worked at the same time.",
@@ -161,7 +161,7 @@ class _LockState:
         caller = self._caller()
         if block is None and (current := self._block()) is not None and current.encloses(caller):
             block = current
-        return Claim(self, Lease(self._router, self.name, self._ttl_s, self._is_closed), caller, block)
+        return Claim(self, LockLease(self._router, self.name, self._ttl_s, self._is_closed), caller, block)
 
     def _acquiring(self, claim: Claim, deadline_s: float, loop: object = None) -> LockSteps[bool]:
         if not (yield from claim.acquire(self._queue, (os.getpid(), loop, self._router, self.name), deadline_s)):

@@ -21,7 +21,7 @@ EMPTY_BODY_BYTES = len(b'{"records":[]}')
 """What a body has beside its records and their commas."""
 
 
-class Page(msgspec.Struct):
+class RecordsResponse(msgspec.Struct):
     """The response of `GET /records`."""
 
     records: list[msgspec.Raw]
@@ -45,9 +45,9 @@ class RecordsClient:
         self._client = client
         self._cluster = ""
 
-    def page(self, prefix: str, after: str) -> Page:
+    def page(self, prefix: str, after: str) -> RecordsResponse:
         """The next records with a prefix."""
-        return self._send("GET", "/records" + query_of({"prefix": prefix, "after": after}), None, {}, Page)
+        return self._send("GET", "/records" + query_of({"prefix": prefix, "after": after}), None, {}, RecordsResponse)
 
     def load(self, records: Sequence[bytes]) -> Loaded:
         """Write records atomically and once. Without any, this only returns the limits."""

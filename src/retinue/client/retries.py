@@ -101,7 +101,7 @@ _TRY_ANOTHER_NODE = (NotLeader, Unreachable, NoLeader, NotServing, NoQuorum, Quo
 """Errors after which another node may succeed."""
 
 
-type Steps[T] = Generator[Request, Response, T]
+type Flow[T] = Generator[Request, Response, T]
 
 
 class _Round(msgspec.Struct):
@@ -225,7 +225,7 @@ class Retries(NodeChoice):
         one_round: bool = False,
         is_slow: bool = False,
         avoids_stale: bool = False,
-    ) -> Steps[Response]:
+    ) -> Flow[Response]:
         """Try one node after another, by the module's table, until one succeeds or `timeout_s` has passed.
 
         A round tries each node once. The first round starts after `pause_s`, each later one after a backoff. `wait_s`
@@ -277,7 +277,7 @@ class Retries(NodeChoice):
 
     def _send_once(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str], wait_s: float
-    ) -> Steps[Response]:
+    ) -> Flow[Response]:
         """Send a request to the first node only."""
         return self._send(self.named[0], method, path, body, headers, _Waits(wait_s, wait_s, wait_s))
 
@@ -322,7 +322,7 @@ class Retries(NodeChoice):
         headers: Mapping[str, str],
         waits: _Waits,
         pause_s: float = 0.0,
-    ) -> Steps[Response]:
+    ) -> Flow[Response]:
         """Send one request to one node. Raises the node's error, or the one for a transport failure."""
         request = Request(
             address=address,

@@ -49,14 +49,14 @@ class Turn:
         return max(left_s, 0.0)
 
 
-class Turns:
+class UpdateTurns:
     """The queues of one client. A forked process has its own, and so has a pickled copy."""
 
     def __init__(self) -> None:
         self._queues: dict[tuple[int, str], _Queue] = {}
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Turns, ()
+        return UpdateTurns, ()
 
     @contextmanager
     def take(self, key: str, timeout_s: float) -> Iterator[Turn]:

@@ -11,7 +11,7 @@ from retinue.client.arguments import Duration, RequestId
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.losses import unread_field
 from retinue.client.results import KeyValue, WriteReceipt, key_value
-from retinue.client.retries import Steps
+from retinue.client.retries import Flow
 from retinue.client.router import Router
 from retinue.client.turns import Turn
 from retinue.client.values import exactly, parsed, plain, typed
@@ -20,7 +20,7 @@ from retinue.errors import BadRequest, ConditionFailed, WrongType
 from retinue.plumbing.clock import now_s
 
 
-class Update:
+class UpdateLoop:
     """One call of `update`. While `advance` returns true, the client replaces `value` by the result of the function.
 
     The client calls the function itself, so that it may be `async`, use the client, and raise any exception.
@@ -38,7 +38,7 @@ class Update:
         """Queue up behind this client's other updates of the key. The time in the queue does not count."""
         return self._router.turns.take(self._key, self._router.timeout_s)
 
-    def advance(self) -> Steps[bool]:
+    def advance(self) -> Flow[bool]:
         """Write the function's result, if there is one. Return true if `value` needs the function, else it is final."""
         if self._end_s is None:
             self._end_s = now_s() + self._router.timeout_s
@@ -57,7 +57,7 @@ class Update:
         yield from self._read()
         return True
 
-    def _recall(self) -> Steps[bool]:
+    def _recall(self) -> Flow[bool]:
         """Whether an earlier call with this request id has written. The function must not see that call's result."""
         try:
             receipt = yield from self._router.replace(self._key, None, NO_TAG, None, self._request_id)
@@ -68,7 +68,7 @@ class Update:
             yield from self._read()
         return True
 
-    def _read(self) -> Steps[None]:
+    def _read(self) -> Flow[None]:
         item = yield from self._router.get(self._key, read="committed")
         self.value = None
         self._version = 0 if item is None else item.version
@@ -87,7 +87,7 @@ class Update:
     def _value_of(self, item: KeyValue) -> object:
         return (item if self._type is None else typed(item, self._type)).value
 
-    def _write(self) -> Steps[None]:
+    def _write(self) -> Flow[None]:
         if self.value is None:
             raise self._bad_result("has returned None: return the new value.")
         if inspect.iscoroutine(self.value):

@@ -13,7 +13,7 @@ from retinue.client.arguments import Duration, RequestId
 from retinue.client.exchange import JSON, query_of, quoted
 from retinue.client.interruptions import reraise_interruption
 from retinue.client.results import ProvisionalTags, WriteReceipt, checked_fields, write_receipt
-from retinue.client.retries import RETRY_HEADER, Retries, Steps
+from retinue.client.retries import RETRY_HEADER, Flow, Retries
 from retinue.client.session import SessionState, cluster_header, version_of
 from retinue.client.values import json_body, value_fields
 from retinue.core.origin import base_version
@@ -79,7 +79,7 @@ class Writing(Retries):
         if_absent: bool = False,
         ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
-    ) -> Steps[WriteReceipt]:
+    ) -> Flow[WriteReceipt]:
         """Store a value."""
         if if_absent and arguments.flag(if_absent, "if_absent") and if_version is not None:
             raise BadRequest("A write takes one condition: a version, or that the key is absent.")
@@ -102,7 +102,7 @@ class Writing(Retries):
         if_version: int | str | None = None,
         missing_ok: bool = False,
         **options: Unpack[WriteOptions],
-    ) -> Steps[WriteReceipt | None]:
+    ) -> Flow[WriteReceipt | None]:
         """Delete a key. If it does not exist, return `None` with `missing_ok`, and else raise `KeyNotFound`."""
         write = _Write("DELETE", "/kv/", arguments.key_text(key), None, {}, is_conditional=True)
         steps = self._write_if(write, if_version, **options)
@@ -110,7 +110,7 @@ class Writing(Retries):
 
     def renew(
         self, key: str, ttl: Duration | None, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
-    ) -> Steps[WriteReceipt]:
+    ) -> Flow[WriteReceipt]:
         """Restart or remove the TTL of a key. Raises `KeyNotFound` if it does not exist."""
         query = {"ttl": "none" if ttl is None else arguments.ttl_seconds(ttl)}
         write = _Write("PATCH", "/kv/", arguments.key_text(key), None, {}, query, is_conditional=True)
@@ -118,13 +118,13 @@ class Writing(Retries):
 
     def replace(
         self, key: str, value: object, version: int | str, ttl_s: float | None, request_id: str
-    ) -> Steps[WriteReceipt]:
+    ) -> Flow[WriteReceipt]:
         """The write of an update: replace the value that has `version`, and keep its TTL."""
         body = json_body(value_fields(value), key)
         write = _Write("POST", "/update/", key, body, {"Content-Type": JSON}, {"ttl": ttl_s})
         return self._write_if(write, version, request_id=request_id)
 
-    def incr(self, key: str, by: int, ttl: Duration | None, request_id: RequestId) -> Steps[int]:
+    def incr(self, key: str, by: int, ttl: Duration | None, request_id: RequestId) -> Flow[int]:
         """Add to a counter, and return the sum."""
         query = {} if ttl is None else _ttl_field(ttl)
         if type(by) is not int or by != 1:
@@ -141,7 +141,7 @@ class Writing(Retries):
         if_versions: Mapping[str, int | str] | None = None,
         ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
-    ) -> Steps[WriteReceipt]:
+    ) -> Flow[WriteReceipt]:
         """Write several keys atomically, if the keys of `if_versions` have these versions."""
         pairs, ttl_field = arguments.key_value_pairs(puts), _ttl_field(ttl)
         writes = [{"key": key, **value_fields(value), **ttl_field} for key, value in pairs]
@@ -157,7 +157,7 @@ class Writing(Retries):
         steps = self._rejecting_tags(self._write(write, **options), versions, sent)
         return self._recording_tags(steps, [key for key, _ in pairs])
 
-    def delete_prefix(self, prefix: str, request_id: RequestId) -> Steps[int]:
+    def delete_prefix(self, prefix: str, request_id: RequestId) -> Flow[int]:
         """Delete the keys with a prefix, page by page, and return their number."""
         prefix, given_id = arguments.deleted_prefix(prefix), arguments.idempotency_key(request_id)
         deleted, pages, has_more = 0, itertools.count(), True
@@ -178,7 +178,7 @@ class Writing(Retries):
 
     # --- sending ---
 
-    def _write_if(self, write: _Write, version: object, **options: Unpack[WriteOptions]) -> Steps[WriteReceipt]:
+    def _write_if(self, write: _Write, version: object, **options: Unpack[WriteOptions]) -> Flow[WriteReceipt]:
         """Send a write of one key, on the condition that the key has `version`, unless that is `None`."""
         key = write.key or ""
         sent = self.tags.resolve(key, version)
@@ -190,8 +190,8 @@ class Writing(Retries):
         return self._rejecting_tags(self._write(write, **options), {key: version}, {key: sent})
 
     def _rejecting_tags(
-        self, steps: Steps[WriteReceipt], versions: Mapping[str, object], sent: Mapping[str, object]
-    ) -> Steps[WriteReceipt]:
+        self, steps: Flow[WriteReceipt], versions: Mapping[str, object], sent: Mapping[str, object]
+    ) -> Flow[WriteReceipt]:
         try:
             return (yield from steps)
         except ConditionFailed as error:
@@ -199,7 +199,7 @@ class Writing(Retries):
                 self.tags.reject(key, versions[key], sent[key])
             raise
 
-    def _recording_tags(self, steps: Steps[WriteReceipt], keys: list[str]) -> Steps[WriteReceipt]:
+    def _recording_tags(self, steps: Flow[WriteReceipt], keys: list[str]) -> Flow[WriteReceipt]:
         receipt = yield from steps
         for key in keys:
             self.tags.record(key, receipt.answer, receipt.etag)
@@ -207,14 +207,14 @@ class Writing(Retries):
 
     def _write(
         self, write: _Write, *, w: int | str | None = None, timeout_ms: float | None = None, request_id: RequestId = ""
-    ) -> Steps[WriteReceipt]:
+    ) -> Flow[WriteReceipt]:
         given_id = arguments.idempotency_key(request_id)
         write.headers["Idempotency-Key"] = given_id or os.urandom(12).hex()
         if given_id and write.is_conditional:
             return self._call(given_id, write.headers, self._send_write(write, w, timeout_ms))
         return self._send_write(write, w, timeout_ms)
 
-    def _call(self, request_id: str, headers: dict[str, str], steps: Steps[WriteReceipt]) -> Steps[WriteReceipt]:
+    def _call(self, request_id: str, headers: dict[str, str], steps: Flow[WriteReceipt]) -> Flow[WriteReceipt]:
         """Send a conditional write whose request id the caller may use again.
 
         A final failure ends only this call. If its outcome stays unknown, the next write with that id continues it.
@@ -234,7 +234,7 @@ class Writing(Retries):
         calls.pop(request_id, None)
         return receipt
 
-    def _send_write(self, write: _Write, w: int | str | None, timeout_ms: float | None) -> Steps[WriteReceipt]:
+    def _send_write(self, write: _Write, w: int | str | None, timeout_ms: float | None) -> Flow[WriteReceipt]:
         key, headers = write.key, write.headers
         headers["Retinue-Forward"] = "no"  # A refusal names the leader, which saves all later writes a hop.
         path = write.route if key is None else write.route + quoted(key)
@@ -273,7 +273,7 @@ class Writing(Retries):
         return True
 
 
-def _unless_missing(steps: Steps[WriteReceipt]) -> Steps[WriteReceipt | None]:
+def _unless_missing(steps: Flow[WriteReceipt]) -> Flow[WriteReceipt | None]:
     try:
         return (yield from steps)
     except KeyNotFound as error:

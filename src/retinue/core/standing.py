@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
 
-class Verdict(enum.StrEnum):
+class ExclusionReason(enum.StrEnum):
     """Why a node is shut out: it serves no data and never leads."""
 
     REMOVED = "removed"
@@ -33,7 +33,7 @@ class Verdict(enum.StrEnum):
     @property
     def ends_cluster(self) -> bool:
         """Whether it holds for the node's whole cluster, which must get no vote or acknowledgement from it."""
-        return self in (Verdict.SUPERSEDED, Verdict.SECOND_CLUSTER)
+        return self in (ExclusionReason.SUPERSEDED, ExclusionReason.SECOND_CLUSTER)
 
 
 class Standing(msgspec.Struct, frozen=True):
@@ -77,10 +77,12 @@ class Standing(msgspec.Struct, frozen=True):
         return self.successor or self.rival or self.cluster_id
 
 
-def standing_of(replica: Replica, addresses: dict[str, str], verdict: Verdict | None = None, by: str = "") -> Standing:
+def standing_of(
+    replica: Replica, addresses: dict[str, str], verdict: ExclusionReason | None = None, by: str = ""
+) -> Standing:
     """The standing of a node, which the cluster `by` may have shut out. A history that has diverged proves nothing."""
-    successor = by if verdict is Verdict.SUPERSEDED else ""
-    rival = by if verdict is Verdict.SECOND_CLUSTER and replica.bootstrapped else ""
+    successor = by if verdict is ExclusionReason.SUPERSEDED else ""
+    rival = by if verdict is ExclusionReason.SECOND_CLUSTER and replica.bootstrapped else ""
     known = Standing(replica.name, replica.node_id, replica.cluster_id, successor=successor, rival=rival)
     if replica.quarantined:
         return known
@@ -97,18 +99,24 @@ def standing_of(replica: Replica, addresses: dict[str, str], verdict: Verdict | 
     )
 
 
-def judge(replica: Replica, other: Standing, called: str = "") -> Verdict | None:
+def judge(replica: Replica, other: Standing, called: str = "") -> ExclusionReason | None:
     """What another node's standing proves. `called` is the member as which it has called this node, if it has."""
     if not replica.cluster_id:
         return None
     if supersedes(other.successor or other.cluster_id, replica.cluster_id):
-        return Verdict.SUPERSEDED
+        return ExclusionReason.SUPERSEDED
     if other.cluster_id == replica.cluster_id and other.rival:
-        return Verdict.SECOND_CLUSTER
+        return ExclusionReason.SECOND_CLUSTER
     if other.cluster_id == replica.cluster_id:
         is_clone = other.original and other.configured >= replica.log.configuration_version
-        return Verdict.REMOVED if lacks(other.configuration, replica.name) else Verdict.CLONE if is_clone else None
-    return Verdict.SECOND_CLUSTER if called == replica.name and _has_outgrown(other, replica) else None
+        return (
+            ExclusionReason.REMOVED
+            if lacks(other.configuration, replica.name)
+            else ExclusionReason.CLONE
+            if is_clone
+            else None
+        )
+    return ExclusionReason.SECOND_CLUSTER if called == replica.name and _has_outgrown(other, replica) else None
 
 
 def _has_outgrown(other: Standing, replica: Replica) -> bool:
@@ -123,7 +131,7 @@ def _has_outgrown(other: Standing, replica: Replica) -> bool:
     return is_untouched and is_new and other.name in other.configuration.roster
 
 
-def judge_address(replica: Replica, other: Standing, occupant: Standing | None) -> Verdict | None:
+def judge_address(replica: Replica, other: Standing, occupant: Standing | None) -> ExclusionReason | None:
     """What it proves that the address which `other` has for this member does not lead to this process.
 
     `occupant` responded there. Silence alone proves nothing: the address may have changed, or be that of a NAT gateway.
@@ -132,11 +140,11 @@ def judge_address(replica: Replica, other: Standing, occupant: Standing | None) 
         return None
     found = None if occupant is None else occupant.node_id
     if found == replica.node_id:
-        return Verdict.CLONE
+        return ExclusionReason.CLONE
     voting = other.configuration.members.get(replica.name, replica.node_id)
     # A learner may be the replacement, which no configuration names yet.
     is_replaced = voting != replica.node_id and (replica.voter or found == voting)
-    return Verdict.REPLACED if is_replaced else None
+    return ExclusionReason.REPLACED if is_replaced else None
 
 
 def was_rolled_back(replica: Replica, other: Standing) -> bool:

@@ -43,7 +43,7 @@ _COMMITTED, _OK = Outcome.COMMITTED, Reason.OK
 # --- writes that have a version ---
 
 
-class Waiter(msgspec.Struct, gc=False):
+class VersionWaiter(msgspec.Struct, gc=False):
     """A client that waits for a version: until it commits (`acks` is `None`), or until `acks` followers have it."""
 
     call_id: int
@@ -52,12 +52,12 @@ class Waiter(msgspec.Struct, gc=False):
     replayed: bool = False
 
 
-class Pending(msgspec.Struct):
+class PendingVersion(msgspec.Struct):
     """A version that is not committed yet, or for which a client still waits."""
 
     version: int
     assigned_ms: float
-    waiters: list[Waiter]
+    waiters: list[VersionWaiter]
     acked: list[tuple[str, float]]
     """The followers that have acknowledged it, each with the milliseconds since `assigned_ms`."""
     committed: bool = False
@@ -70,7 +70,7 @@ class PendingVersions:
 
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
-        self.versions: dict[int, Pending] = {}
+        self.versions: dict[int, PendingVersion] = {}
         """All of them, in order of assignment."""
         self.awaited: set[int] = set()
         """Those that are committed, but kept because a client waits for more acknowledgements than a commit needs."""
@@ -87,31 +87,31 @@ class PendingVersions:
         """How many versions are not committed yet."""
         return len(self.versions) - len(self.awaited)
 
-    def all(self) -> list[Pending]:
+    def all(self) -> list[PendingVersion]:
         """A list of them that stays as it is while they commit."""
         return list(self.versions.values())
 
-    def among(self, versions: Iterable[int]) -> list[Pending]:
+    def among(self, versions: Iterable[int]) -> list[PendingVersion]:
         """Those of these versions that are in flight."""
         return [self.versions[version] for version in versions if version in self.versions]
 
-    def append(self, entry: Entry) -> Pending:
+    def append(self, entry: Entry) -> PendingVersion:
         """Put an entry into the log; its version is pending from now on."""
         assert entry.version not in self.versions, "a leader assigns a version once"
         self.leadership.log.accept(entry)
         self.tail_bytes += (size_bytes := len(entry.key) + len(entry.value))
         if size_bytes >= LARGE_BYTES:
             self.large_bytes += size_bytes
-        pending = self.versions[entry.version] = Pending(entry.version, self.leadership.replica.now, [], [])
+        pending = self.versions[entry.version] = PendingVersion(entry.version, self.leadership.replica.now, [], [])
         return pending
 
-    def join(self, version: int, write: Write, *, replayed: bool = False) -> Pending:
+    def join(self, version: int, write: Write, *, replayed: bool = False) -> PendingVersion:
         """Register a write as a waiter of a version. That of a `replayed` write may be committed and gone already."""
         if version not in self.versions:
             holders = self.leadership.holders(version)
-            self.versions[version] = Pending(version, self.leadership.replica.now, [], holders, committed=True)
+            self.versions[version] = PendingVersion(version, self.leadership.replica.now, [], holders, committed=True)
         pending = self.versions[version]
-        pending.waiters.append(Waiter(write.call_id, write.acks, write.deadline, replayed))
+        pending.waiters.append(VersionWaiter(write.call_id, write.acks, write.deadline, replayed))
         if write.acks is not None:
             pending.has_own_quorum = True
         if write.deadline < math.inf:
@@ -125,7 +125,7 @@ class PendingVersions:
             heapq.heappop(order)
         return min(order[0] - 1, trusted) if order else trusted
 
-    def serve(self, pending: Pending) -> None:
+    def serve(self, pending: PendingVersion) -> None:
         """Reply to the waiters that are satisfied, and drop a committed version that has none left."""
         waiting, pending.waiters = pending.waiters, []
         for waiter in waiting:
@@ -142,11 +142,11 @@ class PendingVersions:
                 self.awaited.add(pending.version)
                 heapq.heappush(self._awaited_order, pending.version)
 
-    def _has_acks(self, pending: Pending, acks: int) -> bool:
+    def _has_acks(self, pending: PendingVersion, acks: int) -> bool:
         """A client that requests the write quorum or more also waits for the commit, which may be deferred."""
         return len(pending.acked) >= acks and (pending.committed or acks < self.leadership.quorum)
 
-    def _reply(self, pending: Pending, waiter: Waiter, outcome: Outcome, reason: Reason) -> None:
+    def _reply(self, pending: PendingVersion, waiter: VersionWaiter, outcome: Outcome, reason: Reason) -> None:
         leadership, acked = self.leadership, tuple(pending.acked)
         required = leadership.reconfiguration.quorum if waiter.acks is None else waiter.acks
         result = Result(
@@ -154,7 +154,7 @@ class PendingVersions:
         )
         leadership.reply(waiter.call_id, result)
 
-    def _reply_early(self, pending: Pending, until: float, reason: Reason) -> None:
+    def _reply_early(self, pending: PendingVersion, until: float, reason: Reason) -> None:
         """Reply to the waiters with a deadline up to `until`: as committed if that is certain, else as unknown."""
         certain = pending.committed and self.leadership.recovered
         for waiter in [waiter for waiter in pending.waiters if waiter.deadline <= until]:

@@ -44,7 +44,7 @@ from retinue.lab.reports.text import (
     print_table,
     verdict_line,
 )
-from retinue.lab.results import ResultTable, Summary
+from retinue.lab.results import ResultTable, RunSummary
 from retinue.lab.tasks import run_client, run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.plumbing.platforms import MEASURE_BY_URL, json_for_stdout, require_posix
@@ -360,7 +360,7 @@ def _compare(arguments: argparse.Namespace) -> int:
         _print_json({"folder": str(folder), "conclusion": conclusion(a, b), "tables": tables})
     else:
         last = [*textwrap.wrap(conclusion(a, b), WIDTH), *simulation_notices(a, b), f"Report: {page}"]
-        print_lines(*brief(Summary(tables=tables), last))
+        print_lines(*brief(RunSummary(tables=tables), last))
     return EXIT_DONE
 
 

@@ -14,7 +14,7 @@ _OUTCOMES = {
 }
 
 
-class Attempt(NamedTuple):
+class ObservedAttempt(NamedTuple):
     """One write request; a retried operation has several."""
 
     begun_ms: float
@@ -34,7 +34,7 @@ class Observed:
         self.leader = leader
         """The node that clients believe to be the leader."""
         self.history: list[Operation] = []
-        self.attempts: list[Attempt] = []
+        self.attempts: list[ObservedAttempt] = []
         self.newest_session = ""
         """The most advanced session token."""
         self.idempotent = target.idempotent
@@ -68,7 +68,7 @@ class Observed:
     ) -> Observation:
         """Put a value or delete the key. The only condition that targets support is that a deleted key existed."""
         written = await self._target.write(key, value, None, timeout_ms, request_id)
-        self.attempts.append(Attempt(written.begun_ms, written.ended_ms, written.outcome, written.detail))
+        self.attempts.append(ObservedAttempt(written.begun_ms, written.ended_ms, written.outcome, written.detail))
         if written.session:
             self.newest_session = newer_session(self.newest_session, written.session)
         outcome = OperationOutcome.CONDITION_FAILED if written.absent else _OUTCOMES[written.outcome]

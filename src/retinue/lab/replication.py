@@ -19,7 +19,7 @@ from retinue.lab.histories.recording import RecordingClient
 from retinue.lab.histories.replicas import Difference, KnownWrites, NodeFacts, Settled, known_from, node_facts
 from retinue.lab.loads import closed_loop
 from retinue.lab.observed import Observed
-from retinue.lab.settling import POLL_S, Watch, settle
+from retinue.lab.settling import POLL_S, KeyPoller, settle
 from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks
 
@@ -63,7 +63,7 @@ class ReplicationProbe:
         concurrency: int = CONCURRENCY,
     ) -> None:
         self.keys: dict[KeyKind, list[str]] = {kind: [] for kind in KeyKind}
-        self.watch = Watch(target, prefix)
+        self.watch = KeyPoller(target, prefix)
         self._target = target
         self._observed = observed
         self._prefix = prefix

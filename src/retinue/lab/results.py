@@ -131,7 +131,7 @@ class Analysis(msgspec.Struct, frozen=True):
     text: str
 
 
-class Summary(msgspec.Struct, frozen=True, kw_only=True):
+class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
     """The findings of a run."""
 
     tables: list[ResultTable]

@@ -62,7 +62,7 @@ async def _snapshot(target: Target, keys: Collection[str], ended_ms: float, offs
     return ReplicaDumps(offset_ms, requested_ms, leading, followers)
 
 
-class Watch:
+class KeyPoller:
     """Polls the keys that begin with `prefix` on all nodes, and records their changes."""
 
     def __init__(self, target: Target, prefix: str = "") -> None:
@@ -130,7 +130,7 @@ class Watch:
         )
 
 
-async def settle(target: Target, watch: Watch, *, timeout_ms: float, quiet_ms: float = float("inf")) -> Settled:
+async def settle(target: Target, watch: KeyPoller, *, timeout_ms: float, quiet_ms: float = float("inf")) -> Settled:
     """Poll until all nodes are equal, nothing has changed for `quiet_ms`, or the timeout expires."""
     begun_ms = watch.changed_ms = target.now_ms()
     while True:

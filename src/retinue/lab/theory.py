@@ -142,7 +142,7 @@ MAX_DRAWS = 2000
 MAX_ARRIVALS = 4_000_000
 
 
-class Load(msgspec.Struct, frozen=True, kw_only=True):
+class SimulatedLoad(msgspec.Struct, frozen=True, kw_only=True):
     """Writes to simulate at the write quorum `quorum`."""
 
     writes: int
@@ -164,7 +164,7 @@ class Simulated(NamedTuple):
 
 
 @functools.lru_cache(maxsize=32)
-def simulated(delay: Any, load: Load) -> Simulated:
+def simulated(delay: Any, load: SimulatedLoad) -> Simulated:
     """Simulate the writes of a load, vectorized over all draws."""
     draws = max(20, min(MAX_DRAWS, MAX_ARRIVALS // (load.writes * load.followers)))
     rng, rows = np.random.default_rng(1), np.arange(draws)

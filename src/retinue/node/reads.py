@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 from retinue.core.events import ReadResult, Reason, StrongRead
 from retinue.core.lease import RENEW_MS
-from retinue.core.standing import Verdict
+from retinue.core.standing import ExclusionReason
 from retinue.errors import NotServing, Overloaded
 from retinue.node.driver.driver import Driver
 from retinue.node.refusals import read_error, unconfirmed
@@ -20,7 +20,7 @@ MAX_SNAPSHOTS = 4
 _STALE = "This node is cut off from a leader that can write, or far behind it, so it may have old values: use another."
 
 
-class Reads:
+class ReadWaits:
     """The waits that a client's reads share with backups and other administrative requests."""
 
     def __init__(self, cluster: ClusterView, driver: Driver) -> None:
@@ -86,7 +86,7 @@ class Reads:
     async def wait_for_snapshot(self, after_pause: Callable[[], Awaitable[None]] | None = None) -> None:
         """Wait until another snapshot of the table is allowed. Raises `Overloaded` if `MAX_SNAPSHOTS` stay open."""
         # Only a backup can save what a second cluster has acknowledged.
-        if self._driver.exclusion.verdict is not Verdict.SECOND_CLUSTER:
+        if self._driver.exclusion.verdict is not ExclusionReason.SECOND_CLUSTER:
             self._cluster.refuse_if_shut_out()
         deadline_ms = self._driver.now_ms + self._driver.settings.write_timeout_ms
         while len(self._driver.replica.log.rows.live_snapshots()) >= MAX_SNAPSHOTS:

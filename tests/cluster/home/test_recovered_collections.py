@@ -11,7 +11,7 @@ from retinue.core.keyspace.stream_layout import (
     Consumer,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     encode_words,
     id_field,
 )
@@ -41,7 +41,7 @@ def test_a_survivor_that_has_patches_but_missed_the_flag_can_recover_twice(tmp_p
 
 def test_a_survivor_that_missed_the_creation_of_a_group_gets_a_whole_group_and_its_flag(tmp_path):
     id_ = id_field(1)
-    entry, pending = {id_: encode_words([b"f", b"v"])}, Pending(b"g", id_, b"ann", 5, 2).fields()
+    entry, pending = {id_: encode_words([b"f", b"v"])}, PendingEntry(b"g", id_, b"ann", 5, 2).fields()
     entries = [
         Entry(BASE + 1, 1, Kind.PUT, "jobs", encode_patch((True, {LAST_ID: id_} | entry)), STREAM),
         Entry(BASE + 3, 1, Kind.PUT, "jobs", encode_patch((False, pending)), STREAM),

@@ -8,7 +8,7 @@ import pytest
 from retinue.errors import SettingsError
 from retinue.lab.experiments.consistency import CellSample, Consistency, ConsistencySettings, ExpectedLag
 from retinue.lab.results import NO, UNDECIDED, YES
-from retinue.lab.theory import Load, delay_dist, latency_dist
+from retinue.lab.theory import SimulatedLoad, delay_dist, latency_dist
 from tests.lab.plots import assert_readable
 from tests.lab.simulating import answers_of, drawn, rows_of, run_simulated
 
@@ -32,7 +32,7 @@ def diverging(samples: list[CellSample], state: str, *, versioned: bool = True) 
 
 
 def expected(keys: str, **load: Any) -> ExpectedLag:
-    return ExpectedLag(DELAY, keys, Load(writes=len(keys), clients=1, **load))
+    return ExpectedLag(DELAY, keys, SimulatedLoad(writes=len(keys), clients=1, **load))
 
 
 def test_the_lag_of_the_classic_set_up_is_what_is_published_for_it() -> None:

@@ -24,7 +24,7 @@ from retinue.lab.histories.replicas import Cell
 from retinue.lab.measuring import Plan, effective_settings
 from retinue.lab.options import Delivery, ExperimentSettings
 from retinue.lab.reports.text import brief
-from retinue.lab.results import NO, UNDECIDED, YES, Summary, Verdict
+from retinue.lab.results import NO, UNDECIDED, YES, RunSummary, Verdict
 from retinue.lab.simulator.virtual_time import run_virtually
 from retinue.lab.targets.contract import Seen, Target, Written
 from retinue.lab.targets.opening import Where
@@ -124,7 +124,7 @@ def measured(experiment: Any, target: Target, typed: tuple[str, ...] = (), **giv
     return settings, run
 
 
-def summary_of(experiment: Any, target: Target, **given: Any) -> Summary:
+def summary_of(experiment: Any, target: Target, **given: Any) -> RunSummary:
     settings, run = measured(experiment, target, **given)
     return with_restarts(experiment.report(settings, run.samples).summary, settings, run.probes or [])
 

@@ -20,7 +20,7 @@ from retinue.lab.grader.batch import CheckPlan, ClassCheck
 from retinue.lab.grader.compose.stack import Options
 from retinue.lab.grader.grading import Grading, grading_of
 from retinue.lab.grader.probes.defects import DEFECTS
-from retinue.lab.grader.probes.findings import Finding, Grid, Mark, Timeline, Verdict
+from retinue.lab.grader.probes.findings import Grid, Mark, ProbeOutcome, ProbeResult, Timeline
 from retinue.lab.grader.result import Checked, DrawnPlot
 from retinue.lab.results import ResultTable
 
@@ -29,9 +29,11 @@ ADVICE = "give --quorum-variable"
 
 def measured(found=(), undecided=(), name="", **fields):
     pictures = [Grid("grid", ["a"], {"f1": [("1", "bad")]}), Timeline("timeline", {"f1": [Mark(5.0, "good")]})]
-    findings = {fault: Finding(fault, Verdict.OK, "fine") for fault in DEFECTS}
-    findings |= {fault: Finding(fault, Verdict.FOUND, "seen", pictures[n % 2]) for n, fault in enumerate(found)}
-    findings |= {fault: Finding(fault, Verdict.UNDECIDED, "unclear", advice=ADVICE) for fault in undecided}
+    findings = {fault: ProbeResult(fault, ProbeOutcome.OK, "fine") for fault in DEFECTS}
+    findings |= {
+        fault: ProbeResult(fault, ProbeOutcome.FOUND, "seen", pictures[n % 2]) for n, fault in enumerate(found)
+    }
+    findings |= {fault: ProbeResult(fault, ProbeOutcome.UNDECIDED, "unclear", advice=ADVICE) for fault in undecided}
     return Checked(name=name, compose_file="exercise/compose.yaml", findings=[*findings.values()], **fields)
 
 
@@ -190,7 +192,7 @@ def test_an_error_comes_before_undecided(check):
 
 def test_ignoring_that_writes_fail_gives_no_pass():
     checked = measured(["writes fail"], grading=grading_of([], ["writes fail"], True))
-    checked.findings[1:] = [Finding(each.fault, Verdict.SKIPPED, "no write") for each in checked.findings[1:]]
+    checked.findings[1:] = [ProbeResult(each.fault, ProbeOutcome.SKIPPED, "no write") for each in checked.findings[1:]]
     assert (checked.result, checked.exit_code) == ("undecided", EXIT_UNDECIDED)
 
 

@@ -12,7 +12,7 @@ from retinue.cli import main
 from retinue.errors import EXIT_FAILED, EXIT_USAGE, EXIT_VIOLATION
 from retinue.lab.grader import graders, page, screen
 from retinue.lab.grader.probes.defects import DEFECTS
-from retinue.lab.grader.probes.findings import Finding, Grid, Mark, Timeline, Verdict
+from retinue.lab.grader.probes.findings import Grid, Mark, ProbeOutcome, ProbeResult, Timeline
 from retinue.lab.grader.result import Checked
 from tests.lab.grader import variants
 from tests.lab.grader.processes import running
@@ -139,7 +139,7 @@ def test_foreign_text_stays_text(tmp_path, capsys):
         Timeline(HOSTILE, {HOSTILE: [Mark(5, "good")]}),
     ]
     findings = [
-        Finding(name, Verdict.FOUND, HOSTILE, picture, [HOSTILE])
+        ProbeResult(name, ProbeOutcome.FOUND, HOSTILE, picture, [HOSTILE])
         for name, picture in zip(DEFECTS, pictures, strict=False)
     ]
     results = [

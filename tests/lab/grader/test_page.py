@@ -3,14 +3,16 @@
 import pytest
 
 from retinue.lab.grader.page import write_report
-from retinue.lab.grader.probes.findings import Finding, Grid, Verdict
+from retinue.lab.grader.probes.findings import Grid, ProbeOutcome, ProbeResult
 from retinue.lab.grader.result import Checked
 
-SENDS_OK = Finding("lost sends", Verdict.OK, "seen")
+SENDS_OK = ProbeResult("lost sends", ProbeOutcome.OK, "seen")
 PASSED = Checked(name="a", findings=[SENDS_OK])
-PARTLY_CHECKED = Checked(name="b", findings=[SENDS_OK, Finding("leader counted", Verdict.SKIPPED, "needs control")])
-FAILED = Checked(name="c", findings=[Finding("lost sends", Verdict.FOUND, "seen", Grid("Keys.", [], {}))])
-UNDECIDED = Checked(name="d", findings=[Finding("lost sends", Verdict.UNDECIDED, "too little")])
+PARTLY_CHECKED = Checked(
+    name="b", findings=[SENDS_OK, ProbeResult("leader counted", ProbeOutcome.SKIPPED, "needs control")]
+)
+FAILED = Checked(name="c", findings=[ProbeResult("lost sends", ProbeOutcome.FOUND, "seen", Grid("Keys.", [], {}))])
+UNDECIDED = Checked(name="d", findings=[ProbeResult("lost sends", ProbeOutcome.UNDECIDED, "too little")])
 BROKEN = Checked(name="e", error="The project does not build.")
 
 ANSWERS = {

@@ -13,14 +13,14 @@ from retinue.lab.experiments.legacy import comparable
 from retinue.lab.experiments.quorum import QuorumSettings
 from retinue.lab.reports import comparison
 from retinue.lab.reports.folder import read_record
-from retinue.lab.results import NO, Summary, Verdict
+from retinue.lab.results import NO, RunSummary, Verdict
 from tests.lab.reports.test_reports import record
 from tests.lab.simulating import drawn
 from tests.releases.recorded import FORMAT_3, unpack
 
 
 def run(label: str, rows: list[dict[str, Any]], **changes: Any) -> comparison.Compared:
-    summary = Summary(tables=[results.table("T", rows)])
+    summary = RunSummary(tables=[results.table("T", rows)])
     return comparison.Compared(label, Path(f"run-{label}"), record(**({"summary": summary} | changes)))
 
 
@@ -75,8 +75,8 @@ def test_the_conclusion_compares_what_both_runs_measured(means_ms: tuple[float, 
 
 def test_the_conclusion_names_a_flawed_run() -> None:
     tables = means("A", 1.0).record.summary.tables
-    violated = means("A", summary=Summary(tables=tables, violations=["A write was lost."]))
-    failed = means("B", summary=Summary(tables=tables, verdicts={"writes_acknowledged": Verdict(NO, "")}))
+    violated = means("A", summary=RunSummary(tables=tables, violations=["A write was lost."]))
+    failed = means("B", summary=RunSummary(tables=tables, verdicts={"writes_acknowledged": Verdict(NO, "")}))
     assert comparison.conclusion(violated, failed).endswith("but A violated a guarantee and requests failed in B.")
     assert comparison.conclusion(means("A", 1.0, state="interrupted"), means("B", 1.0)).endswith("A is not complete.")
 

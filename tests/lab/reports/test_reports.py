@@ -15,8 +15,8 @@ from retinue.errors import SettingsError
 from retinue.lab import results
 from retinue.lab.experiments.quorum import WRITE, QuorumSample, QuorumSettings
 from retinue.lab.reports import folder, page, text
-from retinue.lab.reports.figures import Panel, Series, new_figure, plot
-from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, Summary, Verdict
+from retinue.lab.reports.figures import Panel, PlotSeries, new_figure, plot
+from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, ResultTable, RunSummary, Verdict
 
 EVIL = "</pre><script>alert(1)</script>\x1b[31m"
 FINE = [Analysis("How was it?", "made", "It was fine.")]
@@ -39,7 +39,7 @@ def record(**changes: Any) -> folder.RunRecord:
         "ended": folder.utc_now(),
         "state": folder.COMPLETE,
         "samples": folder.as_table(QuorumSample, SAMPLES),
-        "summary": Summary(tables=[], analyses=FINE),
+        "summary": RunSummary(tables=[], analyses=FINE),
         "versions": {"python": "3.11"},
         "host": {"cores": 2},
     }
@@ -118,13 +118,13 @@ def test_samples_and_settings_of_another_version_give_clear_errors() -> None:
         folder.settings_from(QuorumSettings, {"writes": "many"})
 
 
-def report(folder: Path, summary: Summary, **changes: Any) -> str:
+def report(folder: Path, summary: RunSummary, **changes: Any) -> str:
     page.write_report(folder, record(summary=summary, **changes), [Plot("made", EVIL, new_figure(3, 2))])
     return (folder / "report.html").read_text()
 
 
 def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
-    found = Page(report(tmp_path, Summary(tables=[results.table("T", [{"a": 1}])], analyses=FINE)))
+    found = Page(report(tmp_path, RunSummary(tables=[results.table("T", [{"a": 1}])], analyses=FINE)))
     assert [tag for tag in ("script", "iframe", "object", "form", "base", "a") if found.all(tag)] == []
     [policy] = [meta["content"] for meta in found.all("meta") if meta.get("http-equiv") == "Content-Security-Policy"]
     assert str(policy).startswith("default-src 'none'; img-src data:; style-src 'unsafe-inline'")
@@ -137,25 +137,25 @@ def test_the_page_needs_nothing_but_itself(tmp_path: Path) -> None:
 def test_text_from_a_server_is_escaped(tmp_path: Path) -> None:
     table = ResultTable(title=EVIL, columns=[EVIL], rows=[[EVIL]], notes=[EVIL])
     evil = {"title": EVIL, "target": EVIL, "command": EVIL, "note": EVIL, "state": folder.FAILED, "host": {EVIL: EVIL}}
-    html = report(tmp_path, Summary(tables=[table], workload=EVIL, violations=[EVIL]), **evil)
+    html = report(tmp_path, RunSummary(tables=[table], workload=EVIL, violations=[EVIL]), **evil)
     assert Page(html).all("script") == []
     assert "\x1b" not in text.format_cells(table)[0][0]
 
 
 def test_an_analysis_is_escaped_and_needs_no_plot(tmp_path: Path) -> None:
-    found = Page(report(tmp_path, Summary(tables=[], analyses=[Analysis(EVIL, "absent", EVIL)])))
+    found = Page(report(tmp_path, RunSummary(tables=[], analyses=[Analysis(EVIL, "absent", EVIL)])))
     assert (len(found.all("h2")), found.all("script")) == (1, [])
 
 
 def test_an_empty_list_is_shown_as_what_it_means(tmp_path: Path) -> None:
-    html = report(tmp_path, Summary(tables=[]))
+    html = report(tmp_path, RunSummary(tables=[]))
     assert re.search(">distances_ms</td><td[^>]*>none<", html)
     assert re.search(">quorums</td><td[^>]*>default<", html)
 
 
 def test_alerts_come_before_the_plot(tmp_path: Path) -> None:
     verdicts = {f"it_is_{answer}": Verdict(answer, f"Seen {answer}.") for answer in (YES, NO, UNDECIDED)}
-    summary = Summary(tables=[], analyses=FINE, verdicts=verdicts, violations=["Key x was lost."])
+    summary = RunSummary(tables=[], analyses=FINE, verdicts=verdicts, violations=["Key x was lost."])
     html = report(tmp_path, summary, state=folder.INTERRUPTED, note="interrupted after 3 % of the run.")
     above = html[: html.index("<img")]
     for message in ("3 % of the run", "Key x was lost.", "Seen no.", "Seen undecided."):
@@ -188,7 +188,7 @@ def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
     columns = ["quorum", *(f"figure {number} (ms)" for number in range(20))]
     table = ResultTable(title="T", columns=columns, rows=[[quorum, *[1234.5] * 20] for quorum in range(99)])
     verdicts = {f"number_{number}": Verdict(NO, "Because of much. " * 20) for number in range(9)}
-    summary = Summary(tables=[table], conclusion="It is so. " * 30, verdicts=verdicts, violations=["Lost. " * 40])
+    summary = RunSummary(tables=[table], conclusion="It is so. " * 30, verdicts=verdicts, violations=["Lost. " * 40])
     lines = text.brief(summary, ["Report: here"], "interrupted")
     assert len(lines) <= 23
     assert max(map(len, lines)) <= 80
@@ -202,7 +202,7 @@ def test_a_run_prints_one_screen_of_80_columns_and_splits_no_number() -> None:
 def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None:
     table = ResultTable(title="T", columns=["quorum"], rows=[[quorum] for quorum in range(9)])
     violations = [f"fault {number}: {'evidence ' * words}: cause-{number}." for number in range(count)]
-    lines = text.brief(Summary(tables=[table], violations=violations), ["Seed", "Report"])
+    lines = text.brief(RunSummary(tables=[table], violations=violations), ["Seed", "Report"])
     printed = " ".join(lines)
     shown = printed.count("Violation: ")
     assert shown >= min(count, 2)
@@ -213,7 +213,7 @@ def test_a_printed_violation_ends_with_its_cause(count: int, words: int) -> None
 
 
 def test_theory_shows_where_only_one_quorum_was_measured() -> None:
-    made_plot = plot("latency", "", Panel("", "quorum", "ms", [Series("mean", [(3, 114)], [(3, 104)])]))
+    made_plot = plot("latency", "", Panel("", "quorum", "ms", [PlotSeries("mean", [(3, 114)], [(3, 104)])]))
     theory, _ = made_plot.figure.axes[0].lines
     assert theory.get_marker() == "_"
 
@@ -226,7 +226,7 @@ def test_a_long_title_wraps() -> None:
 
 def test_a_long_heading_and_a_large_legend_stay_inside_the_plot() -> None:
     heading = "Write latency by write quorum, lognormal delay from 0 ms, about twice the median 1000 ms, links in order"
-    series = [Series(f"quorum {quorum}", [(quorum, 1000)]) for quorum in range(1, 13)]
+    series = [PlotSeries(f"quorum {quorum}", [(quorum, 1000)]) for quorum in range(1, 13)]
     figure = plot("latency", "", Panel(heading, "quorum", "ms", series)).figure
     figure.draw_without_rendering()
     assert all(figure.bbox_inches.contains(*corner) for corner in figure.get_tightbbox().corners())

@@ -17,7 +17,7 @@ import pytest
 from retinue.core.entries import Change, Encoding, Entry, HardState, Image, Kind
 from retinue.core.events import DropLog, SaveEntries, SaveEpoch, SaveState
 from retinue.errors import DataDirError, DiskFull
-from retinue.node.storage.directory import Database, connect_sqlite
+from retinue.node.storage.directory import SqliteConnection, connect_sqlite
 from retinue.node.storage.rows import text_checksum
 from retinue.node.storage.store import Store
 from tests.manual import marked_part
@@ -67,9 +67,9 @@ def test_a_store_that_was_not_read_is_not_marked_clean(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("mode", "level"), [("FULL", 2), ("NORMAL", 1), ("OFF", 0)])
 def test_synchronous_is_set_by_name(tmp_path: Path, mode: str, level: int) -> None:
-    connections: list[Database] = []
+    connections: list[SqliteConnection] = []
 
-    def connect(path: str) -> Database:
+    def connect(path: str) -> SqliteConnection:
         connections.append(connect_sqlite(path))
         return connections[0]
 
@@ -169,7 +169,7 @@ def test_another_format_is_refused(tmp_path: Path, other: int) -> None:
 
 
 def test_a_database_locked_by_a_shell_is_reported(tmp_path: Path) -> None:
-    def connect_without_timeout(path: str) -> Database:
+    def connect_without_timeout(path: str) -> SqliteConnection:
         return sqlite3.connect(path, isolation_level=None, timeout=0)
 
     with (
@@ -186,7 +186,7 @@ def test_a_database_locked_by_a_shell_is_reported(tmp_path: Path) -> None:
 
 
 def test_a_read_only_file_is_reported(tmp_path: Path) -> None:
-    def read_only(path: str) -> Database:
+    def read_only(path: str) -> SqliteConnection:
         return sqlite3.connect(f"file:{path}?mode=ro", uri=True, isolation_level=None)
 
     load(tmp_path)
@@ -206,9 +206,9 @@ def test_an_unusable_data_directory_is_reported(tmp_path: Path, obstacle: str) -
 
 
 def test_a_full_disk_rolls_back_the_commit_which_can_be_retried(tmp_path: Path) -> None:
-    connections: list[Database] = []
+    connections: list[SqliteConnection] = []
 
-    def connect(path: str) -> Database:
+    def connect(path: str) -> SqliteConnection:
         connections.append(connect_sqlite(path))
         connections[-1].execute("PRAGMA max_page_count=30")
         return connections[-1]
@@ -230,7 +230,7 @@ def test_a_full_disk_rolls_back_the_commit_which_can_be_retried(tmp_path: Path) 
 
 
 def test_dropping_the_log_does_not_write_it_again(tmp_path: Path) -> None:
-    def connect(path: str) -> Database:
+    def connect(path: str) -> SqliteConnection:
         db = connect_sqlite(path)
         db.execute("PRAGMA secure_delete=ON")  # The default of Debian's SQLite.
         return db

@@ -18,7 +18,7 @@ from retinue.core.entries import Change, Entry, HardState, Image, Kind, Row, Sli
 from retinue.core.events import Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
 from retinue.errors import DiskFull, SyncFailed
 from retinue.lab.simulator.disk import SimulatedDisk
-from retinue.node.storage.directory import Database
+from retinue.node.storage.directory import SqliteConnection
 from retinue.node.storage.store import Store
 from tests.selection import campaign_seeds
 
@@ -97,7 +97,7 @@ class Disk(apsw.VFS):
             (directory / Path(name).name).write_bytes(file.synced)
         return directory
 
-    def connect(self, path: str) -> Database:
+    def connect(self, path: str) -> SqliteConnection:
         return Adapter(apsw.Connection(path, vfs=self.name))
 
     def xOpen(self, name: object, flags: list[int]) -> OpenFile:  # type: ignore[override] # noqa: N802 - as apsw calls it

@@ -12,7 +12,7 @@ from retinue.errors import DiskFull, StoreDamaged
 from retinue.node.storage.damaged import DamagedStore
 from retinue.node.storage.directory import DataDirectory
 from retinue.node.storage.reading import read_head
-from retinue.node.storage.rewriting import Replacement
+from retinue.node.storage.rewriting import ReplacementStore
 from tests.node.storage.samples import load, put, state, tamper, write
 
 
@@ -69,7 +69,7 @@ def test_a_database_without_tables_is_reported_as_empty(tmp_path):
 def test_a_fresh_database_whose_log_was_not_checkpointed_replaces_nothing(tmp_path):
     """Only the database is moved into place. Here a reader prevents the checkpoint, as a full disk would."""
     directory = DataDirectory(tmp_path)
-    with closing(Replacement(directory)) as fresh, closing(sqlite3.connect(fresh.store.where)) as reader:
+    with closing(ReplacementStore(directory)) as fresh, closing(sqlite3.connect(fresh.store.where)) as reader:
         reader.execute("BEGIN")
         reader.execute("SELECT * FROM meta").fetchall()
         with pytest.raises(DiskFull):

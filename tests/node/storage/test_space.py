@@ -13,7 +13,7 @@ from retinue.core.entries import HardState, Slice
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
 from retinue.errors import SyncFailed
 from retinue.node.driver.commits import GroupCommit
-from retinue.node.storage.directory import Database, connect_sqlite
+from retinue.node.storage.directory import SqliteConnection, connect_sqlite
 from retinue.node.storage.space import KEPT_BYTES, STEP_BYTES
 from retinue.node.storage.store import Store
 from tests.node.storage.samples import load, puts, state
@@ -124,7 +124,7 @@ def test_a_snapshot_is_installed_beside_an_open_reader(tmp_path: Path) -> None:
 
 
 def test_a_database_of_an_earlier_release_shrinks_at_a_start_that_has_room(tmp_path: Path, caplog) -> None:
-    def connect(path: str) -> Database:
+    def connect(path: str) -> SqliteConnection:
         db = connect_sqlite(path)
         db.execute("PRAGMA max_page_count=1")  # It cannot grow, so the pointer map does not fit.
         return db

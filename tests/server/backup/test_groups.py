@@ -14,7 +14,7 @@ from retinue.core.keyspace.stream_layout import (
     Consumer,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     decode_part,
     encode_words,
 )
@@ -35,7 +35,7 @@ FIXTURE = Path(__file__).with_name("format4.jsonl")
 WORDS = encode_words([b"f", b"v"])
 
 
-def fields_of(*parts: Cursor | Consumer | Pending) -> Changes:
+def fields_of(*parts: Cursor | Consumer | PendingEntry) -> Changes:
     return {field: value for part in parts for field, value in part.fields().items()}
 
 
@@ -46,9 +46,9 @@ JOBS = {LAST_ID: Head(id_of(3, 0), id_of(2, 0), 3).encode(), id_of(1, 0): WORDS,
     Consumer(b"workers", b"ann", 1700000000000, 1700000000000),
     Consumer(b"workers", b"\xfe", 1700000000001, UNKNOWN),
     Consumer(b"", b"", 5, 5),
-    Pending(b"workers", id_of(1, 0), b"ann", 1700000000000, 1),
-    Pending(b"workers", id_of(2, 0), b"\xfe", 0, 1 << 63),
-    Pending(b"", id_of(1, 0), b"", 5, 0),
+    PendingEntry(b"workers", id_of(1, 0), b"ann", 1700000000000, 1),
+    PendingEntry(b"workers", id_of(2, 0), b"\xfe", 0, 1 << 63),
+    PendingEntry(b"", id_of(1, 0), b"", 5, 0),
 )
 ROWS = {
     "jobs": collection_row(STREAM, JOBS, 7),
@@ -85,7 +85,7 @@ def test_a_restore_sets_the_flag_only_for_a_stream_with_counters(tmp_path: Path,
 
 
 def test_many_pending_entries_take_many_records(tmp_path: Path) -> None:
-    pending = [Pending(b"workers", id_of(2, number), b"ann", number, 1) for number in range(1, 5000)]
+    pending = [PendingEntry(b"workers", id_of(2, number), b"ann", number, 1) for number in range(1, 5000)]
     rows = {"jobs": collection_row(STREAM, JOBS | fields_of(*pending))}
     (file := tmp_path / "backup").write_bytes(encoded(rows))
     assert file.read_bytes().count(b'"offset"') >= 6
@@ -135,7 +135,7 @@ def test_a_stream_that_has_lost_any_fields_is_made_consistent(tmp_path: Path) ->
 
 
 def test_an_outdated_head_comes_to_cover_the_entries_and_the_pending_ones() -> None:
-    pending = fields_of(Pending(b"workers", id_of(4, 0), b"ann", 5, 1))
+    pending = fields_of(PendingEntry(b"workers", id_of(4, 0), b"ann", 5, 1))
     row = made_consistent(
         collection_row(STREAM, JOBS | pending | {LAST_ID: Head(id_of(1, 0), id_of(0, 0), 1).encode()})
     )
@@ -143,7 +143,7 @@ def test_an_outdated_head_comes_to_cover_the_entries_and_the_pending_ones() -> N
 
 
 def test_a_salvage_keeps_the_jobs_of_a_group_whose_creation_is_lost() -> None:
-    job, moved = Pending(b"g", id_of(1, 0), b"ann", 5, 1), Pending(b"g", id_of(1, 0), b"bob", 6, 2)
+    job, moved = PendingEntry(b"g", id_of(1, 0), b"ann", 5, 1), PendingEntry(b"g", id_of(1, 0), b"bob", 6, 2)
     patches = [
         {LAST_ID: id_of(1, 0), id_of(1, 0): WORDS},
         {LAST_ID: Head(id_of(1, 0), id_of(0, 0), 1).encode()} | fields_of(Cursor(b"g", id_of(0, 0), UNKNOWN)),

@@ -8,7 +8,14 @@ import pytest
 import redis
 
 from retinue.cli import main
-from retinue.core.keyspace.stream_layout import MAX_DELIVERIES, Consumer, Cursor, Pending, decode_part, is_group_field
+from retinue.core.keyspace.stream_layout import (
+    MAX_DELIVERIES,
+    Consumer,
+    Cursor,
+    PendingEntry,
+    decode_part,
+    is_group_field,
+)
 from retinue.plumbing.settings import RESP_PORT_OFFSET
 from retinue.server.backup.format import BackupError
 from retinue.server.backup.importing.connection import PERMISSIONS, Connection, connect
@@ -99,7 +106,7 @@ def test_a_change_of_a_group_fails_the_import(source, tmp_path, change) -> None:
         imported(url_of(source), tmp_path, lambda: source.execute_command(*change.split()))
 
 
-def parts_read(connection: Connection, meanwhile) -> list[Cursor | Consumer | Pending]:
+def parts_read(connection: Connection, meanwhile) -> list[Cursor | Consumer | PendingEntry]:
     """The parts of the only stream. `meanwhile` runs after each page."""
     found = []
     for _, pages in KeyReader(connection, 1 << 20, Obstacles()).read():
@@ -120,7 +127,7 @@ def test_no_job_is_skipped_while_workers_go_on(source) -> None:
     source.xreadgroup("g", "first", {"jobs": ">"}, count=2)
     with connect(parse_url(url_of(source), {})) as connection:
         cursor, *parts = parts_read(connection, work)
-    pending = [each for each in parts if isinstance(each, Pending)]
+    pending = [each for each in parts if isinstance(each, PendingEntry)]
     assert cursor.last_delivered_id == id_of(1, 2)
     assert {id_of(1, 1), id_of(1, 2)} < {each.id for each in pending}
     assert {each.consumer for each in pending} <= {each.name for each in parts if isinstance(each, Consumer)}
@@ -140,8 +147,8 @@ def test_a_released_entry_gets_an_owner_and_is_idle(consumers, owner) -> None:
             pages = list(group_pages(connection, b"jobs", group, id_of(1, 0)))
     parts = {decode_part(*each) for page in pages for each in page.items()}
     assert {each.name for each in parts if isinstance(each, Consumer)} == {*consumers, owner}
-    [pending] = [each for each in parts if isinstance(each, Pending)]
-    assert pending == Pending(b"g", id_of(1, 0), owner, 0, MAX_DELIVERIES)
+    [pending] = [each for each in parts if isinstance(each, PendingEntry)]
+    assert pending == PendingEntry(b"g", id_of(1, 0), owner, 0, MAX_DELIVERIES)
 
 
 def test_a_group_that_is_destroyed_meanwhile_is_no_error(source) -> None:

@@ -104,7 +104,7 @@ class Client:
     def lose_replies(self, text):
         """Run these commands, and lose the frame with their replies."""
         self.send(text)
-        reader = frames.FrameReader(frames.TO_PROXY)
+        reader = frames.ProxyFrameReader(frames.TO_PROXY)
         while not any(isinstance(header, frames.Replies) for header, _, _ in reader.feed(self.link.read(1))):
             pass
 

@@ -25,7 +25,7 @@ PIPELINES = {
 
 def receive_all_but(client, lost):
     """Receive frames until all requests have replies, and lose the link with one of them. False if there are fewer."""
-    reader, chunks = frames.FrameReader(frames.TO_PROXY), []
+    reader, chunks = frames.ProxyFrameReader(frames.TO_PROXY), []
     while client.circuit.has_requests:
         for header, chunk, is_last in reader.feed(client.read()):
             chunks.append(chunk)

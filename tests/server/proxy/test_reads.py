@@ -112,7 +112,7 @@ def test_a_link_that_is_ending_neither_runs_reads_nor_counts_them_as_answered(le
         link.data_received(frames.frame(frames.Reads(), packet(reads)))
 
     leader.host.run(give())
-    assert frames.FrameReader(frames.TO_PROXY).feed(client.link.rest()) == [(frames.Closed(ENDED), b"", True)]
+    assert frames.ProxyFrameReader(frames.TO_PROXY).feed(client.link.rest()) == [(frames.Closed(ENDED), b"", True)]
 
 
 def test_reads_wait_while_the_proxy_does_not_read(leader, client):
@@ -186,7 +186,7 @@ def test_a_link_reads_only_with_a_token(leader, tmp_path, reads):
     assert client.ask("PING").startswith("-NOAUTH")
     assert not client.circuit.try_reads(packet(reads))
     client.link.send(frames.frame(frames.Reads(), packet(reads)))
-    (_, payload, _), *_ = frames.FrameReader(frames.TO_PROXY).feed(client.read())
+    (_, payload, _), *_ = frames.ProxyFrameReader(frames.TO_PROXY).feed(client.read())
     assert payload.startswith(b"-NOAUTH")
     client = Client(leader, b"circuit-with-a-token")
     assert client.ask(f"AUTH {token}") == "+OK"

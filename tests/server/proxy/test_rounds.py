@@ -90,5 +90,5 @@ def test_the_state_in_the_reply_to_a_resumption_reaches_the_next_link():
         circuit.receive(frames.frame(frames.Replies(1, 0, state=state)))
         circuit.lose_link()
     circuit.opened()
-    ((resume, _, _),) = frames.FrameReader(frames.TO_LEADER).feed(sent[-1])
+    ((resume, _, _),) = frames.ProxyFrameReader(frames.TO_LEADER).feed(sent[-1])
     assert resume.state == b"broken"

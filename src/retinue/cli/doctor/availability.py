@@ -10,7 +10,7 @@ from retinue.cli.doctor.checks import Check
 from retinue.cli.doctor.cures import HERE, Cure, Finding, Step, Steps
 from retinue.cli.doctor.damage import check_damage, salvage_beyond
 from retinue.cli.doctor.gathering import Survey
-from retinue.cli.doctor.reports import Failure, Machine, Report
+from retinue.cli.doctor.reports import Failure, Machine, NodeReport
 from retinue.cluster.home import addresses
 from retinue.plumbing.status import FollowerStatus, MemberStatus, Status
 
@@ -32,7 +32,7 @@ def check_availability(survey: Survey) -> list[Finding]:
 
 def _lost_data(survey: Survey) -> Iterator[Finding]:
     """Nodes respond, and none of them as a member."""
-    all_respond = all(isinstance(each, Report) for each in survey.others.values())
+    all_respond = all(isinstance(each, NodeReport) for each in survey.others.values())
     if all_respond or not survey.members:
         restore = Step(HERE, action="run `retinue leave --force` everywhere, then `retinue restore FILE --home`")
         problem = "No member that responds has data." + ("" if all_respond else " Bring back the others if you can.")
@@ -185,7 +185,7 @@ def _start_over(survey: Survey, name: str) -> list[Step]:
     return [*steps.needed_promotion(), *steps.rejoin(name)]
 
 
-def _wrong_node(survey: Survey, member: MemberStatus, found: Report) -> tuple[str, list[Cure]]:
+def _wrong_node(survey: Survey, member: MemberStatus, found: NodeReport) -> tuple[str, list[Cure]]:
     """The node at a member's address is not that member."""
     steps, status, name = Steps(survey), found.status, member.name
     what = _misplaced(survey, status)
@@ -226,7 +226,7 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
         machine = urlsplit(url).hostname or url
         if url in listed or (survey.machine is not None and survey.nodes):  # The node rewrites a home's list.
             continue
-        if isinstance(found, Report):
+        if isinstance(found, NodeReport):
             if survey.has_homes and not survey.members:  # See `_lost_data`.
                 continue
             cures = [Cure([steps.leave(machine), correct] if found.status.is_shut_out else [correct])]

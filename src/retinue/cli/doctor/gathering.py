@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from retinue.cli.doctor.reports import Failure, Machine, Report
+from retinue.cli.doctor.reports import Failure, Machine, NodeReport
 from retinue.client.blocking import call
 from retinue.client.dialing import wait_for_names
 from retinue.client.exchange import NotSent, Response, parse_address
@@ -35,21 +35,21 @@ _Timed = tuple[Response, float, float]
 class Survey(msgspec.Struct, frozen=True):
     """The reports from one cluster."""
 
-    reference: Report | None
+    reference: NodeReport | None
     """The node that knows most: the leader, if it responds. `None` if no node responds."""
     members: list[MemberStatus]
-    nodes: dict[str, Report]
+    nodes: dict[str, NodeReport]
     """The members that responded, by name."""
-    others: dict[str, Report | Failure]
+    others: dict[str, NodeReport | Failure]
     """By URL: what gave no report, or that of no member."""
     machine: Machine | None = None
     """This machine, if the survey began at its home."""
     local_dir: str = ""
     """The directory of the local cluster, if the survey is of that."""
 
-    own: Report | None = None
+    own: NodeReport | None = None
     """The report of this machine's node, whether or not that is a member."""
-    waiting: dict[str, Report] = {}
+    waiting: dict[str, NodeReport] = {}
     """The nodes with damaged files that serve no data, which are in neither `nodes` nor `others`. By member name, or
     else by the label of this machine or by address."""
 
@@ -63,12 +63,12 @@ class Survey(msgspec.Struct, frozen=True):
         return self.machine is not None or bool(is_like_home and not self.local_dir)
 
     @property
-    def reports(self) -> dict[str, Report]:
+    def reports(self) -> dict[str, NodeReport]:
         """Those of `waiting` and of `nodes`."""
         return self.waiting | self.nodes
 
     @property
-    def leader(self) -> Report | None:
+    def leader(self) -> NodeReport | None:
         """The leader's report, if it has given one."""
         reference = self.reference
         return reference if reference is not None and self.nodes and reference.status.node_type == "leader" else None
@@ -115,12 +115,12 @@ def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str 
     survey = _arrange(results)
     relevant = given | {member.url for member in survey.members}
     others, own = {url: each for url, each in survey.others.items() if url in relevant}, results.get(own_url)
-    return msgspec.structs.replace(survey, others=others, own=own if isinstance(own, Report) else None)
+    return msgspec.structs.replace(survey, others=others, own=own if isinstance(own, NodeReport) else None)
 
 
-def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
+def _arrange(results: Mapping[str, NodeReport | Failure]) -> Survey:
     """Sort the results. What a waiting node remembers of the members counts only if no other node knows them."""
-    damaged = {url: each for url, each in results.items() if isinstance(each, Report) and each.is_waiting}
+    damaged = {url: each for url, each in results.items() if isinstance(each, NodeReport) and each.is_waiting}
     survey = _arrange_intact({url: each for url, each in results.items() if url not in damaged})
     if damaged and not survey.nodes:
         best = max(damaged.values(), key=lambda each: len(each.status.members))
@@ -130,7 +130,7 @@ def _arrange(results: Mapping[str, Report | Failure]) -> Survey:
     return msgspec.structs.replace(survey, waiting=waiting)
 
 
-def _waiting_name(survey: Survey, report: Report) -> str:
+def _waiting_name(survey: Survey, report: NodeReport) -> str:
     """A waiting node may have forgotten its name, so its address tells which member it is."""
     unmatched = [each for each in survey.members if each.name not in survey.nodes]
     name = _member_at(unmatched, report.url) or _member_at(unmatched, report.settings.get("advertise_url"))
@@ -141,9 +141,9 @@ def _member_at(members: Sequence[MemberStatus], url: str | None) -> str | None:
     return next((each.name for each in members if each.url == url), None)
 
 
-def _arrange_intact(results: Mapping[str, Report | Failure]) -> Survey:
+def _arrange_intact(results: Mapping[str, NodeReport | Failure]) -> Survey:
     """Take the cluster to which most nodes belong, or its successor, and match its members with the reports."""
-    reports = [each for each in results.values() if isinstance(each, Report)]
+    reports = [each for each in results.values() if isinstance(each, NodeReport)]
     if not reports:
         return Survey(None, [], {}, dict(results))
     serving = [each for each in reports if each.status.cluster_id and not each.status.is_shut_out]
@@ -165,19 +165,19 @@ def _arrange_intact(results: Mapping[str, Report | Failure]) -> Survey:
     return Survey(reference, members, nodes, others)
 
 
-def _knowledge(report: Report) -> tuple[bool, int, bool, int]:
+def _knowledge(report: NodeReport) -> tuple[bool, int, bool, int]:
     status = report.status
     return not status.is_shut_out, status.epoch, status.node_type == "leader", status.trusted
 
 
 def _ask(
     tokens: Mapping[str, str], ca: Ca, *, listed: bool = False, withheld: bool = False
-) -> dict[str, Report | Failure]:
+) -> dict[str, NodeReport | Failure]:
     """Ask these addresses concurrently, each with its token."""
     wait_for_names(tokens)
     calls = {url: [_begin(partial(_get, url, path, token, ca)) for path in _PATHS] for url, token in tokens.items()}
     wait([future for futures in calls.values() for future in futures], TIMEOUT_S)
-    results: dict[str, Report | Failure] = {}
+    results: dict[str, NodeReport | Failure] = {}
     for url, futures in calls.items():
         try:
             results[url] = _report(url, *futures)
@@ -233,7 +233,7 @@ def _get(url: str, path: str, token: str, ca: Ca) -> _Timed:
     return response, asked_ms, time.time() * 1000
 
 
-def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Future[_Timed]) -> Report | Failure:
+def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Future[_Timed]) -> NodeReport | Failure:
     response, asked_ms, responded_ms = status.result(0)
     fields = msgspec.convert(response.checked().json(), dict[str, Any])
     # Every release reports `takeover_quorum`, but the other fields of an old one may not suit `Status`.
@@ -242,4 +242,4 @@ def _report(url: str, status: Future[_Timed], config: Future[_Timed], links: Fut
     own = msgspec.convert(fields, Status)
     settings = msgspec.convert(config.result(0)[0].checked().json(), dict[str, Any])
     found = msgspec.convert(links.result(0)[0].checked().json(), Links)
-    return Report(url, own, settings, found.links, asked_ms, responded_ms, found.refused)
+    return NodeReport(url, own, settings, found.links, asked_ms, responded_ms, found.refused)

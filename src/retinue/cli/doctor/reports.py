@@ -7,7 +7,7 @@ from msgspec import Struct
 from retinue.plumbing.status import Probe, RefusedPeer, Status
 
 
-class Report(Struct, frozen=True):
+class NodeReport(Struct, frozen=True):
     """What one node says of itself."""
 
     url: str

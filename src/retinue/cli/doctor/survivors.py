@@ -1,7 +1,7 @@
 """What the members that respond can still do. `retinue doctor` and `retinue recover` decide by the same rules."""
 
 from retinue.cli.doctor.gathering import Survey
-from retinue.cli.doctor.reports import Failure, Report
+from retinue.cli.doctor.reports import Failure, NodeReport
 from retinue.cluster.local.healing import NO_SOURCE_S
 from retinue.core.quorum import replicas_needed
 
@@ -14,7 +14,7 @@ def voters(survey: Survey) -> list[str]:
 def running(survey: Survey) -> set[str]:
     """The members that respond, if only without data. Another node at a member's address says nothing of it."""
     found = {member.name: survey.others.get(member.url) for member in survey.members}
-    empty = (name for name, each in found.items() if isinstance(each, Report) and not each.status.cluster_id)
+    empty = (name for name, each in found.items() if isinstance(each, NodeReport) and not each.status.cluster_id)
     return {*survey.nodes, *survey.waiting, *empty}
 
 
@@ -52,7 +52,7 @@ def has_safe_repair(survey: Survey) -> bool:
     return len(voters(survey)) >= (1 if needs_all else voters_needed(survey))
 
 
-def progress(report: Report) -> tuple[bool, int, int]:
+def progress(report: NodeReport) -> tuple[bool, int, int]:
     """Orders nodes by how much of the cluster's history they hold."""
     return not report.status.quarantined, report.status.trusted, report.status.last_version
 

@@ -36,24 +36,24 @@ class Place(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True)
-class Identity:
+class DirectoryIdentity:
     """What a directory owns of a record in it."""
 
     owns_ports: bool
     owns_processes: bool
 
 
-def identify(data_dir: Path, place: Place | None) -> Identity:
+def identify(data_dir: Path, place: Place | None) -> DirectoryIdentity:
     """Judge a record that was written at `place`. One from before release 0.16 has none.
 
     The original owns all, also after a rename. A directory that has taken its place, or that has outlasted it, owns the
     ports. While another store is at the recorded path, this one is a copy, and does not own the ports.
     """
     if place is None:
-        return Identity(owns_ports=True, owns_processes=True)
+        return DirectoryIdentity(owns_ports=True, owns_processes=True)
     own_id = directory_id(data_dir)
     try:
         is_copy = directory_id(place.directory) != own_id and (place.directory / STATE_FILE).exists()
     except OSError:  # The path leads into another user's directory.
         is_copy = place.id != own_id
-    return Identity(owns_ports=not is_copy, owns_processes=place.id == own_id)
+    return DirectoryIdentity(owns_ports=not is_copy, owns_processes=place.id == own_id)

@@ -116,7 +116,7 @@ class Consumer(NamedTuple):
         return {prefix_of(CONSUMERS, self.group) + self.name: _encode(self[2:])}
 
 
-class Pending(NamedTuple):
+class PendingEntry(NamedTuple):
     """An entry that was delivered, and is not acknowledged. It stays if the entry itself is removed."""
 
     group: bytes
@@ -145,9 +145,9 @@ def split_field(field: bytes) -> tuple[bytes, bytes, bytes]:
     return kind, rest[4:end], rest[-ID_BYTES:] if kind == OWNED else rest[end + 1 :]
 
 
-def decode_part(field: bytes, value: bytes) -> Cursor | Consumer | Pending:
+def decode_part(field: bytes, value: bytes) -> Cursor | Consumer | PendingEntry:
     """The part that a field of a group holds. A field of the index repeats a pending entry."""
     kind, group, rest = split_field(field)
     if kind == CURSORS:
         return Cursor(group, *_decode(value))
-    return (Consumer if kind == CONSUMERS else Pending)(group, rest, *_decode(value))
+    return (Consumer if kind == CONSUMERS else PendingEntry)(group, rest, *_decode(value))

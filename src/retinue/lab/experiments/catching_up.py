@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Collection, Sequence
 
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.settling import GRACE_MS, ReplicaDumps, Watch, replicas_after, settle
+from retinue.lab.settling import GRACE_MS, KeyPoller, ReplicaDumps, replicas_after, settle
 from retinue.lab.targets.contract import Target, Written
 
 TIMEOUT_MS = 120_000.0
@@ -31,7 +31,7 @@ async def snapshots_after(
     if settings.other_server:
         slowest_ms = 0.0 if settings.delay_known else max(written.latency_ms for written in writes)
         quiet_ms = max(offsets_ms[-1] - offsets_ms[-2] + GRACE_MS, LATENCIES_PER_DELAY * slowest_ms)
-        watch = Watch(target, prefix)
+        watch = KeyPoller(target, prefix)
         settled = await settle(target, watch, timeout_ms=quiet_ms + TIMEOUT_MS, quiet_ms=quiet_ms)
         if not settled.equal and settled.quiet_ms < quiet_ms:
             return

@@ -26,11 +26,11 @@ from retinue.lab.histories.diagnosis import LAST_ARRIVAL, LOST_DELETES, LOST_SEN
 from retinue.lab.histories.replicas import difference
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import LARGEST, Count, Delivery, LargestDelay, SeveralQuorums
-from retinue.lab.reports.figures import INK, PANEL_INCHES, Panel, Series, curve, new_figure, plot, title
-from retinue.lab.results import UNDECIDED, YES, Analysis, Plot, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.reports.figures import INK, PANEL_INCHES, Panel, PlotSeries, curve, new_figure, plot, title
+from retinue.lab.results import UNDECIDED, YES, Analysis, Plot, Row, RunSummary, Verdict, grouped, judged, table
 from retinue.lab.settling import ReplicaDumps
 from retinue.lab.targets.contract import Target, Unsuitable, Written
-from retinue.lab.theory import Array, Load, simulated
+from retinue.lab.theory import Array, SimulatedLoad, simulated
 
 # With shorter delays, replicas converge before all nodes have been read.
 SHORTEST_SETTLING_MS = 20.0
@@ -108,7 +108,7 @@ class ConsistencySettings(SeveralQuorums, frozen=True, kw_only=True):
         if self.delivery is Delivery.UNKNOWN:
             return None
         keys = self.written_keys
-        load = Load(
+        load = SimulatedLoad(
             writes=len(keys),
             quorum=quorum,
             followers=self.followers,
@@ -125,7 +125,7 @@ class ExpectedLag:
     acknowledged.
     """
 
-    def __init__(self, delay: Any, keys: Sequence[str], load: Load, deleted: Sequence[str] = ()) -> None:
+    def __init__(self, delay: Any, keys: Sequence[str], load: SimulatedLoad, deleted: Sequence[str] = ()) -> None:
         drawn = simulated(delay, load)
         arrived_ms, ended_ms = drawn.arrived_ms, drawn.acked_ms.max(axis=1)[:, None, None]
         if deleted:
@@ -218,7 +218,7 @@ class Consistency(Experiment[ConsistencySettings, CellSample]):
 
 def _summary(
     settings: ConsistencySettings, samples: Sequence[CellSample], quorums: Mapping[int, Sequence[CellSample]]
-) -> Summary:
+) -> RunSummary:
     rows = [_row(settings, quorum, here) for quorum, here in quorums.items()]
     setup = f"{settings.followers} followers, {settings.delays}"
     equality = _equality(settings, rows)
@@ -229,7 +229,7 @@ def _summary(
     equal = " ".join([*explain_equality(rows, equality), _grid_caption(settings)])
     left = {quorum: diverged_cells(settings, here) for quorum, here in quorums.items()}
     diverged = [cell for cells in left.values() for cell in cells]
-    return Summary(
+    return RunSummary(
         tables=[
             table(f"Replicas after the last write: {setup}", rows, *_notes(settings, samples)),
             table(
@@ -259,7 +259,7 @@ def _plots(settings: ConsistencySettings, quorums: Mapping[int, Sequence[CellSam
     *polls_ms, _ = settings.offsets_ms
     times_ms = np.linspace(0, polls_ms[-1], 200)
     series = [
-        Series(
+        PlotSeries(
             f"quorum {quorum}",
             [
                 (moment_ms, len(_differing(at, moment_ms)) / len(grouped(at, "round")))

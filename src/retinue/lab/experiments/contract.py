@@ -11,7 +11,7 @@ from typing import ClassVar, NamedTuple
 import msgspec
 
 from retinue.lab.options import ExperimentSettings, check_quorums
-from retinue.lab.results import Attachment, Plot, QuorumProbe, Summary
+from retinue.lab.results import Attachment, Plot, QuorumProbe, RunSummary
 from retinue.lab.targets.contract import Target, Unsuitable
 
 NO_THEORY = (
@@ -30,7 +30,7 @@ def no_theory(settings: ExperimentSettings) -> str:
 class Report(NamedTuple):
     """Summary and plots of a run. Plots are drawn lazily; those of the analyses head the page."""
 
-    summary: Summary
+    summary: RunSummary
     plots: Iterator[Plot]
 
 

@@ -48,7 +48,7 @@ from retinue.lab.histories.history import Level, OperationOutcome, encode_histor
 from retinue.lab.histories.recording import run_workload
 from retinue.lab.histories.replicas import NodeFacts, Settled, few_copies, known_from, node_facts
 from retinue.lab.loads import closed_loop
-from retinue.lab.observed import Attempt, Observed
+from retinue.lab.observed import Observed, ObservedAttempt
 from retinue.lab.options import Count, ExperimentSettings
 from retinue.lab.replication import ReplicationProbe
 from retinue.lab.results import Attachment
@@ -62,7 +62,7 @@ from retinue.lab.schedules import (
     draw_schedule,
     named_schedule,
 )
-from retinue.lab.settling import Watch, leader_of, settle, verdicts_on
+from retinue.lab.settling import KeyPoller, leader_of, settle, verdicts_on
 from retinue.lab.targets.contract import Action, Target, Unsuitable
 
 RETRY_MS = 3000.0
@@ -130,7 +130,7 @@ class FaultsSettings(ExperimentSettings, frozen=True, kw_only=True):
 # --- availability over time ---
 
 
-def bins(attempts: Sequence[Attempt], begun_ms: float, ended_ms: float) -> list[Bin]:
+def bins(attempts: Sequence[ObservedAttempt], begun_ms: float, ended_ms: float) -> list[Bin]:
     """Divide the time from `begun_ms` to `ended_ms` into bins; `at_ms` is relative to `begun_ms`.
 
     The last bin may be up to half shorter or longer, so that every attempt is counted.
@@ -153,7 +153,7 @@ def bins(attempts: Sequence[Attempt], begun_ms: float, ended_ms: float) -> list[
     return [Bin(number * BIN_MS, **found) for number, found in enumerate(outcomes)]
 
 
-def outages(attempts: Sequence[Attempt], begun_ms: float, ended_ms: float) -> list[tuple[float, float]]:
+def outages(attempts: Sequence[ObservedAttempt], begun_ms: float, ended_ms: float) -> list[tuple[float, float]]:
     """Start and end of each gap between commits that is at least `OUTAGE_MS` and twice the median latency."""
     shortest_ms = max(OUTAGE_MS, 2 * median_latency_ms(attempts))
     committed = [attempt.ended_ms for attempt in attempts if attempt.outcome is Outcome.COMMITTED]
@@ -161,7 +161,7 @@ def outages(attempts: Sequence[Attempt], begun_ms: float, ended_ms: float) -> li
     return [(before, after) for before, after in pairwise(times_ms) if after - before >= shortest_ms]
 
 
-def median_latency_ms(attempts: Sequence[Attempt]) -> float:
+def median_latency_ms(attempts: Sequence[ObservedAttempt]) -> float:
     """The median latency of committed attempts; 0 if there are none."""
     times = [attempt.ended_ms - attempt.begun_ms for attempt in attempts if attempt.outcome is Outcome.COMMITTED]
     return median(times) if times else 0.0
@@ -356,7 +356,7 @@ class _FaultTrial(_Trial):
             await asyncio.gather(*clients, polling, *self._background, return_exceptions=True)
         self._load_ended_ms = self._target.now_ms()
         run.at(0.9, "comparing replicas")
-        settled = await settle(self._target, Watch(self._target, self._prefix), timeout_ms=settings.settle_s * 1000)
+        settled = await settle(self._target, KeyPoller(self._target, self._prefix), timeout_ms=settings.settle_s * 1000)
         silent = [
             f"{node} does not respond after all faults were healed: {why.rstrip('.')}"
             for node, why in settled.silent.items()

@@ -14,7 +14,7 @@ from retinue.lab.experiments.faults_answers import explain_availability, explain
 from retinue.lab.histories.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.lab.histories.replicas import NodeFacts, summed
 from retinue.lab.reports.figures import COLOURS, INK, LEGEND_STYLE, PANEL_INCHES, QUIET, new_axes, new_figure, title
-from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, Summary, Verdict, all_of, grouped, table
+from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, RunSummary, Verdict, all_of, grouped, table
 from retinue.lab.schedules import REPAIRS, ActionRecord
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
 from retinue.lab.targets.contract import Action
@@ -202,7 +202,7 @@ def named_defects(results: Sequence[TrialResult]) -> list[NamedDefect]:
     )
 
 
-def summarize(results: Sequence[TrialResult]) -> Summary:
+def summarize(results: Sequence[TrialResult]) -> RunSummary:
     """Build tables, explanation and verdicts."""
     defects = named_defects(results)
     broken = [f"{result.schedule}: {each}." for result in results if result.ending for each in result.ending.broken]
@@ -239,7 +239,7 @@ def summarize(results: Sequence[TrialResult]) -> Summary:
     ]
     losses = " ".join(explain_losses(results, verdicts, violated=bool(violations)))
     availability = " ".join([*explain_availability(results, OUTAGE_MS), *_outcomes_caption(results)])
-    return Summary(
+    return RunSummary(
         tables=[made for made in tables if made.rows],
         analyses=[
             Analysis("Is any acknowledged write lost?", "", losses),

@@ -19,9 +19,20 @@ from retinue.lab.experiments.contract import Experiment, Report, Run, check_targ
 from retinue.lab.inference import allowed_ms, latency_verdict, standard_error_in_order
 from retinue.lab.loads import IN_FLIGHT_LIMIT, new_key_prefix, open_loop
 from retinue.lab.options import LARGEST, Count, ExperimentSettings, LargestDelay, check_quorums
-from retinue.lab.reports.figures import Panel, Series, plot, points
+from retinue.lab.reports.figures import Panel, PlotSeries, plot, points
 from retinue.lab.reports.phrases import but_failed, listed, rounded
-from retinue.lab.results import YES, Analysis, Latency, Plot, ResultTable, Row, Summary, all_succeeded, grouped, table
+from retinue.lab.results import (
+    YES,
+    Analysis,
+    Latency,
+    Plot,
+    ResultTable,
+    Row,
+    RunSummary,
+    all_succeeded,
+    grouped,
+    table,
+)
 from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.theory import acks_in_order, links_in_order
 
@@ -139,7 +150,7 @@ class Ordering(Experiment[OrderingSettings, OrderingSample]):
         return Report(_summary(settings, samples, rows), _plots(settings, rows))
 
 
-def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows: Sequence[Row]) -> Summary:
+def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows: Sequence[Row]) -> RunSummary:
     acknowledged = all_succeeded(
         sum(sample.acknowledged for sample in samples), len(samples), "writes were acknowledged"
     )
@@ -153,7 +164,7 @@ def _summary(settings: OrderingSettings, samples: Sequence[OrderingSample], rows
             Analysis("What does order cost?", MEAN_PLOT, mean),
             Analysis("What does it cost the slow writes?", P95_PLOT, p95),
         ]
-    return Summary(
+    return RunSummary(
         tables=[
             table(
                 f"Latency at write quorum {settings.quorum} by order and rate, {settings.simulated_delay}",
@@ -204,7 +215,7 @@ def _plots(settings: OrderingSettings, rows: Sequence[Row]) -> Iterator[Plot]:
     )
     for name, heading, column, expected in figures:
         series = [
-            Series(
+            PlotSeries(
                 kind,
                 points([row for row in rows if row["order"] == kind], "writes/s", column),
                 [(rate, expected(dist)) for rate, dist in dists[kind]],

@@ -15,7 +15,7 @@ from retinue.lab.experiments.quorum_samples import (
     acknowledged,
     compared_cells,
 )
-from retinue.lab.reports.figures import Panel, Series, curve, plot, points
+from retinue.lab.reports.figures import Panel, PlotSeries, curve, plot, points
 from retinue.lab.results import Plot, Row, grouped
 
 
@@ -32,8 +32,8 @@ def plots_of(
 
 def _replicas_plot(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Plot:
     series = [
-        Series("right after the last write", points(rows, "quorum", BEHIND)),
-        Series("after settling", points(rows, "quorum", DIVERGED)),
+        PlotSeries("right after the last write", points(rows, "quorum", BEHIND)),
+        PlotSeries("after settling", points(rows, "quorum", DIVERGED)),
     ]
     return plot(
         "replicas",
@@ -67,7 +67,9 @@ def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], ro
             f"write quorum (of {settings.followers} followers)",
             "latency (ms)",
             [
-                Series(name, points(rows, "quorum", measured), points(rows, "quorum", expected), hollow=name != "mean")
+                PlotSeries(
+                    name, points(rows, "quorum", measured), points(rows, "quorum", expected), hollow=name != "mean"
+                )
                 for name, (measured, expected) in STATISTICS.items()
             ],
             ticks=tuple(latencies),
@@ -81,7 +83,7 @@ def _latency_plots(settings: QuorumSettings, samples: Sequence[QuorumSample], ro
             "latency (ms)",
             "acknowledged by then (%)",
             [
-                Series(
+                PlotSeries(
                     f"quorum {quorum}",
                     curve(np.quantile(ms, shares), 100 * shares),
                     curve(times_ms, 100 * dist.cdf(times_ms)) if dist else (),

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from retinue.lab.experiments.quorum_samples import SETTLED, WRITE, QuorumSample, QuorumSettings, acknowledged
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.options import Delivery
-from retinue.lab.reports.figures import Panel, Series, plot
+from retinue.lab.reports.figures import Panel, PlotSeries, plot
 from retinue.lab.reports.phrases import listed
 from retinue.lab.results import Analysis, Plot, grouped
 
@@ -22,7 +22,7 @@ MAX_OVERHEAD_SHARE = 0.05
 """Writes are timed by their client, so their order is known only if the overhead is small beside the delays' range."""
 
 
-class Arrival(NamedTuple):
+class WriteArrival(NamedTuple):
     """A write at one follower. The writes of a key are numbered from 1, in the order of their versions."""
 
     at_ms: float
@@ -36,11 +36,11 @@ class Arrival(NamedTuple):
         return self.number < self.newest
 
 
-class Cell(NamedTuple):
+class KeyArrivals(NamedTuple):
     """One key on one follower, with its writes in the order of their arrival."""
 
     quorum: int
-    arrivals: list[Arrival]
+    arrivals: list[WriteArrival]
 
     @property
     def writes_behind(self) -> int:
@@ -52,7 +52,7 @@ class Cell(NamedTuple):
 class Race(NamedTuple):
     """The cells of the quorums whose order of arrival is known."""
 
-    cells: list[Cell]
+    cells: list[KeyArrivals]
     differing: int
     """How many cells of these quorums really differed from the leader's after settling."""
     full_quorum: int
@@ -69,7 +69,7 @@ def race_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Race:
             continue
         differing += sum(sample.differing for sample in settled)
         for of_key in grouped(writes, "key").values():
-            cells += [Cell(quorum, _arrivals(of_key, follower)) for follower in range(settings.followers)]
+            cells += [KeyArrivals(quorum, _arrivals(of_key, follower)) for follower in range(settings.followers)]
     return Race(cells, differing, settings.followers)
 
 
@@ -83,7 +83,7 @@ def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) ->
     return overhead_ms <= MAX_OVERHEAD_SHARE * (settings.max_delay_ms - settings.min_delay_ms)
 
 
-def _arrivals(writes: Sequence[QuorumSample], follower: int) -> list[Arrival]:
+def _arrivals(writes: Sequence[QuorumSample], follower: int) -> list[WriteArrival]:
     """The arrivals of one key's writes. Writes that share a version travel as one, once the last of them is there."""
     due = []
     for number, batch in enumerate(grouped(writes, "version").values(), 1):
@@ -92,7 +92,7 @@ def _arrivals(writes: Sequence[QuorumSample], follower: int) -> list[Arrival]:
     arrivals, newest = [], 0
     for at_ms, number in sorted(due):
         newest = max(newest, number)
-        arrivals.append(Arrival(at_ms, number, newest))
+        arrivals.append(WriteArrival(at_ms, number, newest))
     return arrivals
 
 
@@ -150,8 +150,8 @@ def race_plot(race: Race) -> Plot:
             "computed time of arrival (ms)",
             "write that the follower holds",
             [
-                Series(f"highest version wins: ends with write {last.newest}", with_versions, steps=True),
-                Series(f"last arrival wins: would end with write {last.number}", without_versions, steps=True),
+                PlotSeries(f"highest version wins: ends with write {last.newest}", with_versions, steps=True),
+                PlotSeries(f"last arrival wins: would end with write {last.number}", without_versions, steps=True),
             ],
             bottom=min(arrival.number for arrival in arrivals) - 1,
             top=last.newest + 0.5,

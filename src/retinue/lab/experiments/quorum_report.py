@@ -50,7 +50,7 @@ from retinue.lab.results import (
     Latency,
     ResultTable,
     Row,
-    Summary,
+    RunSummary,
     Verdict,
     all_succeeded,
     grouped,
@@ -81,7 +81,7 @@ def report_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Repo
     return Report(_summary(settings, samples, rows, race), plots_of(settings, samples, rows, race))
 
 
-def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row], race: Race) -> Summary:
+def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Sequence[Row], race: Race) -> RunSummary:
     by_kind = grouped(samples, "kind")
     setup = f"{settings.followers} followers, {settings.delays}"
     tables = [
@@ -98,7 +98,7 @@ def _summary(settings: QuorumSettings, samples: Sequence[QuorumSample], rows: Se
     ]
     if race.cells:
         analyses.append(race_analysis(race))
-    return Summary(
+    return RunSummary(
         tables=[made for made in tables if made.rows],
         analyses=analyses,
         workload=settings.workload,

@@ -12,7 +12,7 @@ from retinue.core.events import Outcome
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.options import LARGEST, PRESETS, Count, Delivery, LargestDelay, SeveralQuorums
 from retinue.lab.results import grouped
-from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, Load, links_in_order, simulated
+from retinue.lab.theory import MAX_DRAWN_WRITES, DrawnLatency, SimulatedLoad, links_in_order, simulated
 
 WRITE, READ, REPLICA, PASSED_ON = "write", "read", "replica", "passed on"
 AT_ONCE, SETTLED = "at once", "settled"
@@ -82,7 +82,7 @@ class QuorumSettings(SeveralQuorums, frozen=True, kw_only=True):
             return self.latency_dist(quorum)
         if chunks_per_s is not None and self.shares_chunks:
             return links_in_order(self.delay_dist, quorum, self.followers, chunks_per_s)
-        load = Load(
+        load = SimulatedLoad(
             writes=self.warm_up + min(self.writes, MAX_DRAWN_WRITES),
             quorum=quorum,
             followers=self.followers,

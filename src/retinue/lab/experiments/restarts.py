@@ -19,7 +19,7 @@ from retinue.lab.experiments.contract import Run, choose_quorum
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.loads import closed_loop, new_key_prefix
 from retinue.lab.options import ExperimentSettings
-from retinue.lab.results import NO, UNDECIDED, YES, QuorumProbe, Summary, Verdict, grouped, table
+from retinue.lab.results import NO, UNDECIDED, YES, QuorumProbe, RunSummary, Verdict, grouped, table
 from retinue.lab.targets.contract import Target
 
 WRITES = 20
@@ -75,7 +75,7 @@ async def _holders(target: Target, key: str, value: str) -> tuple[str, ...] | No
     return tuple(holders[1:]) if is_countable else None
 
 
-def with_restarts(summary: Summary, settings: ExperimentSettings, probes: Probes) -> Summary:
+def with_restarts(summary: RunSummary, settings: ExperimentSettings, probes: Probes) -> RunSummary:
     """The summary with the verdict on the restarts, and its evidence."""
     verdict = restart_verdict(settings, probes)
     rows = [

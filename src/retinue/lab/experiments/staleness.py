@@ -33,12 +33,24 @@ from retinue.lab.histories.diagnosis import counted
 from retinue.lab.inference import BLOCKS, standard_error
 from retinue.lab.loads import new_key_prefix, open_loop
 from retinue.lab.options import Count, Delivery, LargestDelay, SeveralQuorums, some_quorums
-from retinue.lab.reports.figures import Panel, Series, curve, plot, points
+from retinue.lab.reports.figures import Panel, PlotSeries, curve, plot, points
 from retinue.lab.reports.phrases import ends, listed, rounded
-from retinue.lab.results import UNDECIDED, YES, Analysis, Latency, Plot, Row, Summary, Verdict, grouped, judged, table
+from retinue.lab.results import (
+    UNDECIDED,
+    YES,
+    Analysis,
+    Latency,
+    Plot,
+    Row,
+    RunSummary,
+    Verdict,
+    grouped,
+    judged,
+    table,
+)
 from retinue.lab.targets.contract import Target, Unsuitable, Written
 from retinue.lab.tasks import tasks
-from retinue.lab.theory import MAX_DRAWN_WRITES, Array, Load, missed_by_readers, simulated, stale_probability
+from retinue.lab.theory import MAX_DRAWN_WRITES, Array, SimulatedLoad, missed_by_readers, simulated, stale_probability
 
 TIME_PLOT, READERS_PLOT = "staleness-over-time", "staleness-over-readers"
 
@@ -147,7 +159,7 @@ def _summary(
     samples: Sequence[ReadSample],
     by_time: Sequence[Row],
     readers: Sequence[Row],
-) -> Summary:
+) -> RunSummary:
     local = _local(samples)
     sessions = grouped([read for read in samples if read.session], "quorum")
     known = settings.delivery is not Delivery.UNKNOWN
@@ -176,7 +188,7 @@ def _summary(
         verdicts["stale_as_theory"] = _theory_verdict(totals) if known else Verdict(UNDECIDED, no_theory(settings))
     if waits:
         verdicts["session_reads_fresh"] = _freshness(waits)
-    return Summary(
+    return RunSummary(
         tables=[made for made in tables if made.rows],
         analyses=[
             Analysis("How often is a read stale?", TIME_PLOT, " ".join(_explain_times(by_time, failed, verdicts))),
@@ -204,7 +216,7 @@ def _plots(settings: StalenessSettings, by_time: Sequence[Row], readers: Sequenc
         name = f"quorum {quorum}"
         time_rows, by_readers = ([row for row in rows if row["quorum"] == quorum] for rows in (by_time, readers))
         over_time.append(
-            Series(
+            PlotSeries(
                 name,
                 points(time_rows, "served (ms)", "stale (%)"),
                 curve(times_ms, 100 * _theory(settings, quorum, times_ms)),
@@ -212,7 +224,7 @@ def _plots(settings: StalenessSettings, by_time: Sequence[Row], readers: Sequenc
             )
         )
         over_readers.append(
-            Series(
+            PlotSeries(
                 name,
                 points(by_readers, "followers read", "stale (%)"),
                 points(by_readers, "followers read", "expected (%)"),
@@ -257,7 +269,7 @@ def _theory(settings: StalenessSettings, quorum: int, times_ms: Array) -> Array:
         return np.full(times_ms.shape, math.nan)
     if settings.delivery is Delivery.IN_ORDER:
         gap_ms, writes = 1000 / settings.writes_per_s, min(settings.writes, MAX_DRAWN_WRITES)
-        load = Load(writes=writes, quorum=quorum, followers=settings.followers, in_order=True, gap_ms=gap_ms)
+        load = SimulatedLoad(writes=writes, quorum=quorum, followers=settings.followers, in_order=True, gap_ms=gap_ms)
         late_ms = _late_ms(settings.delay_dist, load)
         return np.asarray(1 - np.searchsorted(late_ms, times_ms, side="right") / late_ms.size)
     grid_ms = np.linspace(float(times_ms.min()), float(times_ms.max()), 301)
@@ -266,7 +278,7 @@ def _theory(settings: StalenessSettings, quorum: int, times_ms: Array) -> Array:
 
 
 @functools.lru_cache
-def _late_ms(delay: Any, load: Load) -> Array:
+def _late_ms(delay: Any, load: SimulatedLoad) -> Array:
     """Arrival times of all entries of a load, relative to their acknowledgement, in ascending order."""
     drawn = simulated(delay, load)
     return np.sort(drawn.arrived_ms - drawn.acked_ms[..., None], axis=None)

@@ -27,8 +27,20 @@ from retinue.lab.experiments.throughput_answers import explain_latencies, explai
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.loads import closed_loop, new_key_prefix, open_loop
 from retinue.lab.options import SeveralQuorums, some_quorums
-from retinue.lab.reports.figures import Panel, Series, plot, points
-from retinue.lab.results import NO, YES, Analysis, Latency, Plot, Row, Summary, Verdict, all_succeeded, grouped, table
+from retinue.lab.reports.figures import Panel, PlotSeries, plot, points
+from retinue.lab.results import (
+    NO,
+    YES,
+    Analysis,
+    Latency,
+    Plot,
+    Row,
+    RunSummary,
+    Verdict,
+    all_succeeded,
+    grouped,
+    table,
+)
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.redis import RedisConnection
 
@@ -258,7 +270,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
 
 def _summary(
     settings: ThroughputSettings, samples: Sequence[LoadSample], virtual: bool, closed: Rows, opened: Sequence[Row]
-) -> Summary:
+) -> RunSummary:
     where = "on virtual time" if virtual else "in memory" if settings.memory else "synced to disk"
     if settings.other_server:
         where = settings.delays
@@ -284,7 +296,7 @@ def _summary(
             keys=2,
         ),
     ]
-    return Summary(
+    return RunSummary(
         tables=[made for made in tables if made.rows],
         analyses=[
             Analysis("How many requests per second?", RATE_PLOT, " ".join(explain_rates(samples))),
@@ -304,7 +316,8 @@ def _plots(settings: ThroughputSettings, virtual: bool, closed: Rows, opened: Se
         yield from _clients_plots(closed, virtual)
     if opened:
         quantiles = [
-            Series(name, points(opened, "offered (1/s)", f"{name} (ms)"), joined=True) for name in ("p50", "p95", "p99")
+            PlotSeries(name, points(opened, "offered (1/s)", f"{name} (ms)"), joined=True)
+            for name in ("p50", "p95", "p99")
         ]
         heading = f"Latency at fixed rates: {settings.open_case.name}"
         caption = "Writes at a fixed rate. Latency counts from the scheduled start, so it includes queueing."
@@ -318,7 +331,7 @@ def _with_successes(rows: Sequence[Row]) -> list[Row]:
 
 def _clients_plots(closed: Rows, virtual: bool) -> Iterator[Plot]:
     rates, latencies = (
-        [Series(name, points(rows, "clients", column), joined=True) for name, rows in closed.items()]
+        [PlotSeries(name, points(rows, "clients", column), joined=True) for name, rows in closed.items()]
         for column in (SUCCEEDED, "p99 (ms)")
     )
     counts = sorted({row["clients"] for rows in closed.values() for row in rows})
@@ -356,7 +369,7 @@ def _best(name: str, results: Sequence[LoadSample]) -> Row:
     }
 
 
-def _log_axis(series: Sequence[Series]) -> str:
+def _log_axis(series: Sequence[PlotSeries]) -> str:
     """The logarithmic axis: "y" if a linear one would flatten the small values, else none."""
     values = [y for each in series for _, y in each.points]
     return "y" if max(values) > LINEAR_RANGE * min(values) else ""

@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 from retinue.lab.grader.grading import Grading
 from retinue.lab.grader.probes.defects import DEFECTS
-from retinue.lab.grader.probes.findings import Finding
+from retinue.lab.grader.probes.findings import ProbeResult
 from retinue.lab.grader.result import Checked
 from retinue.lab.grader.screen import demand_of
 from retinue.lab.reports.text import safe
@@ -28,7 +28,7 @@ BEGINNINGS = {
 _FORMULA = re.compile(r"""(^|;)(?=[\s"]*[=+@\uff1d\uff0b\uff20\uff0d-])""")
 
 
-def _probe(finding: Finding, grading: Grading) -> dict[str, object]:
+def _probe(finding: ProbeResult, grading: Grading) -> dict[str, object]:
     defect = DEFECTS[finding.fault]
     return {
         "fault": defect.name,

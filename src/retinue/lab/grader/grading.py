@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from retinue.errors import SettingsError
 from retinue.lab.grader.probes.defects import DEFECTS
-from retinue.lab.grader.probes.findings import Finding, Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome, ProbeResult
 
 ALL = "all"
 
@@ -23,13 +23,13 @@ class Grading(NamedTuple):
         """Whether this defect fails a solution."""
         return defect not in self.ignore and (defect in self.fail or DEFECTS[defect].is_demanded)
 
-    def label(self, finding: Finding) -> str:
-        """`Finding.label` under these choices, or `ignored`. An excused defect does not clear one that it hides."""
+    def label(self, finding: ProbeResult) -> str:
+        """`ProbeResult.label` under these choices, or `ignored`. An excused defect does not clear one that it hides."""
         if finding.hidden_by and self.counts(finding.fault) and not self.counts(finding.hidden_by):
-            return Verdict.UNDECIDED.value
-        if finding.fault in self.ignore and finding.verdict in (Verdict.FOUND, Verdict.UNDECIDED):
+            return ProbeOutcome.UNDECIDED.value
+        if finding.fault in self.ignore and finding.verdict in (ProbeOutcome.FOUND, ProbeOutcome.UNDECIDED):
             return "ignored"
-        return "FAIL" if finding.verdict is Verdict.FOUND and self.counts(finding.fault) else finding.label
+        return "FAIL" if finding.verdict is ProbeOutcome.FOUND and self.counts(finding.fault) else finding.label
 
 
 def grading_of(fail: Sequence[str], ignore: Sequence[str], is_strict: bool) -> Grading:

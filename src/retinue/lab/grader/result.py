@@ -4,7 +4,7 @@ import msgspec
 
 from retinue.errors import EXIT_DONE, EXIT_UNDECIDED, EXIT_VIOLATION
 from retinue.lab.grader.grading import Grading
-from retinue.lab.grader.probes.findings import Finding, Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome, ProbeResult
 from retinue.lab.grader.probes.replicas import REPLICA_DEFECTS
 from retinue.lab.results import ResultTable
 
@@ -26,7 +26,7 @@ class Checked(msgspec.Struct, kw_only=True):
     """The one that was chosen, and its override file."""
     about: dict[str, str] = {}
     """What was discovered: nodes, API and settings."""
-    findings: list[Finding] = []
+    findings: list[ProbeResult] = []
     error: str = ""
     """Why the check could not begin, or ended early."""
     error_code: int = EXIT_DONE
@@ -50,7 +50,7 @@ class Checked(msgspec.Struct, kw_only=True):
     """The path of the run's HTML report; in the next field, that of this solution's own folder."""
     folder: str = ""
 
-    def labelled(self, label: str) -> list[Finding]:
+    def labelled(self, label: str) -> list[ProbeResult]:
         """The findings with this `Grading.label`."""
         return [finding for finding in self.findings if self.grading.label(finding) == label]
 
@@ -70,7 +70,9 @@ class Checked(msgspec.Struct, kw_only=True):
             return "FAIL"
         if self.error or self.is_pending:
             return "error" if self.error else "not checked"
-        decided = {finding.fault for finding in self.findings if finding.verdict in (Verdict.OK, Verdict.FOUND)}
+        decided = {
+            finding.fault for finding in self.findings if finding.verdict in (ProbeOutcome.OK, ProbeOutcome.FOUND)
+        }
         is_compared = any(defect.name in decided for defect in REPLICA_DEFECTS)
         return "pass" if is_compared and not self.labelled("undecided") else "undecided"
 

@@ -15,9 +15,9 @@ from retinue.lab.grader.compose.safety import refuse_unsafe
 from retinue.lab.grader.compose.stack import Options, opened
 from retinue.lab.grader.plotting import plot_project, plot_running
 from retinue.lab.grader.probes.budget import LIMIT_S
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.procedure import ProjectCheck, check_running, final_findings
-from retinue.lab.grader.probes.snippets import Access
+from retinue.lab.grader.probes.snippets import UserAccess
 from retinue.lab.grader.probes.subject import Progress, Subject, pools_at
 from retinue.lab.grader.result import Checked
 from retinue.lab.targets.dialects import Dialect
@@ -51,7 +51,7 @@ def _recorded(checked: Checked, subject: Subject) -> Iterator[None]:
         checked.error_code = EXIT_FAILED
     checked.about = subject.about
     if not checked.findings and subject.about:
-        checked.findings = final_findings(subject, Verdict.UNDECIDED, "the check ended early", "see the error")
+        checked.findings = final_findings(subject, ProbeOutcome.UNDECIDED, "the check ended early", "see the error")
 
 
 async def check_folder(
@@ -94,7 +94,7 @@ async def check_url(server: Running, named: Dialect | None, plots: bool, progres
     subject.quorum, subject.max_delay_ms = server.write_quorum, server.max_delay_ms
     followers = dict.fromkeys(server.followers)  # A follower that is listed twice has only one copy to count.
     urls = {"leader": server.url} | {f"follower{number}": url for number, url in enumerate(followers, 1)}
-    subject.access = Access([*urls.values()], has_token=bool(server.token))
+    subject.access = UserAccess([*urls.values()], has_token=bool(server.token))
     begun_s = time.monotonic()
     with _recorded(checked, subject):
         pools = pools_at(urls, server.token)

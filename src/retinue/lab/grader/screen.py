@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.text import Text
 
 from retinue.lab.grader.probes.defects import DEFECTS, Defect
-from retinue.lab.grader.probes.findings import Finding
+from retinue.lab.grader.probes.findings import ProbeResult
 from retinue.lab.grader.probes.subject import Progress
 from retinue.lab.grader.result import Checked
 from retinue.lab.histories.diagnosis import counted
@@ -44,7 +44,7 @@ def progress_of(name: str) -> Iterator[Progress]:
         yield lambda stage: status.update(Text(line(stage)))
 
 
-def finding_line(finding: Finding, label: str = "") -> str:
+def finding_line(finding: ProbeResult, label: str = "") -> str:
     """A defect that was found, with its evidence and usual cause."""
     return f"{label or finding.label} {finding.fault}: {finding.evidence}. Usually: {DEFECTS[finding.fault].cause}."
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from retinue.errors import SettingsError
 from retinue.lab.histories.diagnosis import counted
-from retinue.lab.reports.figures import Panel, Series, mark_simulated, plot
+from retinue.lab.reports.figures import Panel, PlotSeries, mark_simulated, plot
 from retinue.lab.reports.folder import COMPLETE, RunRecord
 from retinue.lab.reports.page import REPORT, format_value, shown_settings, write_page
 from retinue.lab.reports.phrases import listed, rounded
@@ -254,7 +254,7 @@ def draw_comparison(a: Compared, b: Compared) -> list[Plot]:
         name.capitalize(),
         first.columns[first.keys - 1],
         f"{name} ({unit})" if unit else name,
-        [Series(label, points, joined=True) for label, points in series.items()],
+        [PlotSeries(label, points, joined=True) for label, points in series.items()],
         ticks=positions if len(positions) <= MAX_TICKS and min(positions) > 0 else (),
         log="x" if 0 < LINEAR_RANGE * min(positions) < max(positions) else "",
     )

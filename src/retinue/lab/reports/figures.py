@@ -115,7 +115,7 @@ def curve(x: Iterable[float], y: Iterable[float | None]) -> Points:
     return [(at, value) for at, value in zip(x, y, strict=True) if value is not None and not math.isnan(value)]
 
 
-class Series(NamedTuple):
+class PlotSeries(NamedTuple):
     """A named set of measured points, with theory as a line in the same colour."""
 
     name: str
@@ -137,7 +137,7 @@ class Panel(NamedTuple):
     heading: str
     x_label: str
     y_label: str
-    series: Sequence[Series]
+    series: Sequence[PlotSeries]
     ticks: Sequence[float] = ()
     """If given, the only labelled positions on the x axis."""
     log: str = ""
@@ -188,7 +188,7 @@ def _legend(figure: Any, heading: str | None) -> None:
         legend.remove()
 
 
-def _draw_bars(axes: Any, series: Sequence[Series]) -> None:
+def _draw_bars(axes: Any, series: Sequence[PlotSeries]) -> None:
     """Draw the series side by side. Each bar has an edge and a label, so that 0 differs from a missing count."""
     width = 0.8 / len(series)
     for index, each in enumerate(series):
@@ -202,7 +202,7 @@ def _draw_bars(axes: Any, series: Sequence[Series]) -> None:
     axes.locator_params(axis="y", integer=True)
 
 
-def _draw(axes: Any, series: Series, index: int) -> None:
+def _draw(axes: Any, series: PlotSeries, index: int) -> None:
     style = series_style(index)
     marks = {"color": style.colour, "marker": style.marker, "markersize": 7, "markeredgecolor": "white"}
     if series.theory:

@@ -20,7 +20,7 @@ import psutil
 from retinue._version import __version__
 from retinue.errors import SettingsError
 from retinue.lab.options import UNKNOWN_DELAYS, ExperimentSettings
-from retinue.lab.results import Attachment, QuorumProbe, Summary
+from retinue.lab.results import Attachment, QuorumProbe, RunSummary
 from retinue.plumbing.files import make_directory, replace_file
 from retinue.plumbing.platforms import IS_WINDOWS, cpu_model, usable_cores
 from retinue.plumbing.redaction import redact, redact_command
@@ -63,7 +63,7 @@ class RunRecord(msgspec.Struct, kw_only=True):
     samples: Samples
     versions: dict[str, str]
     host: Mapping[str, str | int | None]
-    summary: Summary = Summary(tables=[])
+    summary: RunSummary = RunSummary(tables=[])
     """Empty until the samples have been summarized."""
     preset: str = ""
     note: str = ""

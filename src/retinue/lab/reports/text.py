@@ -3,7 +3,7 @@
 import textwrap
 from collections.abc import Sequence
 
-from retinue.lab.results import NO, YES, ResultTable, Summary, TableCell, Verdict, name_and_unit
+from retinue.lab.results import NO, YES, ResultTable, RunSummary, TableCell, Verdict, name_and_unit
 
 WIDTH = 80
 MAX_LINES = 18
@@ -84,7 +84,7 @@ def _title_lines(title: str, width: int | None) -> list[str]:
     return textwrap.wrap(subject + colon, width) + textwrap.wrap(setup, width)
 
 
-def brief(summary: Summary, last: Sequence[str], note: str = "") -> list[str]:
+def brief(summary: RunSummary, last: Sequence[str], note: str = "") -> list[str]:
     """A run's short output: workload, key table, findings, `last`, in 80 columns except for a path.
 
     It has at most `MAX_LINES`, or `SCREEN_LINES` if findings need several lines each.
@@ -124,7 +124,7 @@ def _wrapped(message: str) -> list[str]:
     return lines if len(lines) <= _MAX_MESSAGE_LINES else [*lines[:2], "  ...", *lines[3 - _MAX_MESSAGE_LINES :]]
 
 
-def analysis_lines(summary: Summary) -> list[str]:
+def analysis_lines(summary: RunSummary) -> list[str]:
     """The workload and each analysis, as paragraphs."""
     lines = textwrap.wrap(summary.workload, WIDTH)
     for analysis in summary.analyses:

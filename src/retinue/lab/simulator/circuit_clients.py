@@ -12,7 +12,7 @@ from functools import partial
 from retinue.core.events import Effect, Event, Started
 from retinue.core.keyspace.collection import LIST
 from retinue.core.replica import Replica
-from retinue.lab.simulator.circuit_links import DISK_FULL, MESSAGE, NULL, OK, SimulatedLink, Stream
+from retinue.lab.simulator.circuit_links import DISK_FULL, MESSAGE, NULL, OK, Pipe, SimulatedLink
 from retinue.lab.simulator.cluster import SimulatedCluster
 from retinue.lab.simulator.collection_model import Value, value_of
 from retinue.lab.simulator.faults import SeedPlan
@@ -235,7 +235,7 @@ class _Connection:
 
     def __init__(self, node: SimulatedNode) -> None:
         self.node, self.executor = node, node.executor
-        self.to_leader, self.to_proxy = Stream(node.time), Stream(node.time)
+        self.to_leader, self.to_proxy = Pipe(node.time), Pipe(node.time)
         self.link: SimulatedLink | None = None
 
     @property

@@ -26,7 +26,7 @@ from retinue.node.writes.messages import Published
 from retinue.node.writes.pop_receipts import Popped
 from retinue.node.writes.waiters import DEPOSED, Found, Waiter
 from retinue.server.resp.connections.leader_end import MESSAGES_ARE_GONE, RECORD_IS_GONE, Fill, LeaderEnd, PortableState
-from retinue.server.resp.protocol.frames import TO_PROXY, Closed, FrameReader, ToProxy
+from retinue.server.resp.protocol.frames import TO_PROXY, Closed, ProxyFrameReader, ToProxy
 from retinue.server.resp.pubsub import Subscriptions, Task
 
 OK, NULL, DISK_FULL, MESSAGE = b"+OK", b"_", b"-DISK_LOW", b">"
@@ -35,7 +35,7 @@ END = b"\r\n"
 HEARTBEAT_MS = 100.0
 
 
-class Stream:
+class Pipe:
     """One direction of a connection. It keeps the order, and sometimes stalls."""
 
     def __init__(self, time: VirtualTime) -> None:
@@ -331,7 +331,7 @@ class SimulatedLink:
 
     def send_last_frame(self, data: bytes, *, has_replies: bool) -> None:
         """Close after this frame. Only a circuit that needs something from behind a horizon may be closed."""
-        ((header, _, _),) = FrameReader(TO_PROXY).feed(data)
+        ((header, _, _),) = ProxyFrameReader(TO_PROXY).feed(data)
         if not any(self._is_behind(header, each) for each in (self._horizons_at_start, self._horizons())):
             self._node.cluster.oracle.report("a failover is a pause", f"{self.end.circuit.id.decode()} gets {header}")
         self._to_proxy(data)

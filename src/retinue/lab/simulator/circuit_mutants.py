@@ -9,13 +9,13 @@ from retinue.lab.simulator.circuit_links import END, NULL
 from retinue.lab.simulator.circuit_plans import draw_circuits, draw_forgetful
 from retinue.lab.simulator.mutant_registry import mutant
 from retinue.node.writes.batch import State
-from retinue.node.writes.circuits import Circuit, Circuits, Fence
+from retinue.node.writes.circuits import Circuits, Fence, LeaderCircuit
 from retinue.node.writes.commands import Command, Lane, LaneOwner, Writes
 from retinue.node.writes.messages import MessageLog
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
 from retinue.node.writes.step import StepRunner
 from retinue.server.proxy.circuit import Circuit as ProxyCircuit
-from retinue.server.proxy.rounds import Kind, Rounds
+from retinue.server.proxy.rounds import RequestKind, Rounds
 from retinue.server.resp.connections.leader_end import Fill, LeaderEnd
 from retinue.server.resp.protocol.frames import Resume
 from retinue.server.resp.protocol.parser import whole_requests
@@ -31,9 +31,9 @@ class _WritesFollowReads(LeaderEnd):
 
 @mutant("a blocking command travels alone", draw_circuits)
 class _BlockingSharesRound(Rounds):
-    def kind_of(self, name: bytes) -> Kind:
+    def kind_of(self, name: bytes) -> RequestKind:
         kind = super().kind_of(name)
-        return kind & ~Kind.ALONE if Kind.BLOCKS in kind else kind
+        return kind & ~RequestKind.ALONE if RequestKind.BLOCKS in kind else kind
 
 
 # --- reads without a position ---
@@ -73,14 +73,14 @@ class _AnsweredReadsRepeated(ProxyCircuit):
 
 
 @mutant("the entry of a circuit's writes has its record", draw_circuits)
-class _NoRecord(Circuit):
+class _NoRecord(LeaderCircuit):
     def record(self, ran: Sequence[Command], state: State) -> Writes:
         super().record(ran, state)
         return ()
 
 
 @mutant("a record also has the writes that changed nothing", draw_circuits)
-class _NoOpsUnrecorded(Circuit):
+class _NoOpsUnrecorded(LeaderCircuit):
     def write(self) -> Writes:
         self.replies = {position: reply for position, reply in self.replies.items() if reply != NULL + END}
         return super().write()
@@ -93,7 +93,7 @@ class _NoOpsUnrecorded(Circuit):
 
 
 @mutant("the first failure that a retry might cure cuts the link", draw_circuits)
-class _LaneGoesOn(Circuit):
+class _LaneGoesOn(LeaderCircuit):
     def note_failure(self, commands: Sequence[object], result: Result) -> None:
         pass
 
@@ -101,7 +101,7 @@ class _LaneGoesOn(Circuit):
 @mutant("nothing more of a link runs once it is cut", draw_circuits)
 class _CutLinksRun(StepRunner):
     def _run_command(self, lane: Lane, state: State, leadership: Leadership, is_first: bool) -> Command | None:
-        if not isinstance(circuit := lane.circuit, Circuit) or circuit.is_live:
+        if not isinstance(circuit := lane.circuit, LeaderCircuit) or circuit.is_live:
             return super()._run_command(lane, state, leadership, is_first)
         circuit.is_live = True
         command = super()._run_command(lane, state, leadership, is_first)
@@ -111,7 +111,7 @@ class _CutLinksRun(StepRunner):
 
 @mutant("a link ends the older link of its circuit", draw_circuits)
 class _OlderLinkStays(Circuits):
-    def attach(self, circuit: Circuit) -> bool:
+    def attach(self, circuit: LeaderCircuit) -> bool:
         self.attached.pop(circuit.name, None)
         return super().attach(circuit)
 
@@ -120,7 +120,7 @@ class _OlderLinkStays(Circuits):
 
 
 @mutant("the write timeout does not cut a link while the leader has its quorum", draw_circuits)
-class _TimeoutCuts(Circuit):
+class _TimeoutCuts(LeaderCircuit):
     @property
     def outwaits_timeout(self) -> bool:
         return False
@@ -134,7 +134,7 @@ class _BlindFence(Fence):
 
 
 @mutant("the fence waits for the entries in flight", draw_circuits)
-class _FenceDoesNotWait(Circuit):
+class _FenceDoesNotWait(LeaderCircuit):
     def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
         return _BlindFence(self, self._circuits, answered, since, then)
 
@@ -149,7 +149,7 @@ class _SilentFence(Fence):
 
 
 @mutant("the fence commits the record again", draw_circuits)
-class _FenceCommitsNothing(Circuit):
+class _FenceCommitsNothing(LeaderCircuit):
     def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
         return _SilentFence(self, self._circuits, answered, since, then)
 
@@ -188,13 +188,13 @@ class _MessagesNotReplayed(MessageLog):
 
 
 @mutant("a circuit neither writes nor subscribes before the horizons exist", draw_circuits)
-class _HorizonsNotAwaited(Circuit):
+class _HorizonsNotAwaited(LeaderCircuit):
     def await_horizons(self, then: Callable[[], None]) -> None:
         then()
 
 
 @mutant("a circuit whose record may have been deleted is closed", draw_forgetful)
-class _RecordsHorizonIgnored(Circuit):
+class _RecordsHorizonIgnored(LeaderCircuit):
     def fence(self, answered: int, since: int, then: Callable[[bool], None]) -> Command:
         return super().fence(answered, self._replica.log.last, then)
 

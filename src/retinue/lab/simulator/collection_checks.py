@@ -25,8 +25,8 @@ from retinue.lab.simulator.cluster import SimulatedCluster
 from retinue.lab.simulator.collection_model import (
     COLLECTION_KEYS,
     QUEUES,
-    Action,
     KeyHistory,
+    ModelCommand,
     Value,
     value_of,
     visible,
@@ -35,10 +35,10 @@ from retinue.lab.simulator.collection_model import (
 from retinue.lab.simulator.node import SimulatedNode
 
 
-class Run(msgspec.Struct):
+class CommandRun(msgspec.Struct):
     """The last run of a command."""
 
-    action: Action
+    action: ModelCommand
     number: int
     now_ms: int
     found: Value | None
@@ -80,7 +80,7 @@ class CollectionLedger:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self.report = cluster.oracle.report
-        self.runs: dict[object, Run] = {}
+        self.runs: dict[object, CommandRun] = {}
         """By command."""
         self.numbers = itertools.count(1)
         self._shown: list[_Shown] = []
@@ -129,10 +129,10 @@ class CollectionLedger:
                 how = f"a local read on {replica.name}"
                 self._shown.append(_Shown(how, key, value_of(row), row.version, row.version, row.epoch))
 
-    def ran(self, command: object, action: Action, row: Row | None, *, is_blocking: bool = False) -> None:
+    def ran(self, command: object, action: ModelCommand, row: Row | None, *, is_blocking: bool = False) -> None:
         """Note that a command has run on this row."""
         now_ms = int(self.cluster.time.now_ms)
-        self.runs[command] = Run(action, next(self.numbers), now_ms, value_of(row), is_blocking)
+        self.runs[command] = CommandRun(action, next(self.numbers), now_ms, value_of(row), is_blocking)
 
     def finished(self, command: object, result: Result | None, *, is_heard: bool = True) -> None:
         """Note the result of a command."""
@@ -177,7 +177,7 @@ class CollectionLedger:
         return KeyHistory(sorted(rows, key=attrgetter("version"))).at(shown.last) == shown.value
 
     def _check_commands(self, histories: dict[str, KeyHistory]) -> None:
-        by_entry: dict[tuple[int, str], list[Run]] = defaultdict(list)
+        by_entry: dict[tuple[int, str], list[CommandRun]] = defaultdict(list)
         for run in sorted(self.runs.values(), key=attrgetter("number")):
             if run.result is not None and run.result.epoch:
                 by_entry[run.result.version, run.action.key].append(run)
@@ -216,7 +216,7 @@ class CollectionLedger:
                     self.report("only a failover repeats a job", f"{job!r}: {one} and {other}")
 
 
-def _unreported(receipts: KeyHistory, version: int, key: str, runs: Sequence[Run]) -> set[bytes]:
+def _unreported(receipts: KeyHistory, version: int, key: str, runs: Sequence[CommandRun]) -> set[bytes]:
     """The elements or members of a key that an entry may move without a result for any client.
 
     It may give back those of the receipts that it removes. And a pop whose client has gone ends as if it had given up.

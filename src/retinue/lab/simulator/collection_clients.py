@@ -13,7 +13,7 @@ from retinue.core.keyspace.collection import HASH, LIST, ZSET
 from retinue.core.keyspace.datatypes import DATATYPES, List, SortedSet
 from retinue.core.replica import Replica
 from retinue.lab.simulator.collection_checks import CollectionLedger
-from retinue.lab.simulator.collection_model import MIXED_KEYS, QUEUES, USUAL_KEY, Action
+from retinue.lab.simulator.collection_model import MIXED_KEYS, QUEUES, USUAL_KEY, ModelCommand
 from retinue.lab.simulator.faults import SeedPlan
 from retinue.lab.simulator.node import SimulatedNode
 from retinue.node.writes.batch import State, patch_content
@@ -32,7 +32,7 @@ STALLED_TICKS = 2
 _FIELDS = [b"f%d" % number for number in range(12)]
 
 
-def _perform(action: Action, row: Row | None) -> tuple[Writes, Popped | None]:
+def _perform(action: ModelCommand, row: Row | None) -> tuple[Writes, Popped | None]:
     """The writes of a command that finds `row`, and what it pops."""
     name, key, type_, argument, is_left = action
     if not action.reads:
@@ -66,7 +66,7 @@ class _Command:
 
     needs_confirmation = True
 
-    def __init__(self, ledger: CollectionLedger, action: Action, then: Callable[[], None]) -> None:
+    def __init__(self, ledger: CollectionLedger, action: ModelCommand, then: Callable[[], None]) -> None:
         self.ledger, self.action, self.then = ledger, action, then
         self.keys, self.reads = [action.key], action.reads
 
@@ -100,7 +100,7 @@ class _BlockingPop:
         self.attempts.append(next(self.ledger.numbers))
         self._check_turn()
         for key in self.waiter.keys:
-            action, row = Action("pop", key, self.waiter.type, is_left=True), state.get(key)
+            action, row = ModelCommand("pop", key, self.waiter.type, is_left=True), state.get(key)
             writes, popped = _perform(action, row)
             if popped is not None:
                 self.ledger.ran(self, action, row, is_blocking=True)
@@ -255,7 +255,7 @@ class _Client:
         self._values += 1
         return f"{self.name}.{self._values}".encode()
 
-    def _draw(self) -> Action:
+    def _draw(self) -> ModelCommand:
         random, is_left = self.random, self.time.chance(0.3)
         name = random.choices(("job", "change", "pop", "read", "expire", "set", "delete"), (4, 12, 2, 1, 1, 1, 1))[0]
         type_ = LIST if name in ("job", "pop") else random.choice((LIST, HASH, ZSET))
@@ -264,12 +264,12 @@ class _Client:
             key = random.choice(QUEUES)
         values = [self._new_value() for _ in range(random.choice((1, 1, 3)))]
         if name in ("job", "change") and type_ == LIST:
-            return Action("push", key, LIST, values, is_left)
+            return ModelCommand("push", key, LIST, values, is_left)
         if name == "change":
             choices = (None, *values, *values) if type_ == HASH else (None, random.random(), random.random())
-            return Action("put", key, type_, {random.choice(_FIELDS): random.choice(choices) for _ in values})
+            return ModelCommand("put", key, type_, {random.choice(_FIELDS): random.choice(choices) for _ in values})
         if name == "expire":
-            return Action(name, key, type_, random.choice((0, int(self.time.now_ms + 200 * random.random()) + 1)))
+            return ModelCommand(name, key, type_, random.choice((0, int(self.time.now_ms + 200 * random.random()) + 1)))
         if name == "pop":
-            return Action(name, key, LIST, is_left=is_left)
-        return Action(name, key, argument=values[0] if name == "set" else None)
+            return ModelCommand(name, key, LIST, is_left=is_left)
+        return ModelCommand(name, key, argument=values[0] if name == "set" else None)

@@ -55,7 +55,7 @@ def visible(value: Value | None, now_ms: int, ignored: Collection[bytes] = ()) -
     return value if value.elements else None
 
 
-class Action(NamedTuple):
+class ModelCommand(NamedTuple):
     """A command on one key."""
 
     name: str

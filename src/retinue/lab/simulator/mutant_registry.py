@@ -24,7 +24,7 @@ from retinue.lab.simulator.faults import SeedPlan, draw_plan
 from retinue.lab.simulator.simulation import Simulation
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import Batch
-from retinue.node.writes.circuits import Circuit, Circuits
+from retinue.node.writes.circuits import Circuits, LeaderCircuit
 from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.messages import MessageLog
@@ -77,7 +77,7 @@ _OWNERS: dict[type, tuple[type, str]] = {
     StepRunner: (Executor, "runner_class"),
     Batch: (WriteQueue, "batch_class"),
     Circuits: (Executor, "circuits_class"),
-    Circuit: (Circuits, "circuit_class"),
+    LeaderCircuit: (Circuits, "circuit_class"),
     MessageLog: (Executor, "messages_class"),
     Rounds: (ProxyCircuit, "rounds_class"),
 }

@@ -30,7 +30,7 @@ from retinue.core.progress import Progress
 from retinue.core.reconfiguration import Reconfiguration
 from retinue.core.replica import Replica
 from retinue.core.takeover import Merge, Takeover
-from retinue.core.waits import Pending
+from retinue.core.waits import PendingVersion
 from retinue.lab.simulator import circuit_mutants, collection_mutants, executor_mutants, lease_mutants, member_mutants
 from retinue.lab.simulator.clients import SimulatedClient
 from retinue.lab.simulator.disk import SimulatedDisk
@@ -63,7 +63,7 @@ class _OnePromiseTooFew(Replica):
 
 @mutant("a write is committed on W nodes")
 class _OneAcknowledgementTooFew(Leadership):
-    def may_commit(self, pending: Pending) -> bool:
+    def may_commit(self, pending: PendingVersion) -> bool:
         return super().may_commit(msgspec.structs.replace(pending, acked=[*pending.acked, ("nobody", 0.0)]))
 
 

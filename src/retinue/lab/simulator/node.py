@@ -42,7 +42,7 @@ from retinue.core.events import (
 from retinue.core.leader import Leadership
 from retinue.core.messages import Append
 from retinue.core.replica import Replica
-from retinue.core.standing import Verdict, judge, standing_of, was_rolled_back
+from retinue.core.standing import ExclusionReason, judge, standing_of, was_rolled_back
 from retinue.lab.simulator.disk import SimulatedDisk
 from retinue.lab.simulator.invariants import broken_invariants
 from retinue.lab.simulator.network import Query
@@ -92,7 +92,7 @@ class SimulatedNode:
         """It was removed, and is never started again."""
         self.may_bootstrap = True
         """Its settings were not corrected after it had bootstrapped a second cluster."""
-        self.verdict: Verdict | None = None
+        self.verdict: ExclusionReason | None = None
         """Why the running process is shut out."""
         self.commit_ms = cluster.setup.commit_ms
         self.inbox: list[Event | Query] = []

@@ -20,7 +20,7 @@ from retinue.core.keyspace.collection import HASH
 from retinue.core.log import decode_configuration
 from retinue.core.membership import lacks
 from retinue.core.quorum import replicas_needed
-from retinue.core.standing import Verdict
+from retinue.core.standing import ExclusionReason
 from retinue.lab.histories.checks import Violation
 from retinue.lab.histories.history import PRESENT
 from retinue.lab.simulator.disk import SimulatedDisk
@@ -58,7 +58,7 @@ class Oracle:
         self.decided: dict[int, Entry] = {}
         self.acknowledged: dict[int, str] = {}
         self.version_of: dict[str, int] = {}
-        self.verdicts: dict[str, Verdict] = {}
+        self.verdicts: dict[str, ExclusionReason] = {}
         """The last verdict of each node that has shut itself out."""
         self._accepts: dict[int, dict[int, tuple[int, Entry]]] = defaultdict(dict)
         self._hard: dict[str, HardState] = {}
@@ -114,14 +114,14 @@ class Oracle:
                     self._decide(version, f"{name} trusts", partial(_same_content, row))
                     self._compare(row, f"{name} trusts")
 
-    def shut_out(self, name: str, verdict: Verdict, *, is_astray: bool) -> None:
+    def shut_out(self, name: str, verdict: ExclusionReason, *, is_astray: bool) -> None:
         """Check the verdict that a node has reached about itself."""
         self.verdicts[name] = verdict
-        if verdict is Verdict.REMOVED:
+        if verdict is ExclusionReason.REMOVED:
             entries = [entry for accepts in self._accepts.values() for _, entry in accepts.values()]
             is_right = any(lacks(decode_configuration(entry), name) for entry in entries if entry.kind == Kind.CONFIG)
         else:
-            is_right = verdict is Verdict.SECOND_CLUSTER and is_astray
+            is_right = verdict is ExclusionReason.SECOND_CLUSTER and is_astray
         if not is_right:
             self.report("no member is shut out", f"{name}: {verdict}")
 

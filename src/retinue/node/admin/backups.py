@@ -10,7 +10,7 @@ from retinue.core.keyspace.table import TableSnapshot
 from retinue.core.origin import base_version
 from retinue.errors import NotServing, StorageError
 from retinue.node.driver.driver import Driver
-from retinue.node.reads import Reads
+from retinue.node.reads import ReadWaits
 from retinue.node.refusals import not_leader
 from retinue.node.ttl import alive_now, now_ms
 from retinue.node.versions import wait_until_trusted
@@ -38,7 +38,7 @@ class BackupState(NamedTuple):
 class Backups:
     """The backups that one node serves."""
 
-    def __init__(self, cluster: ClusterView, driver: Driver, reads: Reads) -> None:
+    def __init__(self, cluster: ClusterView, driver: Driver, reads: ReadWaits) -> None:
         self._cluster = cluster
         self._driver = driver
         self._reads = reads

@@ -16,7 +16,7 @@ import msgspec
 from retinue.errors import NOT_WRITTEN, Conflict, NotFound, NotServing, QuorumTimeout
 from retinue.node.admin.members import MemberRequests
 from retinue.node.driver.driver import Driver
-from retinue.node.reads import Reads
+from retinue.node.reads import ReadWaits
 from retinue.node.view import ClusterView
 from retinue.plumbing import clock
 from retinue.tokens import TOKEN_BYTES, TOKEN_LENGTH, Role
@@ -50,7 +50,7 @@ def is_cluster_token(token: bytes) -> bool:
 class ClusterTokens:
     """The cluster-wide tokens, as one node knows them."""
 
-    def __init__(self, cluster: ClusterView, driver: Driver, reads: Reads, requests: MemberRequests) -> None:
+    def __init__(self, cluster: ClusterView, driver: Driver, reads: ReadWaits, requests: MemberRequests) -> None:
         self._cluster = cluster
         self._driver = driver
         self._reads = reads

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from retinue.core.events import Renounced, SendSnapshot, ShutOut
-from retinue.core.standing import Standing, Verdict, judge, judge_address, standing_of, was_rolled_back
+from retinue.core.standing import ExclusionReason, Standing, judge, judge_address, standing_of, was_rolled_back
 from retinue.errors import DiskFull, NotServing, StorageError
 from retinue.node.links.handshake import Hello, printable
 from retinue.node.links.inquiry import Inquiries
@@ -31,11 +31,11 @@ START_WAIT_S = 1.0
 _META = "shut_out"
 
 _CAUSES = {
-    Verdict.REMOVED: "was removed from its cluster",
-    Verdict.REPLACED: "was replaced: another machine is that member now",
-    Verdict.CLONE: "is a clone: the original runs at {address}, where the members reach it",
-    Verdict.SUPERSEDED: "is superseded: `retinue recover` has replaced its cluster by cluster {cluster_id}",
-    Verdict.SECOND_CLUSTER: (
+    ExclusionReason.REMOVED: "was removed from its cluster",
+    ExclusionReason.REPLACED: "was replaced: another machine is that member now",
+    ExclusionReason.CLONE: "is a clone: the original runs at {address}, where the members reach it",
+    ExclusionReason.SUPERSEDED: "is superseded: `retinue recover` has replaced its cluster by cluster {cluster_id}",
+    ExclusionReason.SECOND_CLUSTER: (
         "belongs to a second cluster, which a first node with an empty data directory has bootstrapped beside cluster "
         "{cluster_id}, as the node at {address} shows"
     ),
@@ -52,7 +52,7 @@ _HEALED = {
 class VerdictRecord(msgspec.Struct, frozen=True):
     """A verdict with its evidence. It is stored as JSON."""
 
-    verdict: Verdict
+    verdict: ExclusionReason
     own_cluster_id: str
     """The verdict ends when the data directory belongs to another cluster."""
     cluster_id: str
@@ -66,7 +66,7 @@ class Exclusion:
     """Whether this node is shut out, and why."""
 
     def __init__(self, driver: Driver) -> None:
-        self.verdict: Verdict | None = None
+        self.verdict: ExclusionReason | None = None
         """While it is set, the node serves no data."""
         self._driver = driver
         self._replica = driver.replica
@@ -85,15 +85,19 @@ class Exclusion:
         """Apply the stored verdict, or ask the members. Call this before the core starts and the node listens."""
         stored, replica = self._stored, self._replica
         if self._driver.store.opened.damage:
-            self.verdict = Verdict.DAMAGED
+            self.verdict = ExclusionReason.DAMAGED
             self._driver.post(ShutOut(is_out=True))
             return
         if stored is not None and stored.own_cluster_id == replica.cluster_id:
-            if stored.verdict is Verdict.SECOND_CLUSTER:  # It may be the caller that is wrong, and has been stopped.
+            if (
+                stored.verdict is ExclusionReason.SECOND_CLUSTER
+            ):  # It may be the caller that is wrong, and has been stopped.
                 self._spawn("", stored.address, self._ask("", stored.address, called=replica.name))
             else:
                 self._apply(stored)
-            if stored.verdict is Verdict.CLONE and replica.voter:  # It was stopped before its new id was durable.
+            if (
+                stored.verdict is ExclusionReason.CLONE and replica.voter
+            ):  # It was stopped before its new id was durable.
                 self._renounce()
         self._inquire()
         deadline_s = clock.node_s() + START_WAIT_S
@@ -112,7 +116,7 @@ class Exclusion:
         """Follow the core, and ask again when that is due. Called at each tick."""
         replica, record = self._replica, self._record
         if replica.membership.is_removed(replica.name):
-            self._shut_out(Verdict.REMOVED, replica.cluster_id)
+            self._shut_out(ExclusionReason.REMOVED, replica.cluster_id)
         elif record is not None and self._is_readmitted(record):
             log.warning("The members have admitted this node as %s: it serves again.", self._name)
             self._apply(None)
@@ -133,13 +137,13 @@ class Exclusion:
     def message(self) -> str | None:
         """Why this node is shut out, and the cure; `None` if it is not."""
         record = self._record
-        if self.verdict is Verdict.DAMAGED and (damage := self._driver.healing.damage) is not None:
+        if self.verdict is ExclusionReason.DAMAGED and (damage := self._driver.healing.damage) is not None:
             return damage.message
         if record is None:
             return None
         cause = _CAUSES[record.verdict].format(address=record.address, cluster_id=record.cluster_id)
         cure = "Stop it; to use its machine again, move its data directory away."
-        if record.verdict is Verdict.SECOND_CLUSTER:
+        if record.verdict is ExclusionReason.SECOND_CLUSTER:
             cure = (
                 "Save what was written here with `retinue backup --stale`. Then stop it, move its data directory "
                 "away, and start it with role=follower. If the other cluster is the wrong one, stop that and restart "
@@ -159,9 +163,9 @@ class Exclusion:
         return _HEALED[replica.healed].format(name=self._name, state=state)
 
     @property
-    def membership_verdict(self) -> Verdict | None:
+    def membership_verdict(self) -> ExclusionReason | None:
         """The verdict, if it says that this node is not the member."""
-        return None if self.verdict is Verdict.DAMAGED else self.verdict
+        return None if self.verdict is ExclusionReason.DAMAGED else self.verdict
 
     def refusal(self) -> NotServing:
         """The error for any request for data while `verdict` is set."""
@@ -261,20 +265,20 @@ class Exclusion:
             self._renounced = self._replica.node_id
             self._driver.post(Renounced(uuid.uuid4().hex))
 
-    def _shut_out(self, verdict: Verdict, cluster_id: str, address: str = "", configured: int = 0) -> None:
+    def _shut_out(self, verdict: ExclusionReason, cluster_id: str, address: str = "", configured: int = 0) -> None:
         """Apply a verdict, unless an earlier one holds. Being superseded overrides any other."""
-        if self.verdict is verdict or (self.verdict and verdict is not Verdict.SUPERSEDED):
+        if self.verdict is verdict or (self.verdict and verdict is not ExclusionReason.SUPERSEDED):
             return
         self._apply(
             VerdictRecord(verdict, self._replica.cluster_id, printable(cluster_id), printable(address), configured)
         )
-        if verdict is Verdict.CLONE:  # The original goes on to promise and acknowledge under their common id.
+        if verdict is ExclusionReason.CLONE:  # The original goes on to promise and acknowledge under their common id.
             self._renounce()
 
     def _is_readmitted(self, record: VerdictRecord) -> bool:
         replica = self._replica
         is_admitted = replica.may_vote and replica.log.configuration_version > record.configured
-        return is_admitted and record.verdict in (Verdict.CLONE, Verdict.REPLACED) and self.has_leader()
+        return is_admitted and record.verdict in (ExclusionReason.CLONE, ExclusionReason.REPLACED) and self.has_leader()
 
     def _apply(self, record: VerdictRecord | None) -> None:
         self._record, self.verdict = record, None if record is None else record.verdict

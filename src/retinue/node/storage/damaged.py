@@ -21,12 +21,12 @@ from retinue.core.messages import Snapshot
 from retinue.errors import StorageError, StoreDamaged
 from retinue.node.storage import format3
 from retinue.node.storage.copies import make_way_for_copy
-from retinue.node.storage.directory import Database, DataDirectory, OpenReport, mapped_errors
+from retinue.node.storage.directory import DataDirectory, OpenReport, SqliteConnection, mapped_errors
 from retinue.node.storage.losses import Evidence
 from retinue.node.storage.manifest import HIGHEST, LOWEST, weigh
 from retinue.node.storage.memory import MemoryStore
-from retinue.node.storage.reading import Head, check_database, check_structure, clean_marker, read_head
-from retinue.node.storage.rewriting import Replacement
+from retinue.node.storage.reading import StoreHead, check_database, check_structure, clean_marker, read_head
+from retinue.node.storage.rewriting import ReplacementStore
 from retinue.node.storage.rows import (
     SELECT_ENTRIES,
     SELECT_SLICE_HEADS,
@@ -46,7 +46,7 @@ _ENTRIES_PER_COMMIT = 64
 class DamagedStore(MemoryStore):
     """Stands in for the store while the node serves no data. It holds the directory, and has no key and no vote."""
 
-    head: Head | None = None
+    head: StoreHead | None = None
     """`None` if the small tables are damaged too."""
     needed: int | None = None
     """A state of this version or a later one rebuilds the store; `None` if nothing does."""
@@ -76,7 +76,7 @@ class DamagedStore(MemoryStore):
             self._meta = dict(self.head.meta)
 
     @contextmanager
-    def _reading(self) -> Iterator[Database]:
+    def _reading(self) -> Iterator[SqliteConnection]:
         with mapped_errors(self.where), closing(connect_read_only(self.directory.database)) as db:
             yield db
 
@@ -161,10 +161,12 @@ class DamagedStore(MemoryStore):
             return True
         return False
 
-    def _rebuild(self, db: Database, head: Head, base: int, chain: int | None, slices: Iterable[Slice]) -> None:
+    def _rebuild(
+        self, db: SqliteConnection, head: StoreHead, base: int, chain: int | None, slices: Iterable[Slice]
+    ) -> None:
         """Write the state at version `base`, whose checksum chain may be known, and this node's entries above it."""
         hard = head.hard
-        with closing(Replacement(self.directory)) as fresh:
+        with closing(ReplacementStore(self.directory)) as fresh:
             for part in slices:
                 fresh.store.commit([SaveSlice(base, part, is_last=False)])
             fresh.store.commit([SaveSlice(base, Slice(), is_last=True)])
@@ -184,7 +186,7 @@ class DamagedStore(MemoryStore):
         """Replace the store by an empty one that never bootstraps a cluster."""
         with mapped_errors(self.where):
             make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)
-        with closing(Replacement(self.directory)) as fresh:
+        with closing(ReplacementStore(self.directory)) as fresh:
             fresh.finish(HardState(uuid.uuid4().hex, lost_commits=True), {}, {}, self.what)
             self.directory.replace_database()
         return True
@@ -194,13 +196,13 @@ class DamagedStore(MemoryStore):
         self.directory.release()
 
 
-def _last_checkpoint(db: Database) -> tuple[int, Iterable[Slice]]:
+def _last_checkpoint(db: SqliteConnection) -> tuple[int, Iterable[Slice]]:
     """The version and the slices of the last complete checkpoint; without one, the empty state."""
     covered, first, _ = last_checkpoint(db.execute(SELECT_SLICE_HEADS))
     return covered, slices_of(_checkpoint_rows(db, first), first) if covered else ()
 
 
-def _checkpoint_rows(db: Database, first: int) -> Iterator[tuple[object, ...]]:
+def _checkpoint_rows(db: SqliteConnection, first: int) -> Iterator[tuple[object, ...]]:
     """The rows of the checkpoint that begins with slice number `first`."""
     for row in db.execute(SELECT_SLICES_FROM, (first,)):
         yield row
@@ -210,7 +212,7 @@ def _checkpoint_rows(db: Database, first: int) -> Iterator[tuple[object, ...]]:
     raise DamagedRow("the checkpoint", "its end is missing")
 
 
-def _with_snapshot(head: Head, snapshot: Snapshot) -> Head:
+def _with_snapshot(head: StoreHead, snapshot: Snapshot) -> StoreHead:
     """The hard state and the epochs after a snapshot is installed.
 
     The node also promises the sender's epoch: an earlier leader would take its trust for that of its own entries.

@@ -123,7 +123,7 @@ class OpenReport:
         )
 
 
-class Cursor(Protocol):
+class SqliteCursor(Protocol):
     """The rows of a statement."""
 
     def __iter__(self) -> Iterator[Any]:
@@ -143,14 +143,14 @@ class ControlCursor(Protocol):
         """Run one statement."""
 
 
-class Database(Protocol):
+class SqliteConnection(Protocol):
     """The part of `sqlite3.Connection` that the store uses. Errors are `sqlite3.Error` with `sqlite_errorcode`."""
 
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
 
-    def execute(self, sql: str, parameters: Sequence[object] = (), /) -> Cursor:
+    def execute(self, sql: str, parameters: Sequence[object] = (), /) -> SqliteCursor:
         """Run one statement."""
 
     def executemany(self, sql: str, parameters: Iterable[Sequence[object]], /) -> object:
@@ -163,10 +163,10 @@ class Database(Protocol):
         """Close the database."""
 
 
-Connect = Callable[[str], Database]
+Connect = Callable[[str], SqliteConnection]
 
 
-def connect_sqlite(path: str) -> Database:
+def connect_sqlite(path: str) -> SqliteConnection:
     """Open a `sqlite3` connection in autocommit mode, usable from any thread (one at a time)."""
     return sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=BUSY_TIMEOUT_S)
 
@@ -329,7 +329,7 @@ def _unusable(path: Path, error: OSError) -> StorageError:
     return DataDirError(f"The data directory {path} cannot be used ({error.strerror}): {advice}")
 
 
-def is_blank(db: Database, where: str) -> bool:
+def is_blank(db: SqliteConnection, where: str) -> bool:
     """Whether the database is empty. Raises `DataDirError` if it belongs to another application."""
     identity = query_value(db, "PRAGMA application_id")
     tables = query_value(db, "SELECT count(*) FROM sqlite_master")
@@ -345,7 +345,7 @@ def is_blank(db: Database, where: str) -> bool:
     return False
 
 
-def read_format(db: Database, where: str) -> int:
+def read_format(db: SqliteConnection, where: str) -> int:
     """Read the store format. Raises `DataDirError` if this release does not support it."""
     row = db.execute("SELECT value FROM meta WHERE name = 'format'").fetchone()
     if row is None or not (isinstance(row[0], str) and row[0].isdigit()):
@@ -359,7 +359,7 @@ def read_format(db: Database, where: str) -> int:
     return int(row[0])
 
 
-def configure(db: Database, where: str, synchronous: str) -> None:
+def configure(db: SqliteConnection, where: str, synchronous: str) -> None:
     """Set the journal and sync modes, and verify them. Raises `DataDirError` if they had no effect."""
     mode = query_value(db, "PRAGMA journal_mode=WAL")
     if mode != "wal":
@@ -384,7 +384,7 @@ def configure(db: Database, where: str, synchronous: str) -> None:
     db.execute(f"PRAGMA journal_size_limit={WAL_KEPT_BYTES}").close()
 
 
-def query_value(db: Database, sql: str) -> Any:
+def query_value(db: SqliteConnection, sql: str) -> Any:
     """The first column of the first row, or `None`."""
     cursor = db.execute(sql)
     row = cursor.fetchone()

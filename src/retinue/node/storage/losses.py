@@ -5,9 +5,16 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from retinue.errors import StorageError, StoreDamaged
-from retinue.node.storage.directory import COPY_NAME, DATABASE_NAME, Database, DataDirectory, damaged, mapped_errors
+from retinue.node.storage.directory import (
+    COPY_NAME,
+    DATABASE_NAME,
+    DataDirectory,
+    SqliteConnection,
+    damaged,
+    mapped_errors,
+)
 from retinue.node.storage.manifest import weigh
-from retinue.node.storage.reading import Head, check_database, check_structure, read_head
+from retinue.node.storage.reading import StoreHead, check_database, check_structure, read_head
 from retinue.node.storage.wal import HEADER_BYTES, RecoveredWal, connect_read_only, is_empty, size_of, wal_of
 from retinue.node.storage.watermark import WATERMARK_NAME, read_watermark
 from retinue.plumbing.platforms import boot_id
@@ -44,7 +51,7 @@ def has_outdated_wal(database: Path) -> bool:
     return False
 
 
-def _is_earlier(db: Database, head: Head, closed_db: Database, closed: Head) -> bool:
+def _is_earlier(db: SqliteConnection, head: StoreHead, closed_db: SqliteConnection, closed: StoreHead) -> bool:
     """Whether a state lacks commits of the cleanly closed one, and has none after it."""
     if closed.manifest is None:
         return head.hard.node_id == closed.hard.node_id and _progress(db, head) < _progress(closed_db, closed)
@@ -53,7 +60,7 @@ def _is_earlier(db: Database, head: Head, closed_db: Database, closed: Head) -> 
     return head.is_behind(db, (closed.manifest.serial, weigh(closed_db)))
 
 
-def _progress(db: Database, head: Head) -> tuple[int, int, int]:
+def _progress(db: SqliteConnection, head: StoreHead) -> tuple[int, int, int]:
     """A position that needs no manifest. It never falls, because only entries of earlier epochs become ghosts."""
     hard = head.hard
     [(last,)] = db.execute(_SELECT_LAST_OF_EPOCH, (hard.trusted, hard.promised))
@@ -100,7 +107,7 @@ class Evidence:
     def _emptied(self) -> StoreDamaged:
         return damaged(self._where, "it is empty or missing, but the files beside it show that it had data")
 
-    def has_lost_commits(self, db: Database, head: Head) -> bool:
+    def has_lost_commits(self, db: SqliteConnection, head: StoreHead) -> bool:
         """Whether durable commits are missing. Raises `StoreDamaged` if the rest cannot be used."""
         mark, hard, manifest = self.mark, head.hard, head.manifest
         if mark is not None and mark.cluster_id and not hard.cluster_id:
@@ -116,7 +123,7 @@ class Evidence:
             return False
         return hard.promised < mark.promised or hard.trusted < mark.trusted
 
-    def is_consistent(self, db: Database, head: Head) -> bool:
+    def is_consistent(self, db: SqliteConnection, head: StoreHead) -> bool:
         """Whether the database and its write-ahead log show no loss by themselves, whatever the side files show."""
         is_wal_broken = self._wal.has_later_commits or self._wal.has_bad_header
         return not is_wal_broken and (head.manifest is None or not head.is_behind(db, (0, 0)))

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import msgspec
 
 from retinue.core.entries import Entry, HardState
-from retinue.node.storage.directory import Database, query_value
+from retinue.node.storage.directory import SqliteConnection, query_value
 from retinue.node.storage.rows import ANY_VERSION
 
 LOWEST, HIGHEST = ANY_VERSION
@@ -55,7 +55,7 @@ def decode_state_row(text: str) -> tuple[HardState, Manifest | None]:
     return state, msgspec.json.decode(text, type=_StateRow).manifest
 
 
-def weigh(db: Database, first: int = LOWEST, last: int = HIGHEST) -> int:
+def weigh(db: SqliteConnection, first: int = LOWEST, last: int = HIGHEST) -> int:
     """The weight of the stored entries from version `first` to `last`."""
     [(high, low)] = db.execute(_WEIGH, (first, last))
     return ((high or 0) << 32) + (low or 0)
@@ -71,11 +71,11 @@ class Position:
     """The highest version, which is at least the trusted prefix."""
 
     @classmethod
-    def after(cls, db: Database, serial: int) -> Position:
+    def after(cls, db: SqliteConnection, serial: int) -> Position:
         """The position at a start. It follows the clock, so that a new database is ahead of one that it replaces."""
         return cls(max(serial, time.time_ns() // 1000), weigh(db))
 
-    def add(self, db: Database, entries: Iterable[Entry], trusted: int) -> bool:
+    def add(self, db: SqliteConnection, entries: Iterable[Entry], trusted: int) -> bool:
         """Account for entries. Returns whether that needs a manifest, as they are not merely added above `trusted`."""
         needs_manifest = False
         for version, epoch in {entry.version: entry.epoch for entry in entries}.items():
@@ -86,13 +86,13 @@ class Position:
                 needs_manifest = True
         return needs_manifest
 
-    def remove(self, db: Database, first: int, last: int) -> bool:
+    def remove(self, db: SqliteConnection, first: int, last: int) -> bool:
         """Account for the deletion of these versions. Returns whether any is stored."""
         weight = weigh(db, first, last)
         self.weight -= weight
         return weight > 0
 
-    def next_manifest(self, db: Database, trusted: int) -> Manifest:
+    def next_manifest(self, db: SqliteConnection, trusted: int) -> Manifest:
         """The manifest with which the open transaction ends."""
         self.serial += 1
         self.last = max(trusted, query_value(db, "SELECT max(version) FROM entries") or 0)

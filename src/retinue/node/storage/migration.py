@@ -8,7 +8,7 @@ from contextlib import closing
 
 from retinue.core.entries import HardState, Row, Slice
 from retinue.node.storage import format3
-from retinue.node.storage.directory import Database
+from retinue.node.storage.directory import SqliteConnection
 from retinue.node.storage.rows import (
     ENTRIES_TABLE,
     INSERT_ENTRY,
@@ -23,7 +23,7 @@ from retinue.node.storage.rows import (
 _SLICE_BYTES = 128 << 10
 
 
-def migrate_format3(db: Database, hard: HardState) -> None:
+def migrate_format3(db: SqliteConnection, hard: HardState) -> None:
     """Convert the rows up to the floor to a checkpoint, and those above it to the log. Raises `DamagedRow`.
 
     The tables `epochs` and `meta` and the hard state are the same in both formats.
@@ -42,14 +42,14 @@ def migrate_format3(db: Database, hard: HardState) -> None:
     _run(db, "DROP TABLE format3_entries", "DROP TABLE runs")
 
 
-def _save_checkpoint(db: Database, version: int, state: Slice) -> None:
+def _save_checkpoint(db: SqliteConnection, version: int, state: Slice) -> None:
     slices = list(state.cut(_SLICE_BYTES))
     for place, part in enumerate(slices):
         text, numbers = encode_state(part), (place, version, place, int(part is slices[-1]))
         db.execute(INSERT_SLICE, (*numbers, text, slice_checksum(text, *numbers))).close()
 
 
-def update_views(db: Database) -> None:
+def update_views(db: SqliteConnection) -> None:
     """Create the views, replacing those that another release defined differently."""
     with closing(db.execute("SELECT CAST(sql AS BLOB) FROM sqlite_master WHERE type = 'view'")) as rows:
         stored = {definition for (definition,) in rows}
@@ -58,6 +58,6 @@ def update_views(db: Database) -> None:
             _run(db, f"DROP VIEW IF EXISTS {name}", definition)
 
 
-def _run(db: Database, *statements: str) -> None:
+def _run(db: SqliteConnection, *statements: str) -> None:
     for statement in statements:
         db.execute(statement).close()

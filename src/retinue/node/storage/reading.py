@@ -9,7 +9,7 @@ from itertools import chain
 import msgspec
 
 from retinue.core.entries import Entry, HardState, Slice
-from retinue.node.storage.directory import Cursor, Database, damaged, is_blank, query_value, read_format
+from retinue.node.storage.directory import SqliteConnection, SqliteCursor, damaged, is_blank, query_value, read_format
 from retinue.node.storage.manifest import RESERVED_META, Manifest, decode_state_row, weigh
 from retinue.node.storage.rows import (
     ANY_VERSION,
@@ -26,7 +26,7 @@ from retinue.node.storage.rows import (
 
 
 @dataclass(frozen=True)
-class Head:
+class StoreHead:
     """The small tables of a store."""
 
     format: int
@@ -39,7 +39,7 @@ class Head:
     clean: str | None
     """The marker of a clean shutdown."""
 
-    def is_behind(self, db: Database, position: tuple[int, int]) -> bool:
+    def is_behind(self, db: SqliteConnection, position: tuple[int, int]) -> bool:
         """Whether the store lacks commits up to this position, or something that its own manifest lists."""
         manifest = self.manifest
         if manifest is None or len(self.epochs) + len(self.meta) < manifest.records:
@@ -53,7 +53,7 @@ class Head:
             raise DamagedRow(f"the log up to version {self.hard.trusted}", "an entry of it is stale")
 
 
-def read_head(db: Database, where: str) -> Head:
+def read_head(db: SqliteConnection, where: str) -> StoreHead:
     """Read and verify the small tables. Raises `DataDirError`."""
     if is_blank(db, where):
         raise damaged(where, "it is empty")
@@ -69,13 +69,13 @@ def read_head(db: Database, where: str) -> Head:
     except msgspec.MsgspecError as error:
         raise damaged(where, f"the state of the node cannot be read: {error}") from error
     of_driver = {name: value for name, value in meta.items() if name not in RESERVED_META}
-    return Head(stored_format, hard, manifest, read_epochs(db, where), of_driver, meta.get("clean"))
+    return StoreHead(stored_format, hard, manifest, read_epochs(db, where), of_driver, meta.get("clean"))
 
 
 class StoredRows:
     """The slices and the log of a database whose hard state is `hard`."""
 
-    def __init__(self, db: Database, hard: HardState) -> None:
+    def __init__(self, db: SqliteConnection, hard: HardState) -> None:
         self._db = db
         self._hard = hard
         with self._select(SELECT_SLICE_HEADS) as heads:
@@ -100,7 +100,7 @@ class StoredRows:
                 yield entry
 
     @contextmanager
-    def _select(self, sql: str, parameters: Sequence[object] = ()) -> Iterator[Cursor]:
+    def _select(self, sql: str, parameters: Sequence[object] = ()) -> Iterator[SqliteCursor]:
         rows = self._db.execute(sql, parameters)
         try:
             yield rows
@@ -109,7 +109,7 @@ class StoredRows:
                 rows.close()
 
 
-def read_epochs(db: Database, where: str) -> dict[int, int]:
+def read_epochs(db: SqliteConnection, where: str) -> dict[int, int]:
     """The first version of each epoch. Raises `DataDirError`."""
     epochs = {}
     for epoch, start, checksum in list(db.execute("SELECT epoch, start, checksum FROM epochs")):
@@ -119,20 +119,20 @@ def read_epochs(db: Database, where: str) -> dict[int, int]:
     return epochs
 
 
-def check_structure(db: Database, where: str) -> None:
+def check_structure(db: SqliteConnection, where: str) -> None:
     """Check every page of the file. Raises `DataDirError`."""
     problem = query_value(db, "PRAGMA quick_check(1)")
     if problem != "ok":
         raise damaged(where, " ".join(problem.split()))
 
 
-def check_clean_marker(db: Database, where: str, clean: str | None) -> None:
+def check_clean_marker(db: SqliteConnection, where: str, clean: str | None) -> None:
     """Compare the rows with the marker of a clean shutdown, if there is one. Raises `DataDirError`."""
     if clean is not None and (marker := clean_marker(db)) != clean:
         raise damaged(where, f"it has {marker}, and was closed with {clean}")
 
 
-def check_database(db: Database, where: str, head: Head) -> None:
+def check_database(db: SqliteConnection, where: str, head: StoreHead) -> None:
     """Verify every page and every row, without keeping any. Raises `DataDirError`."""
     check_structure(db, where)
     check_clean_marker(db, where, head.clean)
@@ -142,7 +142,7 @@ def check_database(db: Database, where: str, head: Head) -> None:
     head.check_trusted_weight(weigh(db, last=head.hard.trusted))
 
 
-def clean_marker(db: Database, trusted: int | None = None) -> str:
+def clean_marker(db: SqliteConnection, trusted: int | None = None) -> str:
     """The clean-shutdown marker: row counts, which let the next start detect missing rows.
 
     The log has no gap up to `trusted`. If that is given, this part is not read.

@@ -13,7 +13,7 @@ from retinue.node.storage.wal import has_active_wal
 from retinue.plumbing.platforms import sync_path
 
 
-class Replacement:
+class ReplacementStore:
     """A fresh store in a subdirectory, which `close` deletes. Methods raise `StorageError`."""
 
     def __init__(self, directory: DataDirectory) -> None:

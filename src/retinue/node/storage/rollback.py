@@ -15,9 +15,9 @@ from retinue.core.log import Log, decode_configuration
 from retinue.core.origin import BASE_STEP, restored_cluster_id
 from retinue.core.quorum import next_epoch
 from retinue.node.storage import format3
-from retinue.node.storage.directory import Database, Rollback
+from retinue.node.storage.directory import Rollback, SqliteConnection
 from retinue.node.storage.manifest import HIGHEST
-from retinue.node.storage.reading import Head, StoredRows
+from retinue.node.storage.reading import StoredRows, StoreHead
 from retinue.node.storage.rows import SELECT_ENTRIES, entries_of
 from retinue.node.storage.tables import Tables
 from retinue.node.storage.watermark import Watermark, member_count
@@ -25,7 +25,7 @@ from retinue.node.storage.watermark import Watermark, member_count
 _SLICE_BYTES = 128 << 10
 
 
-def can_continue_alone(db: Database, head: Head, mark: Watermark | None) -> bool:
+def can_continue_alone(db: SqliteConnection, head: StoreHead, mark: Watermark | None) -> bool:
     """Whether no file knows of another member, and the log is a prefix of the history."""
     hard = head.hard
     if member_count(hard) != 1 or (mark is not None and mark.members != 1) or not hard.voter or hard.quarantined:

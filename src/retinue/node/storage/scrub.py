@@ -4,9 +4,9 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 
-from retinue.node.storage.directory import Database
+from retinue.node.storage.directory import SqliteConnection
 from retinue.node.storage.manifest import HIGHEST, LOWEST
-from retinue.node.storage.reading import Head, read_head
+from retinue.node.storage.reading import StoreHead, read_head
 from retinue.node.storage.rows import SELECT_ENTRIES, SELECT_SLICES_FROM, DamagedRow, check_slice, entries_of
 from retinue.node.storage.store import Store
 
@@ -44,7 +44,7 @@ class Scrub:
             is_done = step()
             yield self._read_bytes
 
-    def _read_entries(self, db: Database, head: Head, last: int) -> bool:
+    def _read_entries(self, db: SqliteConnection, head: StoreHead, last: int) -> bool:
         """Check the next entries, and return whether they were the last."""
         trusted, expected = head.hard.trusted, max(self._version, self._store.tables.hard.floor + 1)
         with closing(db.execute(SELECT_ENTRIES, (self._version, HIGHEST))) as rows:
@@ -63,7 +63,7 @@ class Scrub:
             raise DamagedRow(f"version {expected}", "it is missing")
         return True
 
-    def _read_slices(self, db: Database, end: int) -> bool:
+    def _read_slices(self, db: SqliteConnection, end: int) -> bool:
         """Check the next slices, and return whether they were the last. Obsolete ones may be gone."""
         expected = max(self._slice, self._store.tables.first_slice)
         with closing(db.execute(SELECT_SLICES_FROM, (self._slice,))) as rows:

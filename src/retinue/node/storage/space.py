@@ -17,7 +17,7 @@ import os
 import sqlite3
 import time
 
-from retinue.node.storage.directory import Database, query_value
+from retinue.node.storage.directory import SqliteConnection, query_value
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ _INCREMENTAL = 2
 _NOT_NOW = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY)
 
 
-def enable_vacuum(db: Database) -> None:
+def enable_vacuum(db: SqliteConnection) -> None:
     """Request the pointer map. That takes effect in a blank database, or with the next `VACUUM`."""
     db.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").close()
 
@@ -54,7 +54,7 @@ def _lacks_directory(error: sqlite3.Error) -> bool:
 class Space:
     """The obsolete slices and free pages of one database. Methods raise `sqlite3.Error`."""
 
-    def __init__(self, db: Database) -> None:
+    def __init__(self, db: SqliteConnection) -> None:
         self._db = db
         self._page_bytes: int = query_value(db, "PRAGMA page_size")
         self._is_incremental = query_value(db, "PRAGMA auto_vacuum") == _INCREMENTAL

@@ -35,10 +35,10 @@ from retinue.node.storage.copies import copy_files, has_copy
 from retinue.node.storage.directory import (
     SYNCHRONOUS,
     Connect,
-    Database,
     DataDirectory,
     OpenReport,
     Rollback,
+    SqliteConnection,
     configure,
     connect_sqlite,
     damaged,
@@ -51,8 +51,8 @@ from retinue.node.storage.losses import LOST_COMMITS, Evidence, has_outdated_wal
 from retinue.node.storage.manifest import RESERVED_META, Position, weigh
 from retinue.node.storage.migration import update_views
 from retinue.node.storage.reading import (
-    Head,
     StoredRows,
+    StoreHead,
     check_clean_marker,
     check_database,
     check_structure,
@@ -133,7 +133,7 @@ class Store:
                 file_system,
             )
         self._connect, self._synchronous = connect, synchronous
-        self._reader: Database | None = None
+        self._reader: SqliteConnection | None = None
         self._closed = self._loaded = self._is_shrinking = self._is_writing = False
         self._watermark = WatermarkWriter(data_dir, synchronous)
         self._has_filled_wal = False  # since the last pass of the scrub
@@ -158,7 +158,7 @@ class Store:
             if self._synchronous == "OFF":  # Creating the database would sync it several times.
                 self._execute("PRAGMA synchronous=OFF")
             enable_vacuum(self._db)
-            head = Head(FORMAT, HardState(node_id=uuid.uuid4().hex), None, {}, {}, None)
+            head = StoreHead(FORMAT, HardState(node_id=uuid.uuid4().hex), None, {}, {}, None)
         else:
             head = read_head(self._db, self.where)
         if member and head.hard.name not in ("", member):
@@ -182,7 +182,7 @@ class Store:
             self._begin_writing()
             self._clean = None
 
-    def _judge(self, evidence: Evidence, head: Head) -> None:
+    def _judge(self, evidence: Evidence, head: StoreHead) -> None:
         """Decide whether commits are missing, and whether the node continues without them or loses its vote."""
         self._found_mark = evidence.last_mark
         self._is_rolled_back, self._lost_commits = evidence.is_reset, False
@@ -482,7 +482,7 @@ class Store:
 
     # --- finding and healing damage ---
 
-    def connect_uncached(self) -> Database:
+    def connect_uncached(self) -> SqliteConnection:
         """A further connection, which reads the database from the disk and not from the kernel's cache."""
         self.check_files()
         forget_cached(self.directory.database_file())

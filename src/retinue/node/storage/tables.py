@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from retinue.core.entries import HardState, Slice
 from retinue.core.events import DropLog, Install, Save, SaveEntries, SaveEpoch, SaveSlice, SaveState
-from retinue.node.storage.directory import Database
+from retinue.node.storage.directory import SqliteConnection
 from retinue.node.storage.manifest import LOWEST, Position, encode_state_row
 from retinue.node.storage.migration import migrate_format3
 from retinue.node.storage.reading import clean_marker
@@ -38,7 +38,7 @@ _PUT_META = "INSERT OR REPLACE INTO meta VALUES (?, ?, ?)"
 class Tables:
     """The tables at one commit. A transaction works on a copy, which is dropped if it is rolled back."""
 
-    db: Database
+    db: SqliteConnection
     space: Space
     format: int
     hard: HardState

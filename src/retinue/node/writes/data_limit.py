@@ -16,7 +16,7 @@ from retinue.core.keyspace.names import POP_RECEIPTS_NAME, TAKEN_JOBS_NAME
 from retinue.core.keyspace.table import KEY_OVERHEAD_BYTES, TTL_OVERHEAD_BYTES
 from retinue.core.replica import Replica
 from retinue.node.writes.batch import Batch, PatchContent, content_bytes
-from retinue.node.writes.commands import Load, SoloWrite, Writes
+from retinue.node.writes.commands import CollectionLoad, SoloWrite, Writes
 
 NEAR_FRACTION, NEAR_BYTES = 1 / 32, 8 << 20
 """Writes are charged exactly when the room left is below `NEAR_FRACTION` of the limit, or below `NEAR_BYTES`."""
@@ -108,7 +108,7 @@ class DataLimit:
         """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""
         if write.request_id in self._request_ids:
             return True
-        loaded = write.collections if isinstance(write, Load) else {}
+        loaded = write.collections if isinstance(write, CollectionLoad) else {}
         as_new_bytes = write.size_bytes + len(write.keys[0]) + _NEW_KEY_BYTES * len(write.changes)
         as_new_bytes += sum(collection.size_bytes for collection in loaded.values())
         if as_new_bytes <= self.spare_bytes:

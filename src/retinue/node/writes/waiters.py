@@ -46,7 +46,7 @@ NO_ROOM = Found((), ())
 """The command has found jobs, but must wait until the store has room for their outcomes."""
 
 
-class Blocking(Protocol):
+class WaitingCommand(Protocol):
     """A command that may have to wait for elements."""
 
     @property
@@ -67,7 +67,9 @@ class Blocking(Protocol):
 class Waiter:
     """A blocking command of `client`, from its first attempt to its reply."""
 
-    def __init__(self, waiters: Waiters, command: Blocking, client: object, keys: Sequence[str], type_: int) -> None:
+    def __init__(
+        self, waiters: Waiters, command: WaitingCommand, client: object, keys: Sequence[str], type_: int
+    ) -> None:
         self.waiters = waiters
         self.command = command
         self.client = client
@@ -220,7 +222,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self._may_have_missed = False
         """Whether a patch may have passed a waiter by: during draining, or between two leaderships."""
 
-    def begin(self, lane: Lane, command: Blocking, client: object, keys: Sequence[str], type_: int) -> Waiter:
+    def begin(self, lane: Lane, command: WaitingCommand, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
         client = client if lane.circuit is None else lane.circuit.id
         self.pop_receipts.drop(client, keys)

@@ -16,7 +16,7 @@ from retinue.core.keyspace.stream_layout import (
     Consumer,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     decode_part,
     id_field,
     split_field,
@@ -64,8 +64,10 @@ def _consistent(stored: dict[bytes, bytes]) -> Changes:
         for kind in (CURSORS, CONSUMERS, OWNED, PENDING)
     }
     # The index stands in for a pending entry that is lost, and a lost cursor was at least at the last pending entry.
-    pending = {(each.group, each.id): each for each in parts[OWNED] + parts[PENDING] if isinstance(each, Pending)}
-    implied: list[Cursor | Consumer | Pending] = [Cursor(each.group, id_field(0), UNKNOWN) for each in parts[CONSUMERS]]
+    pending = {(each.group, each.id): each for each in parts[OWNED] + parts[PENDING] if isinstance(each, PendingEntry)}
+    implied: list[Cursor | Consumer | PendingEntry] = [
+        Cursor(each.group, id_field(0), UNKNOWN) for each in parts[CONSUMERS]
+    ]
     for each in sorted(pending.values()):
         consumer = Consumer(each.group, each.consumer, each.delivered_ms, each.delivered_ms)
         implied += Cursor(each.group, each.id, UNKNOWN), consumer, each

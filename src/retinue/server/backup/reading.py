@@ -65,7 +65,7 @@ _decode_record = msgspec.json.Decoder(KeyRecord).decode
 _decode_chunk = msgspec.json.Decoder(ChunkRecord).decode
 
 
-class Summary(msgspec.Struct, frozen=True):
+class BackupSummary(msgspec.Struct, frozen=True):
     """What a verified backup holds."""
 
     header: Header
@@ -120,11 +120,11 @@ class Reader:
                 yield self.names.databases[record.db].name_of(key), Row(version, 0, *stored, record.expires_ms)
             raise EOFError
 
-    def verify(self, progress: OnProgress | None = None) -> Summary:
+    def verify(self, progress: OnProgress | None = None) -> BackupSummary:
         """Read to the end. Raises `BackupError`."""
         for _ in self.rows(progress=progress):
             pass
-        return Summary(self.header, self.keys)
+        return BackupSummary(self.header, self.keys)
 
     def _decode(self, line: bytes) -> KeyRecord | ChunkRecord:
         record = _decode_record(line)
@@ -285,7 +285,7 @@ def _unreadable(name: str, error: OSError) -> BackupError:
     return BackupError(f"{name} cannot be read ({error.strerror}): check its path and permissions.")
 
 
-def check(file: Path, progress: OnProgress | None = None, name: str = "") -> Summary:
+def check(file: Path, progress: OnProgress | None = None, name: str = "") -> BackupSummary:
     """Read a whole backup and verify it. Raises `BackupError`."""
     with open_backup(file, name) as reader:
         return reader.verify(progress)

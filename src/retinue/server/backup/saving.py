@@ -14,7 +14,7 @@ from typing import IO, Any
 from retinue.client.blocking import Client, download
 from retinue.plumbing.files import move, remove_temporary, replacing, sync_stream
 from retinue.server.backup.format import BackupError, Header
-from retinue.server.backup.reading import STDIN, OnProgress, Reader, Summary, check, open_backup
+from retinue.server.backup.reading import STDIN, BackupSummary, OnProgress, Reader, check, open_backup
 
 GZIP_LEVEL = 3
 _PARTIAL = ".retinue-backup.{}.partial"
@@ -28,7 +28,7 @@ def save(
     on_received: OnProgress | None = None,
     on_verified: OnProgress | None = None,
     on_kept: Callable[[Path], None] | None = None,
-) -> Summary:
+) -> BackupSummary:
     """Save the leader's state, or if `stale` that of the first node that responds. A failure leaves `file` as it was.
 
     If `file` is a backup of another cluster, it is renamed, and `on_kept` gets its new path. Raises `BackupError`, and
@@ -49,7 +49,9 @@ def save(
     return summary
 
 
-def stream(client: Client, sink: IO[bytes], *, stale: bool = False, progress: OnProgress | None = None) -> Summary:
+def stream(
+    client: Client, sink: IO[bytes], *, stale: bool = False, progress: OnProgress | None = None
+) -> BackupSummary:
     """Write a backup to a pipe, and verify it on the way. Raises as `save` does; `sink` then has no valid backup."""
     with _download(client, stale=stale) as chunks:
         tee = _Tee(chunks, sink)
@@ -147,7 +149,7 @@ def _write(chunks: Iterable[bytes], opened: IO[bytes], progress: OnProgress | No
                 progress(max(0, lines - 1), None)
 
 
-def _verified(partial: Path, file: Path, progress: OnProgress | None) -> Summary:
+def _verified(partial: Path, file: Path, progress: OnProgress | None) -> BackupSummary:
     try:
         return check(partial, progress, "what arrived")
     except BackupError as error:

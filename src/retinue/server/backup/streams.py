@@ -17,7 +17,7 @@ from retinue.core.keyspace.stream_layout import (
     Consumer,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     decode_part,
     decode_words,
     encode_words,
@@ -115,20 +115,20 @@ def with_valid_counters(head: Head, changes: Changes) -> Changes:
         raise ValueError(f"entries_added must be from {length}, the number of entries, to 2^63 - 1")
     if head.max_deleted_id > head.last_id:
         raise ValueError("max_deleted_id must not be above last_id")
-    if any(isinstance(part, Pending) and part.id > head.last_id for part in parts):
+    if any(isinstance(part, PendingEntry) and part.id > head.last_id for part in parts):
         raise ValueError("the id of a pending entry must not be above last_id")
     capped: Changes = {}
     for part in parts:
         if isinstance(part, Cursor) and part.entries_read > _MAX_COUNT:
             capped |= part._replace(entries_read=_MAX_COUNT).fields()
-        elif isinstance(part, Pending) and part.deliveries > _MAX_COUNT:
+        elif isinstance(part, PendingEntry) and part.deliveries > _MAX_COUNT:
             capped |= part._replace(deliveries=_MAX_COUNT).fields()
     return changes | capped
 
 
 def _part_fields(head: Head, element: _Group | _Consumer | _Pending, known: set[bytes]) -> Changes:
     group, name = raw_of(element.group), f"group {element.group!r}"
-    part: Cursor | Consumer | Pending
+    part: Cursor | Consumer | PendingEntry
     if isinstance(element, _Group):
         entries_read = _count("entries_read", element.entries_read, UNKNOWN)
         part = Cursor(group, _id("last_delivered_id", element.last_delivered_id), entries_read)
@@ -140,7 +140,7 @@ def _part_fields(head: Head, element: _Group | _Consumer | _Pending, known: set[
     else:
         name = f"pending entry {element.id} of {name}"
         owner, deliveries = raw_of(element.consumer), _count("deliveries", element.deliveries)
-        part = Pending(group, _id("a pending entry", element.id), owner, element.delivered_ms, deliveries)
+        part = PendingEntry(group, _id("a pending entry", element.id), owner, element.delivered_ms, deliveries)
         is_valid = prefix_of(CONSUMERS, group) + owner in known and part.id > id_field(0)
         needs = "an id from 0-1 on, and its group and its consumer before it"
     if not is_valid:

@@ -15,7 +15,7 @@ class Example(Struct, frozen=True):
     note: str = ""
 
 
-class Group(Struct, frozen=True):
+class RouteGroup(Struct, frozen=True):
     """Routes about one topic, with their examples by method and path."""
 
     name: str
@@ -28,7 +28,7 @@ _NEW_MACHINE = "http://HOST:PORT"
 _PLACEHOLDERS = "Replace the words in capitals."
 
 GROUPS = (
-    Group(
+    RouteGroup(
         "Exercise",
         "Write a key on the leader, and read it on any node.",
         {
@@ -38,7 +38,7 @@ GROUPS = (
             "DELETE /delete/{key}": Example(_COLOR),
         },
     ),
-    Group(
+    RouteGroup(
         "Keys",
         "The full API for keys, with batches, expiry and watches.",
         {
@@ -64,7 +64,7 @@ GROUPS = (
             "GET /writes/{version}": Example({"version": 1}, note="Take the version from the response to a write."),
         },
     ),
-    Group(
+    RouteGroup(
         "Compatibility",
         "Other names for the routes of the exercise.",
         {
@@ -78,7 +78,7 @@ GROUPS = (
             ),
         },
     ),
-    Group(
+    RouteGroup(
         "Monitoring",
         "The state of this node and of its cluster.",
         {
@@ -89,7 +89,7 @@ GROUPS = (
             "GET /events": Example(),
         },
     ),
-    Group(
+    RouteGroup(
         "Browsing",
         "What the live page shows of your data.",
         {
@@ -99,7 +99,7 @@ GROUPS = (
             "GET /value": Example(_COLOR),
         },
     ),
-    Group(
+    RouteGroup(
         "Probes",
         "Checks for load balancers and scripts, which need no token.",
         {
@@ -113,7 +113,7 @@ GROUPS = (
             "GET /openapi.json": Example(),
         },
     ),
-    Group(
+    RouteGroup(
         "Administration",
         "Settings, leadership and backups.",
         {
@@ -125,7 +125,7 @@ GROUPS = (
             "GET /backup": Example(note="To keep a backup, use `retinue backup`."),
         },
     ),
-    Group(
+    RouteGroup(
         "Members",
         "The machines of the cluster.",
         {
@@ -141,7 +141,7 @@ GROUPS = (
             ),
         },
     ),
-    Group(
+    RouteGroup(
         "Credentials",
         "For a cluster that has tokens or TLS.",
         {

@@ -16,7 +16,7 @@ from typing import Protocol
 
 import msgspec
 
-from retinue.server.proxy.rounds import REQUEST_OVERHEAD_BYTES, Arrival, Kind, Request, Rounds, count_reads
+from retinue.server.proxy.rounds import REQUEST_OVERHEAD_BYTES, Arrival, RedisRequest, RequestKind, Rounds, count_reads
 from retinue.server.resp.protocol import frames
 from retinue.server.resp.protocol.frames import (
     Acknowledge,
@@ -36,7 +36,7 @@ _SETTLEMENT = b"settlement"
 _READS = frames.Reads()
 
 
-class Ports(Protocol):
+class CircuitHost(Protocol):
     """The surroundings of a circuit."""
 
     cursor: int
@@ -61,10 +61,10 @@ class Circuit:
 
     rounds_class = Rounds
 
-    def __init__(self, id_: bytes, ports: Ports) -> None:
+    def __init__(self, id_: bytes, ports: CircuitHost) -> None:
         self.id, self._ports = id_, ports
         self.waiting = self.rounds_class()
-        self.round: list[Request] = []
+        self.round: list[RedisRequest] = []
         """The requests of the current round that have no reply."""
         self.answered = 0
         """The position of the first of those."""
@@ -95,7 +95,7 @@ class Circuit:
         self._awaits_horizons = True
         """Whether an empty round has to precede the next write or subscription."""
         self._was_cut = self._has_left = self._has_ended_input = False
-        self._reader = frames.FrameReader(frames.TO_PROXY)
+        self._reader = frames.ProxyFrameReader(frames.TO_PROXY)
         self._chunks: list[bytes] = []
 
     @property
@@ -127,7 +127,7 @@ class Circuit:
     def is_blocking(self) -> bool:
         """Whether the next request to be answered may block."""
         requests = self.round or self.waiting.requests
-        return bool(requests) and not self.pending_reads and Kind.BLOCKS in requests[0].kind
+        return bool(requests) and not self.pending_reads and RequestKind.BLOCKS in requests[0].kind
 
     @property
     def is_urgent(self) -> bool:
@@ -159,7 +159,7 @@ class Circuit:
         if self.is_ready and not (self.round or self.pending_reads) and self.has_requests:
             if self._must_settle or (self._awaits_horizons and self.waiting.needs_horizons):
                 name = _SETTLEMENT if self._must_settle else b""
-                self.round = [Request(b"", name, Kind.ALONE, bool(self._transaction), self.arrival)]
+                self.round = [RedisRequest(b"", name, RequestKind.ALONE, bool(self._transaction), self.arrival)]
             else:
                 self.round = self.waiting.take()
             self._since, self._sent_ms, self.has_begun = self._ports.cursor, self._ports.now_ms, True
@@ -214,13 +214,13 @@ class Circuit:
 
     def opened(self) -> None:
         """The leader has accepted the new link."""
-        self._reader, self._chunks = frames.FrameReader(frames.TO_PROXY), []
+        self._reader, self._chunks = frames.ProxyFrameReader(frames.TO_PROXY), []
         if not self.has_begun:
             self._go_on()
-        elif self.round and Kind.UNRECORDED in self.round[0].kind:
+        elif self.round and RequestKind.UNRECORDED in self.round[0].kind:
             self._ports.close(f"its {self.round[0].name.decode().upper()} has no reply, and cannot be sent twice")
         else:
-            may_have_written = any(Kind.WRITES in each.kind for each in self.round)
+            may_have_written = any(RequestKind.WRITES in each.kind for each in self.round)
             header = Resume(self.answered, self._since if may_have_written else None, self._cursor, self._state)
             self._ports.send_to_leader(frame(header, *self.subscriptions, *self._transaction))
 
@@ -229,7 +229,9 @@ class Circuit:
         self.is_ready, self._was_cut, self._chunks = False, True, []
         if self.pending_reads:
             self.round = [
-                Request(request(*each), each[0].lower(), Kind.READS, is_in_transaction=False, arrival=self.arrival)
+                RedisRequest(
+                    request(*each), each[0].lower(), RequestKind.READS, is_in_transaction=False, arrival=self.arrival
+                )
                 for each in self._lost_reads()
             ]
             self._reads, self.pending_reads = b"", 0

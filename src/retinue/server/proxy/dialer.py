@@ -18,7 +18,7 @@ class Caller(Protocol):
         """Begin a link."""
 
 
-class Dialer:
+class LinkPacer:
     """Lets `OPENING_LINKS` open at a time. After one has failed, only one tries, until the leader accepts it."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from retinue.server.proxy.relay import Relay
 
 
-class Link(asyncio.Protocol):
+class LeaderLink(asyncio.Protocol):
     """A connection to the leader. It concerns its relay only while it is the current one."""
 
     transport: asyncio.Transport | None = None

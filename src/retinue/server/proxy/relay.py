@@ -19,7 +19,7 @@ from retinue.plumbing.parsing import join_address
 from retinue.server.proxy.circuit import Circuit
 from retinue.server.proxy.client_input import ClientInput
 from retinue.server.proxy.discovery import Leader
-from retinue.server.proxy.link import Link
+from retinue.server.proxy.link import LeaderLink
 from retinue.server.resp.protocol import frames
 from retinue.server.resp.protocol.replies import OK, error
 
@@ -60,7 +60,7 @@ class Relay(asyncio.Protocol):
     transport: asyncio.Transport
 
     def __init__(self, server: ProxyServer) -> None:
-        self.link: Link | None = None
+        self.link: LeaderLink | None = None
         self._server, self._discovery = server, server.discovery
         self._circuit = Circuit(secrets.token_urlsafe(16).encode(), self)
         self._input = ClientInput()
@@ -307,7 +307,7 @@ class Relay(asyncio.Protocol):
     def dial(self) -> None:
         """It is the turn of this link."""
         assert self._discovery.leader is not None
-        self.link = Link(self, self._discovery.leader)
+        self.link = LeaderLink(self, self._discovery.leader)
 
     @property
     def _may_change_cluster(self) -> bool:

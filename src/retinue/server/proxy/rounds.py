@@ -23,7 +23,7 @@ _NAME_END = 32
 """The name of a read ends within so many bytes of its request."""
 
 
-class Kind(Flag):
+class RequestKind(Flag):
     """How a request may share a round."""
 
     NEUTRAL = 0
@@ -38,27 +38,28 @@ class Kind(Flag):
     """It has an effect that leaves no record, so it cannot be sent again."""
 
 
-_NEUTRAL = Kind.NEUTRAL  # Each access to an enum member costs a lookup.
-_BLOCKING_POP = Kind.WRITES | Kind.ALONE | Kind.BLOCKS
+_NEUTRAL = RequestKind.NEUTRAL  # Each access to an enum member costs a lookup.
+_BLOCKING_POP = RequestKind.WRITES | RequestKind.ALONE | RequestKind.BLOCKS
 _EXCEPTIONS = {
-    "ping echo select discard unwatch": Kind.NEUTRAL,
-    "multi": Kind.WRITES,  # A round should rather end before a transaction than within it.
-    "exec": Kind.WRITES | Kind.READS,
-    "auth hello reset quit": Kind.ALONE,
-    "subscribe psubscribe": Kind.ALONE | Kind.SUBSCRIBES,
+    "ping echo select discard unwatch": RequestKind.NEUTRAL,
+    "multi": RequestKind.WRITES,  # A round should rather end before a transaction than within it.
+    "exec": RequestKind.WRITES | RequestKind.READS,
+    "auth hello reset quit": RequestKind.ALONE,
+    "subscribe psubscribe": RequestKind.ALONE | RequestKind.SUBSCRIBES,
     "blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop xreadgroup": _BLOCKING_POP,
-    "xread wait waitaof": Kind.ALONE | Kind.BLOCKS,
-    "flushall flushdb": Kind.WRITES | Kind.ALONE,
+    "xread wait waitaof": RequestKind.ALONE | RequestKind.BLOCKS,
+    "flushall flushdb": RequestKind.WRITES | RequestKind.ALONE,
 }
 KINDS = {
-    name: Kind.WRITES if each.role is Role.WRITE or each.may_write else Kind.READS for name, each in COMMANDS.items()
+    name: RequestKind.WRITES if each.role is Role.WRITE or each.may_write else RequestKind.READS
+    for name, each in COMMANDS.items()
 }
 KINDS |= {name.encode(): kind for names, kind in _EXCEPTIONS.items() for name in names.split()}
 
 _UNKNOWN = _BLOCKING_POP
 """A node of a later release may know the command."""
 
-_KEY_READS = {name for name, each in COMMANDS.items() if each.reads_keyspace and KINDS[name] is Kind.READS}
+_KEY_READS = {name for name, each in COMMANDS.items() if each.reads_keyspace and KINDS[name] is RequestKind.READS}
 _KEY_READS |= {name.upper() for name in _KEY_READS}
 """They neither block nor change the client's state."""
 
@@ -74,12 +75,12 @@ class Arrival(msgspec.Struct, frozen=True):
     """How many outages its circuit had behind it."""
 
 
-class Request(msgspec.Struct, frozen=True):
+class RedisRequest(msgspec.Struct, frozen=True):
     """A request of a client."""
 
     encoded: bytes
     name: bytes
-    kind: Kind
+    kind: RequestKind
     is_in_transaction: bool
     """Whether `MULTI` is open after it."""
     arrival: Arrival
@@ -101,7 +102,7 @@ class Rounds:
     """The requests of one client that have not been sent."""
 
     def __init__(self) -> None:
-        self.requests: deque[Request] = deque()
+        self.requests: deque[RedisRequest] = deque()
         self.size_bytes = 0
         self._is_in_transaction = False
 
@@ -113,40 +114,42 @@ class Rounds:
     @property
     def needs_horizons(self) -> bool:
         """Whether one of the requests could not be resumed without the horizons (`node/writes/circuits.py`)."""
-        return any(each.kind & (Kind.WRITES | Kind.SUBSCRIBES) for each in self.requests)
+        return any(each.kind & (RequestKind.WRITES | RequestKind.SUBSCRIBES) for each in self.requests)
 
     def add(self, arguments: list[bytes], encoded: bytes, arrival: Arrival) -> None:
         """Add a request. Whether it opens or ends a transaction follows from its words, whatever its reply is."""
         name, is_bare = arguments[0].lower(), len(arguments) == 1
         kind = _NEUTRAL if self._is_in_transaction and name not in _NOT_QUEUED else self.kind_of(name)
         if name == b"client" and b"".join(arguments[1:2]).lower() == b"kill":
-            kind = Kind.ALONE | Kind.UNRECORDED  # On the next leader, its id or address means another client.
+            kind = (
+                RequestKind.ALONE | RequestKind.UNRECORDED
+            )  # On the next leader, its id or address means another client.
         elif name == b"multi" and is_bare:
             self._is_in_transaction = True
         elif name == b"exec" or (is_bare and name in (b"discard", b"reset")):
             self._is_in_transaction = False
-        self.requests.append(Request(encoded, name, kind, self._is_in_transaction, arrival))
+        self.requests.append(RedisRequest(encoded, name, kind, self._is_in_transaction, arrival))
         self.size_bytes += len(encoded) + REQUEST_OVERHEAD_BYTES
 
-    def kind_of(self, name: bytes) -> Kind:
+    def kind_of(self, name: bytes) -> RequestKind:
         """The kind of a request that is not queued for `EXEC`."""
         return KINDS.get(name, _UNKNOWN)
 
-    def take(self) -> list[Request]:
+    def take(self) -> list[RedisRequest]:
         """Remove the next round."""
         requests, left_bytes = self.requests, self.size_bytes - ROUND_BYTES
         if len(requests) == 1:  # Most clients wait for each reply, and the loop below would take just this request.
             self.size_bytes = 0
             return [requests.pop()]
-        taken: list[Request] = []
+        taken: list[RedisRequest] = []
         while requests and len(taken) < ROUND_REQUESTS and self.size_bytes > left_bytes:
             kind = requests[0].kind
-            if taken and kind is not _NEUTRAL and Kind.ALONE in kind:
+            if taken and kind is not _NEUTRAL and RequestKind.ALONE in kind:
                 break
             if taken and len(requests[0].encoded) > ROUND_BYTES:
                 break
             taken.append(requests.popleft())
             self.size_bytes -= len(taken[-1].encoded) + REQUEST_OVERHEAD_BYTES
-            if kind is not _NEUTRAL and Kind.ALONE in kind:
+            if kind is not _NEUTRAL and RequestKind.ALONE in kind:
                 break
         return taken

@@ -19,7 +19,7 @@ from retinue.plumbing.local_users.users import Users
 from retinue.plumbing.parsing import join_address
 from retinue.plumbing.processes import TERMINATION_SIGNALS, raise_open_file_limit
 from retinue.plumbing.settings import is_loopback
-from retinue.server.proxy.dialer import Dialer
+from retinue.server.proxy.dialer import LinkPacer
 from retinue.server.proxy.discovery import Access, Discovery
 from retinue.server.proxy.relay import OUTAGE_S, Relay
 from retinue.server.resp.connections.lingering import LingeringSockets
@@ -55,7 +55,7 @@ class ProxyServer:
         self.outlasts_resets = outlasts_resets
         """Whether an idle client goes on in a new cluster. Otherwise it is closed, so that it notices the loss."""
         self.discovery = Discovery(find_access, self._follow_leader, needs_tokens=needs_tokens)
-        self.dialer = Dialer()
+        self.dialer = LinkPacer()
         self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
         self.request_bytes = self.memory_bytes // 2
         """The limit of one request. For a moment, it takes four times its size."""

@@ -17,7 +17,7 @@ from retinue.core.keyspace.stream_layout import (
     Consumer,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     id_field,
     idle_ms,
     is_group_field,
@@ -53,7 +53,7 @@ def change(rng, stream, model):
     if action < 0.6:
         assert group.add_consumer(consumer, 7) == (consumer not in consumers)
         consumers.add(consumer)
-        pending[id_] = Pending(name, id_, consumer, rng.randrange(9), rng.randrange(9))
+        pending[id_] = PendingEntry(name, id_, consumer, rng.randrange(9), rng.randrange(9))
         group.deliver(pending[id_])
     elif action < 0.8:
         assert group.acknowledge(id_) == (pending.pop(id_, None) is not None)
@@ -88,7 +88,7 @@ def test_the_groups_of_a_stream_are_independent_of_each_other_and_of_its_entries
 def test_a_copy_tells_entries_from_parts_and_stays_as_it_was():
     group = group_of(stream := stream_of([1, MAX_ID]))
     group.add_consumer(b"c", 7)
-    group.deliver(pending := Pending(b"g", id_field(1), b"c", 7, 1))
+    group.deliver(pending := PendingEntry(b"g", id_field(1), b"c", 7, 1))
     copy, cursor = StreamCopy(stream.collection.detached()), group.cursor
     group.destroy(Unlimited())
     assert copy.head == Head(id_field(MAX_ID), id_field(0), 2)

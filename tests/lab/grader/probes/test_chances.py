@@ -9,7 +9,7 @@ from retinue.lab.grader.grading import grading_of
 from retinue.lab.grader.probes import defects
 from retinue.lab.grader.probes.delays import SingleWrites
 from retinue.lab.grader.probes.failures import FailureProbes
-from retinue.lab.grader.probes.findings import Finding, Grid, Verdict
+from retinue.lab.grader.probes.findings import Grid, ProbeOutcome, ProbeResult
 from retinue.lab.grader.probes.procedure import final_findings
 from retinue.lab.grader.probes.subject import Put, Subject, pools_at
 from retinue.lab.grader.probes.tracking import Copy, Tracked
@@ -62,10 +62,10 @@ def test_one_slow_write_is_no_random_delay():
 
 def test_a_defect_skips_the_probes_that_it_hides_unless_they_saw_a_sign():
     subject = Subject(print)
-    subject.conclude(Verdict.OK, "no success", defects.QUORUM_IGNORED, defects.POOL)
+    subject.conclude(ProbeOutcome.OK, "no success", defects.QUORUM_IGNORED, defects.POOL)
     subject.doubt(defects.LOST_SENDS, "one lost", "look")
-    subject._findings["waits for all"] = Finding("waits for all", Verdict.FOUND, "", Grid("", [], {}))
-    findings = {each.fault: each for each in final_findings(subject, Verdict.SKIPPED, "")}
+    subject._findings["waits for all"] = ProbeResult("waits for all", ProbeOutcome.FOUND, "", Grid("", [], {}))
+    findings = {each.fault: each for each in final_findings(subject, ProbeOutcome.SKIPPED, "")}
     labels = [findings[name].label for name in ("quorum ignored", "lost sends", "sends queue in a pool")]
     assert labels == ["skipped", "undecided", "ok"]
     assert '"waits for all" would hide it' in findings["quorum ignored"].evidence
@@ -81,9 +81,9 @@ def test_a_defect_skips_the_probes_that_it_hides_unless_they_saw_a_sign():
 )
 def test_an_ignored_defect_does_not_clear_one_that_it_hides(fail, ignore, result):
     subject = Subject(print)
-    subject.conclude(Verdict.OK, "all equal", defects.LOST_SENDS, defects.OLD_VALUE_WINS)
-    subject._findings["waits for all"] = Finding("waits for all", Verdict.FOUND, "", Grid("", [], {}))
-    findings = final_findings(subject, Verdict.SKIPPED, "")
+    subject.conclude(ProbeOutcome.OK, "all equal", defects.LOST_SENDS, defects.OLD_VALUE_WINS)
+    subject._findings["waits for all"] = ProbeResult("waits for all", ProbeOutcome.FOUND, "", Grid("", [], {}))
+    findings = final_findings(subject, ProbeOutcome.SKIPPED, "")
     assert Checked(name="", findings=findings, grading=grading_of(fail, ignore, is_strict=False)).result == result
 
 
@@ -98,20 +98,20 @@ def test_an_ignored_defect_does_not_clear_one_that_it_hides(fail, ignore, result
 )
 def test_a_probe_that_was_skipped_for_an_ignored_defect_is_undecided(excused, hidden):
     subject = Subject(print)
-    subject.conclude(Verdict.SKIPPED, "it cannot show", hidden)
-    subject._findings[excused.name] = Finding(excused.name, Verdict.FOUND, "", Grid("", [], {}))
+    subject.conclude(ProbeOutcome.SKIPPED, "it cannot show", hidden)
+    subject._findings[excused.name] = ProbeResult(excused.name, ProbeOutcome.FOUND, "", Grid("", [], {}))
     grading = grading_of([], [excused.name], is_strict=False)
-    checked = Checked(name="", findings=final_findings(subject, Verdict.SKIPPED, ""), grading=grading)
+    checked = Checked(name="", findings=final_findings(subject, ProbeOutcome.SKIPPED, ""), grading=grading)
     assert checked.names("undecided") == [hidden.name]
 
 
 def test_replicas_count_as_compared_if_any_of_their_probes_decided():
-    skipped = Finding("lost sends", Verdict.SKIPPED, "")
+    skipped = ProbeResult("lost sends", ProbeOutcome.SKIPPED, "")
     assert Checked(name="", findings=[skipped]).result == "undecided"
-    assert Checked(name="", findings=[skipped, Finding("old value wins", Verdict.OK, "")]).result == "pass"
+    assert Checked(name="", findings=[skipped, ProbeResult("old value wins", ProbeOutcome.OK, "")]).result == "pass"
 
 
-@pytest.mark.parametrize(("status", "verdict"), [(404, Verdict.OK), (503, Verdict.SKIPPED)])
+@pytest.mark.parametrize(("status", "verdict"), [(404, ProbeOutcome.OK), (503, ProbeOutcome.SKIPPED)])
 def test_a_leader_that_refuses_reads_cannot_show_a_failed_write(status, verdict):
     subject = Subject(print)
     reader = ReadRoute(DIALECTS["set"].read, ValueSchema(("value",)))

@@ -9,7 +9,7 @@ import pytest
 from retinue import LocalCluster
 from retinue.lab.early_responses import GRACE_MS, MOST_WRITES, Acknowledged
 from retinue.lab.grader.probes.early_responses import judge_early_responses
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.subject import Subject, pools_at
 from retinue.lab.targets.dialects import DIALECTS
 from retinue.lab.targets.foreign.discovery import Api
@@ -45,7 +45,7 @@ def outcomes(
         subject.max_delay_ms = delay_ms if is_stated else None
         known_ms = delay_ms if is_stated else delay_ms + lag_ms[1]
         judge_early_responses(subject, [write(rng) for _ in range(MOST_WRITES)], quorum, known_ms)
-        findings = [each for each in subject.findings(Verdict.SKIPPED, "") if each.label != "skipped"]
+        findings = [each for each in subject.findings(ProbeOutcome.SKIPPED, "") if each.label != "skipped"]
         seen.update({each.fault if each.label == "FAIL" else each.label for each in findings} or {"skipped"})
     return seen
 

@@ -9,7 +9,7 @@ import pytest
 from retinue.lab.grader.probes import defects
 from retinue.lab.grader.probes.budget import TimeLimit
 from retinue.lab.grader.probes.delays import SingleWrites
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.subject import Subject, pools_at
 from retinue.lab.grader.probes.tracking import Copy, Tracked
 from retinue.lab.targets.dialects import DIALECTS
@@ -49,14 +49,14 @@ def verdicts(delays, stall_ms, hiccups=0):
 
 @pytest.mark.parametrize("delays", ["constant", "shared", "per follower"])
 def test_noise_does_not_pass_for_a_random_delay(delays):
-    assert {*verdicts(delays, 0)} == {Verdict.FOUND}
-    assert Verdict.OK not in verdicts(delays, 0, hiccups=2)
-    assert Verdict.OK not in verdicts(delays, 350) + verdicts(delays, 1000)
+    assert {*verdicts(delays, 0)} == {ProbeOutcome.FOUND}
+    assert ProbeOutcome.OK not in verdicts(delays, 0, hiccups=2)
+    assert ProbeOutcome.OK not in verdicts(delays, 350) + verdicts(delays, 1000)
 
 
 def test_random_delays_are_never_accused_and_pass_on_a_quiet_machine():
-    assert {*verdicts("random", 0)} == {Verdict.OK}
-    assert Verdict.FOUND not in verdicts("random", 100) + verdicts("random", 1000)
+    assert {*verdicts("random", 0)} == {ProbeOutcome.OK}
+    assert ProbeOutcome.FOUND not in verdicts("random", 100) + verdicts("random", 1000)
 
 
 def test_a_start_does_not_count_against_the_limit():

@@ -12,7 +12,7 @@ from dataclasses import replace
 import pytest
 
 from retinue.lab.grader.probes import recipes
-from retinue.lab.grader.probes.snippets import WIDTH, Access, preparation, snippet
+from retinue.lab.grader.probes.snippets import WIDTH, UserAccess, preparation, snippet
 from retinue.lab.grader.probes.starting import discover_with_retries
 from retinue.lab.grader.probes.subject import Subject
 from retinue.lab.targets.dialects import DIALECTS, Dialect, Route, named_dialect
@@ -83,14 +83,14 @@ OF_REPLICAS = {
 @pytest.mark.parametrize("defect", OF_REPLICAS)
 def test_a_snippet_shows_its_defect(paste, defect):
     with started(RIGHT.with_fault(defect)) as (urls, api):
-        lines = snippet(OF_REPLICAS[defect], Access(urls), api, DELAY_MS)
+        lines = snippet(OF_REPLICAS[defect], UserAccess(urls), api, DELAY_MS)
         assert any(nodes_differ(paste(lines)) for _ in range(TRIES))
 
 
 @pytest.mark.parametrize("read", ["GET /get/{key}", pytest.param("GET /dump", marks=pytest.mark.slow)])
 def test_no_snippet_shows_a_defect_of_a_right_server(paste, read):
     with started(replace(RIGHT, api=replace(RIGHT.api, dump="GET /dump", schema="keyed")), read) as (urls, api):
-        snippets = [snippet(recipe, Access(urls), api, DELAY_MS) for recipe in OF_REPLICAS.values()]
+        snippets = [snippet(recipe, UserAccess(urls), api, DELAY_MS) for recipe in OF_REPLICAS.values()]
         with ThreadPoolExecutor(len(snippets)) as pool:
             outputs = list(pool.map(paste, snippets))
     assert [output for output in outputs if nodes_differ(output)] == []
@@ -106,7 +106,7 @@ def test_a_read_by_dump_shows_the_value_the_status_and_an_error(paste):
     reader = ReadRoute(DIALECTS["set"].dump, DumpSchema((), None, ValueSchema(("is",))))
     api = Api(DIALECTS["set"], reader=reader, follower_reader=reader)
     with serving(routes) as url:
-        lines = snippet(recipes.LOST_SENDS, Access([url, f"http://127.0.0.1:{free_ports(1)[0]}"]), api, 0)
+        lines = snippet(recipes.LOST_SENDS, UserAccess([url, f"http://127.0.0.1:{free_ports(1)[0]}"]), api, 0)
         output = paste(["sleep() { :; }", *lines])
     assert re.search(r"leader: check\w+-first \(status 200", output)
     assert re.search(r"follower http\S+: curl: \(7\)", output)
@@ -117,9 +117,9 @@ def test_every_recipe_runs_with_the_urls_of_a_project_and_new_keys(paste):
     every.remove(recipes.SHARED_CONTAINER)
     every += [recipes.burst(3), recipes.early_response(3), recipes.write_between(":", ":", "it fails")]
     every.append(recipes.overwrite_after(":"))
-    snippets = [snippet(recipe, Access(), API, 0) for recipe in every]
+    snippets = [snippet(recipe, UserAccess(), API, 0) for recipe in every]
     assert max(len(line) for lines in snippets for line in lines) <= WIDTH
-    assert "Set LEADER" in preparation(recipes.LOST_SENDS, Access(), "")
+    assert "Set LEADER" in preparation(recipes.LOST_SENDS, UserAccess(), "")
 
     keys = []
     routes = {
@@ -142,7 +142,7 @@ def test_routes_and_urls_stay_text_and_secrets_stay_out(paste, tmp_path):
     with serving(
         {"POST /a!b/set": lambda query, body: seen.append((query["x"], body["value"][-5:])) or (200, {})}
     ) as url:
-        access = Access([url.replace("//", "//ann:hunter2@") + "/a!b", url], has_token=True)
+        access = UserAccess([url.replace("//", "//ann:hunter2@") + "/a!b", url], has_token=True)
         lines = snippet(recipes.WRITE_FAILS, access, api, 0)
         paste(lines, RETINUE_TOKEN="t", http_proxy=url)
     assert (seen, list(tmp_path.iterdir())) == ([(text, "first")], [])

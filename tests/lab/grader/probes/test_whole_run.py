@@ -7,7 +7,7 @@ import pytest
 
 from retinue.cli import main
 from retinue.lab.grader.probes.defects import LOST_SENDS
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.subject import Subject
 from tests.lab.grader.processes import findings_of, found, running
 from tests.lab.grader.variants import draw
@@ -56,8 +56,8 @@ def test_a_failed_write_is_visible_only_while_some_followers_run():
 
 def test_a_sign_of_a_defect_takes_back_an_ok_and_is_not_forgotten():
     subject = Subject(print)
-    subject.conclude(Verdict.OK, "none lost", LOST_SENDS)
+    subject.conclude(ProbeOutcome.OK, "none lost", LOST_SENDS)
     subject.doubt(LOST_SENDS, "two lost", "look")
-    assert subject.verdict(LOST_SENDS) is Verdict.UNDECIDED
-    subject.conclude(Verdict.OK, "none lost", LOST_SENDS)
-    assert "none lost; before that: two lost" in [each.evidence for each in subject.findings(Verdict.SKIPPED, "")]
+    assert subject.verdict(LOST_SENDS) is ProbeOutcome.UNDECIDED
+    subject.conclude(ProbeOutcome.OK, "none lost", LOST_SENDS)
+    assert "none lost; before that: two lost" in [each.evidence for each in subject.findings(ProbeOutcome.SKIPPED, "")]

@@ -5,7 +5,7 @@ import struct
 
 import pytest
 
-from retinue.core.standing import Verdict
+from retinue.core.standing import ExclusionReason
 from tests.server.resp.serving import encoded
 from tests.serving import Cluster
 from tests.waiting import wait_until
@@ -117,7 +117,7 @@ def test_a_node_that_is_shut_out_ends_the_wait_with_an_error(host, three, block)
     reader, node = block(three.followers[0]), three.followers[0].node
 
     async def shut_out():
-        node.exclusion._shut_out(Verdict.REMOVED, node.cluster.cluster_id)
+        node.exclusion._shut_out(ExclusionReason.REMOVED, node.cluster.cluster_id)
 
     host.run(shut_out())
     assert reader.line().startswith(b"-MASTERDOWN")

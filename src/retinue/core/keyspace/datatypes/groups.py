@@ -15,7 +15,7 @@ from retinue.core.keyspace.stream_layout import (
     UNKNOWN,
     Consumer,
     Cursor,
-    Pending,
+    PendingEntry,
     decode_part,
     end_of,
     id_field,
@@ -50,7 +50,7 @@ class Group:
     def __init__(self, stream: Stream, name: bytes) -> None:
         self.stream, self.name = stream, name
 
-    def _part(self, field: bytes) -> Cursor | Consumer | Pending | None:
+    def _part(self, field: bytes) -> Cursor | Consumer | PendingEntry | None:
         value = self.stream.get(field)
         return None if value is None else decode_part(field, value)
 
@@ -120,9 +120,9 @@ class Group:
 
     # --- pending entries ---
 
-    def pending(self, id_: bytes) -> Pending | None:
+    def pending(self, id_: bytes) -> PendingEntry | None:
         """The pending entry with this id."""
-        return cast("Pending | None", self._part(prefix_of(PENDING, self.name) + id_))
+        return cast("PendingEntry | None", self._part(prefix_of(PENDING, self.name) + id_))
 
     def pending_ranks(self, first: int = 0, last: int = MAX_ID, *, consumer: bytes | None = None) -> range:
         """The ranks of the pending entries with ids from `first` to `last`, of all consumers or of one."""
@@ -131,7 +131,7 @@ class Group:
         prefix = prefix_of(PENDING, self.name) if consumer is None else prefix_of(OWNED, self.name, consumer)
         return self.stream.ranks_of_fields(prefix + id_field(first), prefix + id_field(last) + b"\0")
 
-    def pending_at(self, ranks: range) -> Iterator[Pending]:
+    def pending_at(self, ranks: range) -> Iterator[PendingEntry]:
         """The pending entries with these ranks."""
         return _parts_at(self.stream, ranks)
 
@@ -144,7 +144,7 @@ class Group:
             ranks = ranks[counts[consumer] :]
         return counts
 
-    def deliver(self, pending: Pending) -> None:
+    def deliver(self, pending: PendingEntry) -> None:
         """Make an entry pending for a consumer, and take it from any other."""
         if (before := self.pending(pending.id)) is not None and before.consumer != pending.consumer:
             self.stream.update(dict.fromkeys(before.fields()))

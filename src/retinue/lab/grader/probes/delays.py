@@ -12,7 +12,7 @@ from statistics import median
 
 from retinue.lab.early_responses import EXERCISE_FOLLOWERS
 from retinue.lab.grader.probes import defects, recipes
-from retinue.lab.grader.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Verdict
+from retinue.lab.grader.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, ProbeOutcome
 from retinue.lab.grader.probes.subject import Subject
 from retinue.lab.grader.probes.tracking import Copy, Tracked, Tracker, by_write, idle_noise_ms, tracking
 
@@ -215,10 +215,10 @@ class SingleWrites:
         if not (pattern := self._pattern()):
             if self._is_random(control_ms):
                 why = f"{delays}: the times between the copies differ from write to write, by more than {noise}"
-                return subject.conclude(Verdict.OK, why, defect)
+                return subject.conclude(ProbeOutcome.OK, why, defect)
             why = f"{delays}: {len(self.writes)} writes did not stand out from {noise}"
             advice = "read how the leader draws its delays, or " + RUN_AGAIN
-            return subject.conclude(Verdict.UNDECIDED, why, defect, advice=advice)
+            return subject.conclude(ProbeOutcome.UNDECIDED, why, defect, advice=advice)
         evidence = f"{delays}: {pattern}"
         picture = by_write(self.writes, "When the copies of single writes arrived at the followers.")
         return subject.found(defect, evidence, picture, recipes.DELAY_NOT_RANDOM, settings=self._settings_line)
@@ -238,15 +238,15 @@ class SingleWrites:
         subject, quorum, late = self._subject, self._quorum, self._late
         if self.responds_early:
             evidence = "writes were acknowledged while a follower still lacked them"
-            return subject.conclude(Verdict.OK, evidence, defects.WAITS_FOR_ALL)
+            return subject.conclude(ProbeOutcome.OK, evidence, defects.WAITS_FOR_ALL)
         if quorum is None or quorum >= len(subject.followers):
             why = "needs a known write quorum below the number of followers"
-            return subject.conclude(Verdict.SKIPPED, why, defects.WAITS_FOR_ALL)
+            return subject.conclude(ProbeOutcome.SKIPPED, why, defects.WAITS_FOR_ALL)
         is_early = any(copy.absent_ms > write.acknowledged_ms for write in self.writes for copy in write.copies)
         if len(late) < TIGHT_WRITES - 1 or is_early:
             why = "the copies and the responses arrived too close together to tell"
             advice = "pause one follower, and see whether a write is still acknowledged at once"
-            return subject.conclude(Verdict.UNDECIDED, why, defects.WAITS_FOR_ALL, advice=advice)
+            return subject.conclude(ProbeOutcome.UNDECIDED, why, defects.WAITS_FOR_ALL, advice=advice)
         evidence = (
             f"quorum {quorum}: all {len(self.writes)} writes were acknowledged only with their last copy, up to "
             f"{max(_waited_ms(write, quorum) for write in late):.0f} ms after the quorum had them"
@@ -264,7 +264,9 @@ class SingleWrites:
             if one.present_ms < other.absent_ms and other.has_arrived
         }
         if any(pair[::-1] in before for pair in before):
-            return subject.conclude(Verdict.OK, "the copies of a write arrive in varying order", defects.ONE_BY_ONE)
+            return subject.conclude(
+                ProbeOutcome.OK, "the copies of a write arrive in varying order", defects.ONE_BY_ONE
+            )
         overdue = [write for write in self.writes if write.delayed_ms > longest_ms + 2 * MARGIN_MS + 4 * self.idle_ms]
         if longest_ms < SHORTEST_RANGE_MS or len(overdue) < FEWEST_WRITES or len(before) < len(subject.followers):
             why = "the copies arrived in one order or together, but no later than one delay may explain"
@@ -273,7 +275,7 @@ class SingleWrites:
             advice += "" if longest_ms else "; with --url, give --max-delay-ms"
             if subject.has(defects.LOST_SENDS):  # Copies that never arrive show no order.
                 advice = CURE_LOST_SENDS
-            return subject.conclude(Verdict.UNDECIDED, why, defects.ONE_BY_ONE, advice=advice)
+            return subject.conclude(ProbeOutcome.UNDECIDED, why, defects.ONE_BY_ONE, advice=advice)
         evidence = (
             f"largest delay {longest_ms:g} ms: the copies of {len(self.writes)} writes always arrived in the same "
             f"order, the last after up to {self.slowest_ms:.0f} ms"

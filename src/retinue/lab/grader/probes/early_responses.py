@@ -13,7 +13,7 @@ from retinue.lab.early_responses import (
     proof_of_early_responses,
 )
 from retinue.lab.grader.probes import defects, recipes
-from retinue.lab.grader.probes.findings import Grid, Tone, Verdict
+from retinue.lab.grader.probes.findings import Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Subject
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.loads import closed_loop
@@ -31,7 +31,7 @@ async def probe_early_responses(subject: Subject, slowest_ms: float) -> None:
     quorum, now_ms = subject.quorum, subject.target.now_ms
     if not quorum:
         why = "needs --write-quorum to find the defect, and the project's folder to rule it out"
-        return subject.conclude(Verdict.SKIPPED, why, *DEFECTS)
+        return subject.conclude(ProbeOutcome.SKIPPED, why, *DEFECTS)
     subject.progress("counting the copies of acknowledged writes")
     delay_ms = slowest_ms if subject.max_delay_ms is None else min(slowest_ms, subject.max_delay_ms)
     ends_ms = now_ms() + max(LIMIT_MS, FEWEST_WRITES * delay_ms)
@@ -92,7 +92,7 @@ def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quor
         advice = f"list all {EXERCISE_FOLLOWERS} followers in --followers"
     if subject.max_delay_ms is None:
         advice = f"state the leader's largest delay in --max-delay-ms, {advice}"
-    return subject.conclude(Verdict.UNDECIDED, why, *DEFECTS, advice=f"{advice}, or give the project's folder")
+    return subject.conclude(ProbeOutcome.UNDECIDED, why, *DEFECTS, advice=f"{advice}, or give the project's folder")
 
 
 def _grid(followers: Sequence[str], writes: Sequence[Acknowledged]) -> Grid:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from statistics import median
 
 from retinue.lab.grader.probes import defects, recipes
-from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, Tone, Verdict
+from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.grader.probes.waiting import MARGIN_MS
 
@@ -86,11 +86,11 @@ def _chance(hit: int, others: int) -> float:
 
 def judge_all_writes(subject: Subject) -> None:
     """Hold the verdicts on failed writes against the writes of the whole run."""
-    if subject.verdict(defects.WRITES_FAIL) is Verdict.OK:
+    if subject.verdict(defects.WRITES_FAIL) is ProbeOutcome.OK:
         if _failed(subject):
             subject.doubt(defects.WRITES_FAIL, _tally(subject), READ_THE_LOG)
         elif subject.healthy_writes:
-            subject.conclude(Verdict.OK, _tally(subject), defects.WRITES_FAIL)
+            subject.conclude(ProbeOutcome.OK, _tally(subject), defects.WRITES_FAIL)
     if put := subject.failure_in_body:
         subject.found(
             defects.FAILURE_IN_BODY,

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 from retinue.errors import ClusterError
 from retinue.lab.grader.probes import defects, recipes
-from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, Tone, Verdict
+from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.nodes import Nodes
 from retinue.lab.grader.probes.subject import Put, Subject
 from retinue.lab.grader.probes.waiting import MARGIN_MS, PROMPT_MS, Pace, Watched, watch
@@ -95,8 +95,8 @@ class FailureProbes:
         if subject.has(defects.WAITS_FOR_ALL):
             # A leader with a very short timeout is prompt once by chance.
             if not ((await self._watch_paused(last)).is_prompt and (await self._watch_paused(last)).is_prompt):
-                return subject.conclude(Verdict.SKIPPED, "it waits for all", *WAITING_DEFECTS)
-            subject.withdraw(defects.WAITS_FOR_ALL, Verdict.UNDECIDED, "paused followers did not delay a write")
+                return subject.conclude(ProbeOutcome.SKIPPED, "it waits for all", *WAITING_DEFECTS)
+            subject.withdraw(defects.WAITS_FOR_ALL, ProbeOutcome.UNDECIDED, "paused followers did not delay a write")
         blocking = [paused for paused in (last, first) if await self._waits_for(paused)]
         if len(blocking) == 2 and (spare == 1 or await self._waits_for(last[-1:])) and not responds_early:
             self._found_waiting(defects.WAITS_FOR_ALL, last[-1:])
@@ -105,9 +105,9 @@ class FailureProbes:
         elif blocking:
             self._found_waiting(defects.WAITS_FOR_FIXED, blocking[-1])
         if blocking:
-            return subject.conclude(Verdict.SKIPPED, "it waits for the wrong followers", *WAITING_DEFECTS)
+            return subject.conclude(ProbeOutcome.SKIPPED, "it waits for the wrong followers", *WAITING_DEFECTS)
         evidence = f"quorum {quorum}, the first or the last {counted(spare, 'follower')} paused: no write waited"
-        return subject.conclude(Verdict.OK, evidence, *WAITING_DEFECTS)
+        return subject.conclude(ProbeOutcome.OK, evidence, *WAITING_DEFECTS)
 
     def _found_waiting(self, defect: defects.Defect, paused: Sequence[str]) -> None:
         subject = self._subject
@@ -162,13 +162,13 @@ class FailureProbes:
             subject.found(defects.DEAD_FOLLOWER, evidence, picture, self._recipe(dead, Action.KILL, "the write fails"))
         elif good == len(puts) and self._has_failed_with_dead:  # Short delays can hide a send that fails slowly.
             evidence += " under short delays, but writes had failed under longer ones"
-            subject.conclude(Verdict.UNDECIDED, evidence, defects.DEAD_FOLLOWER, advice=RUN_AGAIN)
+            subject.conclude(ProbeOutcome.UNDECIDED, evidence, defects.DEAD_FOLLOWER, advice=RUN_AGAIN)
         elif good == len(puts):
-            subject.conclude(Verdict.OK, evidence, defects.DEAD_FOLLOWER)
+            subject.conclude(ProbeOutcome.OK, evidence, defects.DEAD_FOLLOWER)
         else:
             evidence += ", but writes fail with all followers too" if is_repetition and not is_sound else ""
             advice = f"raise the leader's timeouts, or {RUN_AGAIN}"
-            subject.conclude(Verdict.UNDECIDED, evidence, defects.DEAD_FOLLOWER, advice=advice)
+            subject.conclude(ProbeOutcome.UNDECIDED, evidence, defects.DEAD_FOLLOWER, advice=advice)
         self._has_failed_with_dead = good < len(puts)
         return self._has_failed_with_dead
 
@@ -190,7 +190,7 @@ class FailureProbes:
             picture = self._picture(followers, Action.KILL, "succeeds", "bad")
             subject.found(defects.SUCCESS_WITHOUT_QUORUM, evidence, picture, self._recipe(followers, Action.KILL))
             others = (*ALONE_DEFECTS, defects.LEADER_COUNTED, defects.QUORUM_IGNORED)
-            return subject.conclude(Verdict.SKIPPED, "no write fails", *others)
+            return subject.conclude(ProbeOutcome.SKIPPED, "no write fails", *others)
         if 200 <= put.written.status < 300:
             picture = self._picture(followers, Action.KILL, str(put.written.status), "bad")
             recipe = self._recipe(followers, Action.KILL, "the write has a status below 300")
@@ -198,7 +198,7 @@ class FailureProbes:
         if put.written.response is None:
             evidence = f"{subject.at_quorum}no follower alive, and {put.response_text}"
         advice = "give the leader a timeout, after which it responds with an error"
-        verdict = Verdict.UNDECIDED if put.written.response is None else Verdict.OK
+        verdict = ProbeOutcome.UNDECIDED if put.written.response is None else ProbeOutcome.OK
         subject.conclude(verdict, evidence, defects.SUCCESS_WITHOUT_QUORUM, defects.FAILURE_IN_BODY, advice=advice)
         self._judge_too_few()
         await self._probe_visible(put, followers)
@@ -217,7 +217,7 @@ class FailureProbes:
                 return subject.found(defects.LEADER_COUNTED, evidence, picture, self._recipe(others, action))
         if copied := sum(watched.has_copies for watched, _, _ in self._too_few):
             evidence = f"one follower too few: {counted(copied, 'write')} reached the others without a success"
-            subject.conclude(Verdict.OK, subject.at_quorum + evidence, defects.LEADER_COUNTED)
+            subject.conclude(ProbeOutcome.OK, subject.at_quorum + evidence, defects.LEADER_COUNTED)
         elif self._too_few:
             self._conclude_without_copies(f"{subject.at_quorum}one follower too few: ", defects.LEADER_COUNTED)
         return None
@@ -227,7 +227,7 @@ class FailureProbes:
         why, advice = "no write reached all running followers", _BY_HAND
         if self._subject.target.api.follower_reader is None:
             why, advice = "no write succeeded, but the followers cannot be read", NAME_THE_READ
-        self._subject.conclude(Verdict.UNDECIDED, situation + why, defect, advice=advice)
+        self._subject.conclude(ProbeOutcome.UNDECIDED, situation + why, defect, advice=advice)
 
     async def _probe_visible(self, put: Put, dead: Sequence[str]) -> None:
         subject, defect = self._subject, defects.FAILED_WRITE_VISIBLE
@@ -238,14 +238,14 @@ class FailureProbes:
             recipe = self._recipe(dead, Action.KILL, "the write does not succeed, but the leader has its value")
             subject.found(defect, f"{what} can be read from the leader", picture, recipe)
         elif not seen.responded and seen.status:
-            subject.conclude(Verdict.SKIPPED, "the leader refuses reads without its followers", defect)
+            subject.conclude(ProbeOutcome.SKIPPED, "the leader refuses reads without its followers", defect)
         elif not seen.responded:
             advice = "let the leader serve reads while a write waits"
             subject.conclude(
-                Verdict.UNDECIDED, "the leader serves no reads without its followers", defect, advice=advice
+                ProbeOutcome.UNDECIDED, "the leader serves no reads without its followers", defect, advice=advice
             )
         else:
-            subject.conclude(Verdict.OK, "a write that failed cannot be read", defect)
+            subject.conclude(ProbeOutcome.OK, "a write that failed cannot be read", defect)
 
     # --- another quorum ---
 
@@ -258,7 +258,7 @@ class FailureProbes:
         evidence = f"{subject.at_quorum}only {counted(needed, 'follower')} running: "
         if (put := watched.put) is None or not subject.is_usual_success(put):
             if watched.has_copies:
-                return subject.conclude(Verdict.OK, f"{evidence}a write reached them, and did not succeed", defect)
+                return subject.conclude(ProbeOutcome.OK, f"{evidence}a write reached them, and did not succeed", defect)
             return self._conclude_without_copies(evidence, defect)
         picture = self._picture(paused, Action.PAUSE, "succeeds", "bad")
         return subject.found(

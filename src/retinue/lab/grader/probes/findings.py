@@ -8,7 +8,7 @@ import msgspec
 from retinue.lab.grader.probes.defects import DEFECTS
 
 
-class Verdict(enum.StrEnum):
+class ProbeOutcome(enum.StrEnum):
     """How a probe ended."""
 
     OK = "ok"
@@ -50,12 +50,12 @@ class Timeline(msgspec.Struct, tag=True):
     rows: dict[str, list[Mark]]
 
 
-class Finding(msgspec.Struct):
+class ProbeResult(msgspec.Struct):
     """The result of the probe for one defect."""
 
     fault: str
     """The name of the defect, under the key that JSON has for it."""
-    verdict: Verdict
+    verdict: ProbeOutcome
     evidence: str
     picture: Grid | Timeline | None = None
     reproduce: list[str] = []
@@ -70,11 +70,11 @@ class Finding(msgspec.Struct):
     @property
     def label(self) -> str:
         """`FAIL` or `NOTE` for a defect that was found, else the verdict."""
-        if self.verdict is not Verdict.FOUND:
+        if self.verdict is not ProbeOutcome.FOUND:
             return self.verdict.value
         return "FAIL" if DEFECTS[self.fault].is_demanded else "NOTE"
 
     @property
     def title(self) -> str:
         """The words that go with the label: the defect if it was found, else what the probe expects."""
-        return self.fault if self.verdict is Verdict.FOUND else DEFECTS[self.fault].expected
+        return self.fault if self.verdict is ProbeOutcome.FOUND else DEFECTS[self.fault].expected

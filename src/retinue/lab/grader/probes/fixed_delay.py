@@ -4,7 +4,7 @@ import asyncio
 
 from retinue.lab.grader.probes import defects, queues
 from retinue.lab.grader.probes.failures import FailureProbes
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.settings import StartSettings
 from retinue.lab.grader.probes.starting import Starter
 from retinue.lab.grader.probes.subject import Subject
@@ -45,7 +45,7 @@ class FixedDelayProbes:
         else:
             why = f"under a delay of {self._delay_ms / 1000:g} s no copy arrived: the leader gives up sooner"
             advice = "raise the leader's timeouts to 5 s beyond its largest delay, and check again"
-            return subject.conclude(Verdict.UNDECIDED, why, *DEFECTS, advice=advice)
+            return subject.conclude(ProbeOutcome.UNDECIDED, why, *DEFECTS, advice=advice)
         if (write := await self._probe_single_writes(tracker)) is None:
             return None
         if write.put is not None and write.put.is_acknowledged and subject.verdict(defects.QUORUM_IGNORED) is None:
@@ -77,7 +77,7 @@ class FixedDelayProbes:
             tracker = await queues.single_write(subject, delay_ms)
             [write] = tracker.writes
             if write.delayed_ms > IN_FORCE_SHARE * delay_ms:
-                subject.conclude(Verdict.OK, "the leader's delay holds the sends back", defects.DELAY_IN_FOLLOWER)
+                subject.conclude(ProbeOutcome.OK, "the leader's delay holds the sends back", defects.DELAY_IN_FOLLOWER)
                 break
             arrived_ms = [copy.present_ms - write.begun_ms for copy in write.copies if copy.has_arrived]
             if arrived_ms and max(arrived_ms) < delay_ms / 3:
@@ -87,17 +87,17 @@ class FixedDelayProbes:
                 break
         else:
             why = f"under a delay of {delay_ms / 1000:g} s the copies came neither at once nor after the delay"
-            subject.conclude(Verdict.UNDECIDED, why, *DEFECTS, advice=USE_THE_VARIABLES)
+            subject.conclude(ProbeOutcome.UNDECIDED, why, *DEFECTS, advice=USE_THE_VARIABLES)
             return None
         queues.judge_single_write(subject, cold, delay_ms)
         queues.judge_single_write(subject, tracker, delay_ms)
         for _ in range(SINGLE_WRITES - 2):
-            if subject.verdict(defects.ONE_BY_ONE) is Verdict.UNDECIDED:
+            if subject.verdict(defects.ONE_BY_ONE) is ProbeOutcome.UNDECIDED:
                 tracker = await queues.single_write(subject, delay_ms)
                 queues.judge_single_write(subject, tracker, delay_ms)
         subject.suspected.discard(defects.POOL)
         [write] = tracker.writes
-        if subject.verdict(defects.ONE_BY_ONE) is Verdict.OK:
+        if subject.verdict(defects.ONE_BY_ONE) is ProbeOutcome.OK:
             self.control_ms = write.begun_ms + write.delayed_ms - min(copy.present_ms for copy in write.copies)
         return write
 
@@ -111,7 +111,7 @@ class FixedDelayProbes:
                 return cold, warm
         self.is_in_force = False
         why = "the variables of the delay have no effect"
-        subject.conclude(Verdict.UNDECIDED, why, *DEFECTS, defects.DELAY_NOT_RANDOM, advice=USE_THE_VARIABLES)
+        subject.conclude(ProbeOutcome.UNDECIDED, why, *DEFECTS, defects.DELAY_NOT_RANDOM, advice=USE_THE_VARIABLES)
         return None
 
     async def _probe_bursts(self, holds_lock: bool, longer_ms: tuple[float, ...]) -> None:
@@ -121,7 +121,7 @@ class FixedDelayProbes:
         for left in reversed(range(BURSTS)):
             subject.progress("concurrent writes")
             await bursts.probe(self._delay_ms)
-            if subject.verdict(defects.POOL) is not Verdict.UNDECIDED or subject.has(defects.DELAY_IN_FOLLOWER):
+            if subject.verdict(defects.POOL) is not ProbeOutcome.UNDECIDED or subject.has(defects.DELAY_IN_FOLLOWER):
                 return
             delay_ms = self._delay_ms if bursts.had_waves else next(delays_ms, None)
             if delay_ms is None or not left:

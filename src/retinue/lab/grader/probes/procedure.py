@@ -16,7 +16,7 @@ from retinue.lab.grader.probes.delays import FEWEST_WRITES, SingleWrites
 from retinue.lab.grader.probes.early_responses import probe_early_responses
 from retinue.lab.grader.probes.failed_writes import READ_THE_LOG, judge_all_writes, probe_failed_writes
 from retinue.lab.grader.probes.failures import ALONE_DEFECTS, NAME_THE_READ, WAITING_DEFECTS, FailureProbes
-from retinue.lab.grader.probes.findings import RUN_AGAIN, Finding, Grid, Verdict
+from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, ProbeOutcome, ProbeResult
 from retinue.lab.grader.probes.masking import skip_hidden
 from retinue.lab.grader.probes.nodes import Nodes
 from retinue.lab.grader.probes.random_burst import probe_random_burst
@@ -80,7 +80,7 @@ def _describe(subject: Subject, writes: SingleWrites) -> None:
     if api.follower_reader and api.follower_reader.route != api.dialect.read:
         subject.about["API"] += f"; at followers {api.follower_reader.route}"
     learn_words(subject, [write.put for write in writes.writes if write.put is not None])
-    subject.conclude(Verdict.OK, "writes are acknowledged", defects.WRITES_FAIL)
+    subject.conclude(ProbeOutcome.OK, "writes are acknowledged", defects.WRITES_FAIL)
 
 
 async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationProbe | None:
@@ -89,7 +89,7 @@ async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationP
         why, advice = "no route returned a value at a follower", NAME_THE_READ
         if not subject.followers:
             why, advice = "no follower is known", "give the followers' addresses with --followers"
-        subject.conclude(Verdict.UNDECIDED, why, *_READING_DEFECTS, advice=advice)
+        subject.conclude(ProbeOutcome.UNDECIDED, why, *_READING_DEFECTS, advice=advice)
         if not subject.target.deletes:
             skip_deletes(subject)
         await probe_failed_writes(subject, _longest_ms(subject, writes), has_raced=False)
@@ -106,7 +106,7 @@ async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationP
 
 
 def _is_open(subject: Subject, *probed: defects.Defect) -> bool:
-    return Verdict.UNDECIDED in map(subject.verdict, probed)
+    return ProbeOutcome.UNDECIDED in map(subject.verdict, probed)
 
 
 def _is_worth_comparing(subject: Subject, *, can_lose: bool, can_overtake: bool) -> bool:
@@ -118,21 +118,21 @@ def _is_worth_comparing(subject: Subject, *, can_lose: bool, can_overtake: bool)
     )
 
 
-def final_findings(subject: Subject, rest: Verdict, why: str, advice: str = RUN_AGAIN) -> list[Finding]:
+def final_findings(subject: Subject, rest: ProbeOutcome, why: str, advice: str = RUN_AGAIN) -> list[ProbeResult]:
     """The findings when a run has ended, in whatever way. Defects without a probe get the verdict `rest`."""
     judge_all_writes(subject)
     skip_hidden(subject)
     return subject.findings(rest, why, advice)
 
 
-def _out_of_time(subject: Subject, budget: TimeLimit) -> list[Finding]:
+def _out_of_time(subject: Subject, budget: TimeLimit) -> list[ProbeResult]:
     why = f"the check reached its limit of {budget.limit_s:g} s of probing, which is no fault of the solution"
-    return final_findings(subject, Verdict.UNDECIDED, why, RUN_AGAIN)
+    return final_findings(subject, ProbeOutcome.UNDECIDED, why, RUN_AGAIN)
 
 
 async def check_running(
     subject: Subject, urls: dict[str, str], named: Dialect | None, token: str, limit_s: float = LIMIT_S
-) -> list[Finding]:
+) -> list[ProbeResult]:
     """Run the probes that need no control of the nodes. The subject has the quorum and delay that the user gave."""
     budget = TimeLimit(limit_s + 100 * (subject.max_delay_ms or 0) / 1000)
     findings = None
@@ -141,28 +141,30 @@ async def check_running(
     return findings or _out_of_time(subject, budget)
 
 
-async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect | None, token: str) -> list[Finding]:
+async def _probe_running(
+    subject: Subject, urls: dict[str, str], named: Dialect | None, token: str
+) -> list[ProbeResult]:
     subject.progress("discovering the API")
     timeout_s = max(12.0, 6 * (subject.max_delay_ms or 0) / 1000)
     try:
         await discover_with_retries(subject, urls, DiscoveryOptions(named, (), False, timeout_s), token)
     except Unhealthy as error:
         judge_unhealthy(subject, error)
-        return final_findings(subject, Verdict.SKIPPED, "no write is acknowledged")
+        return final_findings(subject, ProbeOutcome.SKIPPED, "no write is acknowledged")
     writes = SingleWrites(subject)
     _describe(subject, writes)
     subject.progress("single writes")
     if (probe := await _probe_reading(subject, writes)) is not None:
         writes.judge_sequence()
         if subject.max_delay_ms is None:
-            subject.conclude(Verdict.SKIPPED, "needs --max-delay-ms", defects.DELAY_NOT_RANDOM, defects.POOL)
+            subject.conclude(ProbeOutcome.SKIPPED, "needs --max-delay-ms", defects.DELAY_NOT_RANDOM, defects.POOL)
         elif not subject.has(defects.ONE_BY_ONE):
             if writes.has_delays:
                 writes.judge_randomness()
             else:
                 why = "not every write had a delayed copy"
                 advice = "start the server with delays of 0 to 1000 ms, and give --max-delay-ms 1000"
-                subject.conclude(Verdict.UNDECIDED, why, defects.DELAY_NOT_RANDOM, advice=advice)
+                subject.conclude(ProbeOutcome.UNDECIDED, why, defects.DELAY_NOT_RANDOM, advice=advice)
             subject.progress("concurrent writes")
             await probe_random_burst(subject, writes, subject.max_delay_ms)
         doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
@@ -171,7 +173,7 @@ async def _probe_running(subject: Subject, urls: dict[str, str], named: Dialect 
             probe = await probe_replicas(subject, writes, _longest_ms(subject, writes), is_thorough=True)
             doubt_losses_under_load(subject, probe, writes.losses, _longest_ms(subject, writes))
         await probe_early_responses(subject, writes.slowest_ms)
-    return final_findings(subject, Verdict.SKIPPED, "needs control of the nodes: give the project's folder")
+    return final_findings(subject, ProbeOutcome.SKIPPED, "needs control of the nodes: give the project's folder")
 
 
 class ProjectCheck:
@@ -187,7 +189,7 @@ class ProjectCheck:
         self._control_ms: float | None = None
         """The spread of copies under one fixed delay; `None` unless the variables of the delay are in force."""
 
-    async def run(self, limit_s: float = LIMIT_S) -> list[Finding]:
+    async def run(self, limit_s: float = LIMIT_S) -> list[ProbeResult]:
         """Run the probes, for at most `limit_s` beside the starts.
 
         Raises `ClusterError` if the project does not start, or its API cannot be discovered.
@@ -204,9 +206,9 @@ class ProjectCheck:
         self.starter.setup = self._first
         if self._budget.is_spent:
             return _out_of_time(subject, self._budget)
-        return final_findings(subject, Verdict.SKIPPED, "an earlier finding leaves nothing to probe")
+        return final_findings(subject, ProbeOutcome.SKIPPED, "an earlier finding leaves nothing to probe")
 
-    async def _probe(self) -> list[Finding] | None:
+    async def _probe(self) -> list[ProbeResult] | None:
         """Return the findings only if there is nothing more to probe after the first start."""
         subject, nodes = self._subject, self._nodes
         try:
@@ -214,12 +216,12 @@ class ProjectCheck:
         except Unhealthy as error:
             judge_unhealthy(subject, error, await nodes.log(self.starter.leader), nodes.caveat)
             self._judge_containers()
-            return final_findings(subject, Verdict.SKIPPED, "no write is acknowledged")
+            return final_findings(subject, ProbeOutcome.SKIPPED, "no write is acknowledged")
         self._first = self.starter.setup
         _describe(subject, writes)
         self._judge_containers()
         if nodes.caveat and not subject.target.api.is_replicated:
-            return final_findings(subject, Verdict.UNDECIDED, "no write reached a follower", nodes.caveat)
+            return final_findings(subject, ProbeOutcome.UNDECIDED, "no write reached a follower", nodes.caveat)
         probe = await _probe_reading(subject, writes)
         longest_ms, delay_ms = _longest_ms(subject, writes), subject.max_delay_ms or UNKNOWN_DELAY_MS / 2
         failures = FailureProbes(subject, nodes, Pace(max(delay_ms, writes.slowest_ms), delay_ms, writes.idle_ms))
@@ -235,9 +237,9 @@ class ProjectCheck:
         finally:
             if probe is not None:
                 doubt_losses_under_load(subject, probe, writes.losses, longest_ms)
-            if not failures.had_copies and subject.verdict(defects.ONE_BY_ONE) is not Verdict.OK:
+            if not failures.had_copies and subject.verdict(defects.ONE_BY_ONE) is not ProbeOutcome.OK:
                 why = "writes waited for paused followers, but perhaps only because their sends queue"
-                subject.withdraw(defects.WAITS_FOR_FIXED, Verdict.UNDECIDED, why, queues.READ_THE_CODE)
+                subject.withdraw(defects.WAITS_FOR_FIXED, ProbeOutcome.UNDECIDED, why, queues.READ_THE_CODE)
         if probe is not None:
             with self._undecided_on_error():
                 await self._look_again(writes)
@@ -250,7 +252,9 @@ class ProjectCheck:
             yield
         except (ClusterError, Unhealthy) as error:
             why = error.detail.rstrip(".") if isinstance(error, ClusterError) else f"a healthy write got {error}"
-            self._subject.conclude(Verdict.UNDECIDED, why, *(f for f in probed if self._subject.verdict(f) is None))
+            self._subject.conclude(
+                ProbeOutcome.UNDECIDED, why, *(f for f in probed if self._subject.verdict(f) is None)
+            )
 
     def _judge_containers(self) -> None:
         shared, defect = self._nodes.shared_container, defects.SHARED_CONTAINER
@@ -259,7 +263,7 @@ class ProjectCheck:
             evidence = f"{len(shared)} followers listen in one container"
             self._subject.found(defect, evidence, picture, recipes.SHARED_CONTAINER)
         else:
-            self._subject.conclude(Verdict.OK, "each follower has its own container", defect)
+            self._subject.conclude(ProbeOutcome.OK, "each follower has its own container", defect)
 
     # --- paused and dead followers ---
 
@@ -270,10 +274,10 @@ class ProjectCheck:
         subject.is_healthy = False
         if quorum is None:
             why = "no variable that sets the write quorum was found, or it cannot be changed"
-            subject.conclude(Verdict.UNDECIDED, why, *_QUORUM_DEFECTS, advice=_NAME_THE_QUORUM)
+            subject.conclude(ProbeOutcome.UNDECIDED, why, *_QUORUM_DEFECTS, advice=_NAME_THE_QUORUM)
         elif self._nodes.shared_container or not 1 < quorum < len(subject.followers):
             why = "needs at least three followers that can fail alone"
-            subject.conclude(Verdict.SKIPPED, why, *(f for f in _QUORUM_DEFECTS if subject.verdict(f) is None))
+            subject.conclude(ProbeOutcome.SKIPPED, why, *(f for f in _QUORUM_DEFECTS if subject.verdict(f) is None))
             quorum = None
         if quorum is not None:
             subject.progress("paused followers")
@@ -298,7 +302,7 @@ class ProjectCheck:
         if quorum is not None:
             is_explained = subject.has(defects.WAITS_FOR_TOO_MANY) or subject.has(defects.WAITS_FOR_FIXED)
             if is_explained:
-                subject.conclude(Verdict.SKIPPED, "it waits for the wrong followers", defects.DEAD_FOLLOWER)
+                subject.conclude(ProbeOutcome.SKIPPED, "it waits for the wrong followers", defects.DEAD_FOLLOWER)
             elif await failures.probe_dead_followers(quorum):
                 with self._undecided_on_error():  # The earlier probes may have confused it.
                     await self._start_again(self.starter.setup.with_delays(*SHORT_DELAYS_MS))
@@ -329,7 +333,7 @@ class ProjectCheck:
         subject = self._subject
         if self._first.unit is None:
             why = "no variable that sets the delay was found, or it has no effect"
-            subject.conclude(Verdict.UNDECIDED, why, *_TIMING_DEFECTS, advice=fixed_delay.USE_THE_VARIABLES)
+            subject.conclude(ProbeOutcome.UNDECIDED, why, *_TIMING_DEFECTS, advice=fixed_delay.USE_THE_VARIABLES)
             return writes.judge_sequence()
         probes = fixed_delay.FixedDelayProbes(subject, self.starter, self._first)
         await probes.run(failures, self._quorum, is_leader_slow=writes.stall_ms > SLOW_LEADER_MS)
@@ -343,7 +347,7 @@ class ProjectCheck:
     async def _probe_quorum_again(self, failures: FailureProbes) -> None:
         """Under short delays, where the long one has left the question open."""
         subject, defect = self._subject, defects.QUORUM_IGNORED
-        if subject.verdict(defect) in (None, Verdict.UNDECIDED) and subject.quorum is not None:
+        if subject.verdict(defect) in (None, ProbeOutcome.UNDECIDED) and subject.quorum is not None:
             await self.starter.start(self._first._replace(quorum=len(subject.followers)).with_delays(*SHORT_DELAYS_MS))
             await subject.put()  # The first write of a process is slow.
             put = await subject.put()
@@ -385,20 +389,22 @@ class ProjectCheck:
     def _explain_away(self) -> None:
         """Withdraw findings that are only the effect of another, or rest on a setting that may not be in force."""
         subject, variables = self._subject, self._nodes.variables
-        if subject.verdict(defects.ONE_BY_ONE) in (Verdict.FOUND, Verdict.SKIPPED):
-            subject.withdraw(defects.WAITS_FOR_FIXED, Verdict.SKIPPED, "sends that queue wait for those before them")
+        if subject.verdict(defects.ONE_BY_ONE) in (ProbeOutcome.FOUND, ProbeOutcome.SKIPPED):
+            subject.withdraw(
+                defects.WAITS_FOR_FIXED, ProbeOutcome.SKIPPED, "sends that queue wait for those before them"
+            )
         if subject.has(defects.DELAY_IN_FOLLOWER):
             for defect in queues.QUEUE_DEFECTS:
                 why = "sends queue, but perhaps only because the followers sleep"
-                subject.withdraw(defect, Verdict.UNDECIDED, why, "move the delay to the leader, and check again")
+                subject.withdraw(defect, ProbeOutcome.UNDECIDED, why, "move the delay to the leader, and check again")
         if subject.has(defects.QUORUM_IGNORED):
             for defect in (defects.LEADER_COUNTED, defects.WAITS_FOR_TOO_MANY):
-                subject.withdraw(defect, Verdict.SKIPPED, "the quorum is ignored")
+                subject.withdraw(defect, ProbeOutcome.SKIPPED, "the quorum is ignored")
         is_declared = any(name in variables.own for name in variables.quorum)
-        if not is_declared and subject.verdict(defects.QUORUM_IGNORED) is not Verdict.OK:
+        if not is_declared and subject.verdict(defects.QUORUM_IGNORED) is not ProbeOutcome.OK:
             why = "the compose file sets no quorum, and none could be shown to be in force"
             for defect in _QUORUM_DEFECTS:
-                subject.withdraw(defect, Verdict.UNDECIDED, why, _NAME_THE_QUORUM)
+                subject.withdraw(defect, ProbeOutcome.UNDECIDED, why, _NAME_THE_QUORUM)
             for defect in (defects.LEADER_COUNTED, defects.WAITS_FOR_TOO_MANY):
-                if subject.verdict(defect) is Verdict.OK:
+                if subject.verdict(defect) is ProbeOutcome.OK:
                     subject.doubt(defect, why, _NAME_THE_QUORUM)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from retinue.lab.grader.probes import defects, recipes
-from retinue.lab.grader.probes.findings import RUN_AGAIN, Verdict
+from retinue.lab.grader.probes.findings import RUN_AGAIN, ProbeOutcome
 from retinue.lab.grader.probes.subject import Subject
 from retinue.lab.grader.probes.tracking import Copy, Tracked, Tracker, by_follower, by_write, ran_between, tracking
 from retinue.lab.histories.diagnosis import counted
@@ -127,13 +127,13 @@ def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> N
             picture = by_follower([write], "When the copies of one write arrived.")
             subject.found(defect, evidence, picture, recipes.SENDS_QUEUE)
             why = "the sends of a single write queue already"
-            return subject.conclude(Verdict.SKIPPED, why, defects.ONE_BY_ONE, *QUEUE_DEFECTS)
+            return subject.conclude(ProbeOutcome.SKIPPED, why, defects.ONE_BY_ONE, *QUEUE_DEFECTS)
         subject.suspected.add(defect)
     elif len(write.copies) < 2:
-        return subject.conclude(Verdict.SKIPPED, "needs at least two followers", defects.ONE_BY_ONE)
+        return subject.conclude(ProbeOutcome.SKIPPED, "needs at least two followers", defects.ONE_BY_ONE)
     elif len(arrived) >= 2 and arrived[-1] < 2 * delay_ms * 0.95:
-        return subject.conclude(Verdict.OK, evidence, defects.ONE_BY_ONE)
-    return subject.conclude(Verdict.UNDECIDED, evidence, defects.ONE_BY_ONE, advice=READ_THE_CODE)
+        return subject.conclude(ProbeOutcome.OK, evidence, defects.ONE_BY_ONE)
+    return subject.conclude(ProbeOutcome.UNDECIDED, evidence, defects.ONE_BY_ONE, advice=READ_THE_CODE)
 
 
 # --- concurrent writes ---
@@ -198,9 +198,9 @@ class Bursts:
         in_time = sum(ms < _second_wave_ms(tracker, delay_ms) for ms, _ in _arrivals(tracker, delay_ms))
         evidence = f"{setting}: {in_time} of {len(copies)} copies arrived before a second delay could end"
         if in_time > len(copies) - FEWEST_LATE:
-            return subject.conclude(Verdict.OK, evidence, *QUEUE_DEFECTS)
+            return subject.conclude(ProbeOutcome.OK, evidence, *QUEUE_DEFECTS)
         why = f"{evidence}, but not in waves: the leader or the machine is too slow to tell"
-        return subject.conclude(Verdict.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
+        return subject.conclude(ProbeOutcome.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
 
     async def _await_second_wave(self, tracker: Tracker, delay_ms: float) -> None:
         """Wait until all copies have arrived, or a second wave is over."""
@@ -226,25 +226,29 @@ class Bursts:
         limits_requests &= size % len(subject.followers) == 0
         is_plain = is_long and serves_reads and 2 * size <= len(copies) and not limits_requests
         if arrived > max(4 * size, len(copies) - FEWEST_LATE):
-            subject.conclude(Verdict.OK, f"{evidence}; the others followed together, as in a batch", *QUEUE_DEFECTS)
+            subject.conclude(
+                ProbeOutcome.OK, f"{evidence}; the others followed together, as in a batch", *QUEUE_DEFECTS
+            )
         elif arrived > 4 * size or not (is_plain or is_repeated):
             why = f"{evidence}, which a stall of the machine may explain"
-            subject.conclude(Verdict.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
+            subject.conclude(ProbeOutcome.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
         elif limits_requests:
             evidence += f"; the leader handled {counted(handled, 'write')} at a time"
             if handled < EXERCISE_CONCURRENCY:
                 subject.found(defects.REQUESTS_QUEUE, evidence, picture, recipes.burst(WRITES))
-                subject.conclude(Verdict.SKIPPED, "requests queue before their sends can", defects.POOL)
+                subject.conclude(ProbeOutcome.SKIPPED, "requests queue before their sends can", defects.POOL)
             else:
-                subject.conclude(Verdict.OK, evidence, *QUEUE_DEFECTS)
+                subject.conclude(ProbeOutcome.OK, evidence, *QUEUE_DEFECTS)
         elif serves_reads or handled < at_leader:
             subject.found(defects.POOL, evidence, picture, recipes.burst(WRITES))
             if at_leader >= EXERCISE_CONCURRENCY or (serves_reads and not at_leader):
-                subject.conclude(Verdict.OK, "the leader served requests while sends queued", defects.REQUESTS_QUEUE)
+                subject.conclude(
+                    ProbeOutcome.OK, "the leader served requests while sends queued", defects.REQUESTS_QUEUE
+                )
             else:
                 why = f"the leader took only {counted(at_leader, 'write')}, perhaps because its sends queue"
                 advice = "cure the pool, and check again"
-                subject.conclude(Verdict.UNDECIDED, why, defects.REQUESTS_QUEUE, advice=advice)
+                subject.conclude(ProbeOutcome.UNDECIDED, why, defects.REQUESTS_QUEUE, advice=advice)
         else:
             why = f"{evidence}, but the leader stood still too"
-            subject.conclude(Verdict.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
+            subject.conclude(ProbeOutcome.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from retinue.lab.grader.probes import defects, recipes
 from retinue.lab.grader.probes.delays import CLEAR_DELAY_MS, FEWEST_WRITES, MARGIN_MS, SingleWrites
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.queues import FEWEST_LATE, QUEUE_DEFECTS, READ_THE_CODE, WRITES, burst
 from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Subject
 from retinue.lab.grader.probes.tracking import LEADER_POLL_S, Tracked, by_follower, ran_between, tracking
@@ -36,7 +36,7 @@ async def probe_random_burst(subject: Subject, singles: SingleWrites, longest_ms
     )
     if not late:
         why = f"{evidence}, so there is no small pool; a larger one shows only with the project's folder"
-        return subject.conclude(Verdict.SKIPPED, why, defects.POOL)
+        return subject.conclude(ProbeOutcome.SKIPPED, why, defects.POOL)
     if late >= FEWEST_LATE and ran_between(tracker.follower_reads_ms, polled_ms, ended_ms):
         picture = by_follower(writes, "When the copies of concurrent writes arrived.")
         taken_ms = [polled_ms if has else _first_sign_ms(write) for write, has in zip(writes, stored, strict=True)]
@@ -48,9 +48,9 @@ async def probe_random_burst(subject: Subject, singles: SingleWrites, longest_ms
         if not sends_waited and not serves_reads and _block_reads(singles, longest_ms):
             evidence += "; even during a single write, the followers served reads and the leader did not"
             subject.found(defects.REQUESTS_QUEUE, evidence, picture, recipes.burst(WRITES))
-            return subject.conclude(Verdict.SKIPPED, "requests queue before their sends can", defects.POOL)
+            return subject.conclude(ProbeOutcome.SKIPPED, "requests queue before their sends can", defects.POOL)
     why = f"{evidence}, which a queue of requests, a queue of sends or a busy machine may explain"
-    return subject.conclude(Verdict.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
+    return subject.conclude(ProbeOutcome.UNDECIDED, why, *QUEUE_DEFECTS, advice=READ_THE_CODE)
 
 
 def _first_sign_ms(write: Tracked) -> float:

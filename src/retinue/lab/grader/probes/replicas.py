@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from retinue.lab.grader.probes import defects, recipes
 from retinue.lab.grader.probes.delays import SingleWrites
-from retinue.lab.grader.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Grid, Tone, Verdict
+from retinue.lab.grader.probes.findings import CURE_LOST_SENDS, RUN_AGAIN, Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.histories.replicas import Difference, Settled
 from retinue.lab.observed import Observed
@@ -55,7 +55,7 @@ async def probe_replicas(
     probe = ReplicationProbe(subject.target, observed, subject.new_name(), keys, PHASE_MS, concurrency)
     if is_thorough:
         probe.racers, probe.fewest_raced = THOROUGH_RACERS, KEYS
-    deletes = not is_thorough or Verdict.UNDECIDED in map(subject.verdict, _DELETE_DEFECTS)
+    deletes = not is_thorough or ProbeOutcome.UNDECIDED in map(subject.verdict, _DELETE_DEFECTS)
     await probe.write(
         lambda _, what: subject.progress(what),
         may_lose=bool(writes.losses or writes.stall_ms),
@@ -67,10 +67,12 @@ async def probe_replicas(
     settled = await probe.settle(SETTLE_LIMIT_MS + longest_ms, quiet_ms)
     if settled.silent:
         why = next(iter(settled.silent.values())).rstrip(".")
-        subject.conclude(Verdict.UNDECIDED, why, *REPLICA_DEFECTS, advice=f"read that node's log, or {RUN_AGAIN}")
+        subject.conclude(ProbeOutcome.UNDECIDED, why, *REPLICA_DEFECTS, advice=f"read that node's log, or {RUN_AGAIN}")
     elif not settled.equal and settled.quiet_ms < quiet_ms:
         why = f"the replicas still changed {settled.waited_ms / 1000:.0f} s after the last write"
-        subject.conclude(Verdict.UNDECIDED, why, *REPLICA_DEFECTS, advice=f"cure any queue of sends, or {RUN_AGAIN}")
+        subject.conclude(
+            ProbeOutcome.UNDECIDED, why, *REPLICA_DEFECTS, advice=f"cure any queue of sends, or {RUN_AGAIN}"
+        )
     else:
         single_losses = await _judge_single_losses(subject, writes, quiet_ms)
         doubt = _doubt_of_sends(writes, single_losses, is_thorough=is_thorough)
@@ -164,11 +166,11 @@ def _judge_sends(subject: Subject, probe: ReplicationProbe, settled: Settled, do
         subject.doubt(defects.LOST_SENDS, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
     elif len(keys) < FEWEST_KEYS:
         why = f"{evidence}, too few to tell a defect from a timeout"
-        subject.conclude(Verdict.UNDECIDED, why, defects.LOST_SENDS, advice=_TIMEOUTS)
+        subject.conclude(ProbeOutcome.UNDECIDED, why, defects.LOST_SENDS, advice=_TIMEOUTS)
     elif doubt:
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, {doubt.why}", defects.LOST_SENDS, advice=doubt.advice)
+        subject.conclude(ProbeOutcome.UNDECIDED, f"{evidence}, {doubt.why}", defects.LOST_SENDS, advice=doubt.advice)
     else:
-        subject.conclude(Verdict.OK, evidence, defects.LOST_SENDS)
+        subject.conclude(ProbeOutcome.OK, evidence, defects.LOST_SENDS)
     return not short and len(keys) >= FEWEST_KEYS
 
 
@@ -187,25 +189,27 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
         caption = "Each key got several writes at once. A letter stands for one value."
         subject.found(defect, evidence, _grid(settled, keys, caption), recipes.OLD_VALUE_WINS)
     elif differing and subject.has(defects.LOST_SENDS):
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=CURE_LOST_SENDS)
+        subject.conclude(
+            ProbeOutcome.UNDECIDED, f"{evidence}, which lost sends may explain", defect, advice=CURE_LOST_SENDS
+        )
     elif any(differences.values()):
         subject.doubt(defect, f"{evidence}, too few to tell a defect from a timeout", _TIMEOUTS)
     elif len(probe.acknowledged(KeyKind.RACED)) < FEWEST_KEYS:
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, but too many writes failed", defect, advice=_TIMEOUTS)
+        subject.conclude(ProbeOutcome.UNDECIDED, f"{evidence}, but too many writes failed", defect, advice=_TIMEOUTS)
     elif doubt:
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, {doubt.why}", defect, advice=doubt.advice)
+        subject.conclude(ProbeOutcome.UNDECIDED, f"{evidence}, {doubt.why}", defect, advice=doubt.advice)
     else:
         _clear(subject, defect, evidence + (", all after failed writes" if differing else ""))
 
 
 def _clear(subject: Subject, defect: defects.Defect, evidence: str) -> None:
     """The replicas agree. That does not undo a wrong order which an earlier look has seen."""
-    subject.conclude(Verdict.UNDECIDED if defect in subject.suspected else Verdict.OK, evidence, defect)
+    subject.conclude(ProbeOutcome.UNDECIDED if defect in subject.suspected else ProbeOutcome.OK, evidence, defect)
 
 
 def skip_deletes(subject: Subject) -> None:
     """Conclude the probes of deletes for a server that has none."""
-    subject.conclude(Verdict.SKIPPED, "the server has no delete", *_DELETE_DEFECTS)
+    subject.conclude(ProbeOutcome.SKIPPED, "the server has no delete", *_DELETE_DEFECTS)
 
 
 def _judge_deletes(
@@ -219,17 +223,17 @@ def _judge_deletes(
     evidence = f"{subject.at_quorum}{len(keys)} deletes that race with nothing: {left} of {had} copies are still there"
     if len(keys) < FEWEST_KEYS or not had:
         why = "too few deletes of replicated keys were acknowledged"
-        return subject.conclude(Verdict.UNDECIDED, why, *_DELETE_DEFECTS, advice=_TIMEOUTS)
+        return subject.conclude(ProbeOutcome.UNDECIDED, why, *_DELETE_DEFECTS, advice=_TIMEOUTS)
     if left >= had or (left >= len(keys) and is_lossless):
         picture = _grid(settled, keys, "Keys that were deleted long after their write.")
         subject.found(defects.DELETE_NOT_SENT, evidence, picture, recipes.DELETE_NOT_SENT)
-        return subject.conclude(Verdict.SKIPPED, "deletes are not sent", defects.DELETE_COMES_BACK)
+        return subject.conclude(ProbeOutcome.SKIPPED, "deletes are not sent", defects.DELETE_COMES_BACK)
     if left:
         subject.doubt(
             defects.DELETE_NOT_SENT, f"{evidence}, which lost sends may explain", _advice_on_differences(subject)
         )
     else:
-        subject.conclude(Verdict.OK, evidence, defects.DELETE_NOT_SENT)
+        subject.conclude(ProbeOutcome.OK, evidence, defects.DELETE_NOT_SENT)
     return _judge_resurrection(subject, probe, settled, doubt)
 
 
@@ -249,9 +253,9 @@ def _judge_resurrection(subject: Subject, probe: ReplicationProbe, settled: Sett
         subject.doubt(defect, f"{evidence}, too few to tell a defect from a lost send", _advice_on_differences(subject))
     elif len(keys) < FEWEST_KEYS:
         why = f"{evidence}, too few to tell a defect from a lost send"
-        subject.conclude(Verdict.UNDECIDED, why, defect, advice=_TIMEOUTS)
+        subject.conclude(ProbeOutcome.UNDECIDED, why, defect, advice=_TIMEOUTS)
     elif doubt:
-        subject.conclude(Verdict.UNDECIDED, f"{evidence}, {doubt.why}", defect, advice=doubt.advice)
+        subject.conclude(ProbeOutcome.UNDECIDED, f"{evidence}, {doubt.why}", defect, advice=doubt.advice)
     else:
         _clear(subject, defect, evidence)
 
@@ -278,7 +282,7 @@ def doubt_losses_under_load(subject: Subject, probe: ReplicationProbe, single_lo
     """
     if single_losses < 2 and probe.slowest_once_ms > 2 * longest_ms and not subject.has(defects.POOL):
         why = "copies were lost only under a load that slowed the writes down, so timeouts may have lost them"
-        subject.withdraw(defects.LOST_SENDS, Verdict.UNDECIDED, why, _TIMEOUTS)
+        subject.withdraw(defects.LOST_SENDS, ProbeOutcome.UNDECIDED, why, _TIMEOUTS)
 
 
 async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:
@@ -300,7 +304,7 @@ async def probe_follower_writes(subject: Subject, longest_ms: float) -> None:
     else:
         is_refused = there is False and not is_taken and "no response within" not in put.written.detail
         verdict, advice = (
-            Verdict.OK if leading or is_refused else Verdict.UNDECIDED,
+            ProbeOutcome.OK if leading or is_refused else ProbeOutcome.UNDECIDED,
             "send a write to a follower with curl",
         )
         subject.conclude(verdict, evidence, defects.FOLLOWER_TAKES_WRITES, advice=advice)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
 from retinue.lab.grader.probes import defects, recipes
-from retinue.lab.grader.probes.findings import Grid, Tone, Verdict
+from retinue.lab.grader.probes.findings import Grid, ProbeOutcome, Tone
 from retinue.lab.grader.probes.subject import Subject
 
 MARGIN_MS = 2000.0
@@ -34,7 +34,7 @@ async def probe_versions(
     target, defect = subject.target, defects.VERSIONS_RESTART
     holders = {key: [node for node in subject.followers if (await target.read(node, key)).cell] for key in keys[-1:]}
     if not any(holders.values()):
-        return subject.conclude(Verdict.UNDECIDED, "no overwritten key is on a follower", defect, advice=BY_HAND)
+        return subject.conclude(ProbeOutcome.UNDECIDED, "no overwritten key is on a follower", defect, advice=BY_HAND)
     [(key, followers)] = holders.items()
     await restart()
     await _warm_up(subject, followers)
@@ -43,7 +43,7 @@ async def probe_versions(
     while not await subject.holds(subject.leader, key, put.value):
         if subject.target.now_ms() > ready_ms:
             why = f"after its restart the leader took no write: {put.response_text}"
-            return subject.conclude(Verdict.UNDECIDED, why, defect, advice=BY_HAND)
+            return subject.conclude(ProbeOutcome.UNDECIDED, why, defect, advice=BY_HAND)
         await asyncio.sleep(RETRY_S)
         put = await subject.put(key)
     ends_ms = subject.target.now_ms() + longest_ms + put.written.latency_ms + MARGIN_MS
@@ -52,14 +52,14 @@ async def probe_versions(
         held = await asyncio.gather(*(subject.holds(node, key, put.value) for node in followers))
         if any(held):
             return subject.conclude(
-                Verdict.OK, "after a restart of the leader an overwrite reached the followers", defect
+                ProbeOutcome.OK, "after a restart of the leader an overwrite reached the followers", defect
             )
         if is_last:
             break
         await asyncio.sleep(POLL_S)
     if None in held or put.written.response is None:
         return subject.conclude(
-            Verdict.UNDECIDED, "after a restart of the leader a node did not respond", defect, advice=BY_HAND
+            ProbeOutcome.UNDECIDED, "after a restart of the leader a node did not respond", defect, advice=BY_HAND
         )
     how = "acknowledged" if put.is_acknowledged else "stored"
     evidence = f"after its restart the leader {how} an overwrite, and {len(followers)} followers kept the old value"

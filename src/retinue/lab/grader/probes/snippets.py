@@ -30,7 +30,7 @@ _VARIABLES = {_KEY: '"$key"', _VALUE: '"$key-$1"'}
 _SET_THE_URLS = "Set LEADER to the leader's URL, and FOLLOWERS to the followers' URLs, with spaces between them."
 
 
-class Access(NamedTuple):
+class UserAccess(NamedTuple):
     """How a user reaches the nodes."""
 
     urls: Sequence[str] = ()
@@ -38,7 +38,7 @@ class Access(NamedTuple):
     has_token: bool = False
 
 
-def preparation(recipe: Recipe, access: Access, settings: str, lines: Sequence[str] = ()) -> str:
+def preparation(recipe: Recipe, access: UserAccess, settings: str, lines: Sequence[str] = ()) -> str:
     """What a user must know before running the snippet with these lines, in sentences."""
     sentences = [f"Start the project with {settings}."] if settings else []
     if not access.urls and _mentions(recipe.steps, "write_key"):
@@ -52,7 +52,7 @@ def preparation(recipe: Recipe, access: Access, settings: str, lines: Sequence[s
     return " ".join([*sentences, recipe.note]).strip()
 
 
-def snippet(recipe: Recipe, access: Access, api: Api | None, longest_ms: float) -> list[str]:
+def snippet(recipe: Recipe, access: UserAccess, api: Api | None, longest_ms: float) -> list[str]:
     """The lines of a recipe, after the definitions that they use. A send takes at most `longest_ms`."""
     definitions = {
         **_nodes(access),
@@ -75,7 +75,7 @@ def _mentions(lines: Sequence[str], name: str) -> bool:
     return any(re.search(rf"\b{name}\b", line) for line in lines)
 
 
-def _nodes(access: Access) -> dict[str, list[str]]:
+def _nodes(access: UserAccess) -> dict[str, list[str]]:
     if not access.urls:
         # Unlike a variable, the output of a command is split into words by zsh too.
         return {"leader": ["leader=${LEADER:?}"], "followers": ['followers=($(echo "${FOLLOWERS:?}"))']}
@@ -83,7 +83,7 @@ def _nodes(access: Access) -> dict[str, list[str]]:
     return {"leader": [f"leader={leader}"], "followers": _wrapped(["followers=(", *followers, ")"], "", "")}
 
 
-def _request(access: Access) -> list[str]:
+def _request(access: UserAccess) -> list[str]:
     """A function that prints the response, its status and its time in one line. Like the check, it uses no proxy."""
     words = ["curl -sSg", f"-m {TIMEOUT_S}", "--noproxy '*'", "-w ' (status %{http_code}, %{time_total} s)'"]
     if access.has_token:

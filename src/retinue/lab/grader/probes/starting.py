@@ -12,7 +12,7 @@ from retinue.lab.grader.probes import defects, queues, recipes
 from retinue.lab.grader.probes.budget import TimeLimit
 from retinue.lab.grader.probes.delays import SingleWrites
 from retinue.lab.grader.probes.failed_writes import statuses
-from retinue.lab.grader.probes.findings import Verdict
+from retinue.lab.grader.probes.findings import ProbeOutcome
 from retinue.lab.grader.probes.nodes import NodeExited, Nodes
 from retinue.lab.grader.probes.settings import StartSettings
 from retinue.lab.grader.probes.subject import Put, Subject, pools_at
@@ -144,7 +144,7 @@ def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: s
     evidence = f"with all nodes up, no write is acknowledged: {error.route.method} {error.route.path} got {error}"
     if caveat or not (last.reports_failure or "no response within" in last.written.detail):
         advice = caveat or "the response could not be read: send that request with curl, and read the leader's log"
-        subject.conclude(Verdict.UNDECIDED, evidence, defects.WRITES_FAIL, advice=advice)
+        subject.conclude(ProbeOutcome.UNDECIDED, evidence, defects.WRITES_FAIL, advice=advice)
         return
     recipe = recipes.WRITE_FAILS._replace(note=f"The leader's log ends:\n{log}" if log else "")
     subject.api = subject.api or Api(Dialect(OWN, write=error.route, read=error.route))  # The recipe only writes.

@@ -10,9 +10,9 @@ from retinue.client.pool import Pool
 from retinue.client.trust import Trust
 from retinue.core.events import Outcome
 from retinue.lab.grader.probes.defects import DEFECTS, Defect
-from retinue.lab.grader.probes.findings import RUN_AGAIN, Finding, Grid, Timeline, Verdict
+from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, ProbeOutcome, ProbeResult, Timeline
 from retinue.lab.grader.probes.recipes import Recipe
-from retinue.lab.grader.probes.snippets import Access, preparation, snippet
+from retinue.lab.grader.probes.snippets import UserAccess, preparation, snippet
 from retinue.lab.targets.contract import Written
 from retinue.lab.targets.dialects import excerpt
 from retinue.lab.targets.foreign.discovery import Api
@@ -70,7 +70,7 @@ class Subject:
         """The longest that a send takes if `max_delay_ms` is not known."""
         self.settings_line = ""
         """Those settings, as the project spells them."""
-        self.access = Access()
+        self.access = UserAccess()
         self.api: Api | None = None
         """The routes for snippets, as far as they are known."""
         self.about: dict[str, str] = {}
@@ -84,7 +84,7 @@ class Subject:
         self.failure_in_body: Put | None = None
         """A put of any probe that failed with a status of success."""
         self._signs: dict[Defect, str] = {}
-        self._findings: dict[str, Finding] = {}
+        self._findings: dict[str, ProbeResult] = {}
         self._prefix = f"check{secrets.token_hex(2)}"
         self._numbers = itertools.count(1)
 
@@ -147,14 +147,14 @@ class Subject:
             longest_ms = self.assumed_delay_ms if self.max_delay_ms is None else self.max_delay_ms
             lines = snippet(recipe, self.access, self.api, longest_ms)
             note = preparation(recipe, self.access, settings or self.settings_line, lines)
-            self._findings[defect.name] = Finding(
-                defect.name, Verdict.FOUND, evidence, picture, lines, preparation=note
+            self._findings[defect.name] = ProbeResult(
+                defect.name, ProbeOutcome.FOUND, evidence, picture, lines, preparation=note
             )
 
-    def conclude(self, verdict: Verdict, evidence: str, *defects: Defect, advice: str = RUN_AGAIN) -> None:
+    def conclude(self, verdict: ProbeOutcome, evidence: str, *defects: Defect, advice: str = RUN_AGAIN) -> None:
         """Record any other verdict, for each of these defects. It replaces no earlier one that says more."""
         for defect in defects:
-            if not self.has(defect) and (verdict is Verdict.OK or self.verdict(defect) is not Verdict.OK):
+            if not self.has(defect) and (verdict is ProbeOutcome.OK or self.verdict(defect) is not ProbeOutcome.OK):
                 earlier = f"; before that: {self._signs[defect]}" if defect in self._signs else ""
                 self._findings[defect.name] = _finding(defect.name, verdict, evidence + earlier, advice)
 
@@ -162,9 +162,9 @@ class Subject:
         """Record a sign of a defect that is too weak to accuse. It replaces an `ok`, and later verdicts mention it."""
         if not self.has(defect):
             self._signs[defect] = evidence
-            self._findings[defect.name] = _finding(defect.name, Verdict.UNDECIDED, evidence, advice)
+            self._findings[defect.name] = _finding(defect.name, ProbeOutcome.UNDECIDED, evidence, advice)
 
-    def withdraw(self, defect: Defect, verdict: Verdict, why: str, advice: str = RUN_AGAIN) -> None:
+    def withdraw(self, defect: Defect, verdict: ProbeOutcome, why: str, advice: str = RUN_AGAIN) -> None:
         """Replace a finding that later evidence explains, or fails to confirm."""
         if self.has(defect):
             self._findings[defect.name] = _finding(defect.name, verdict, why, advice)
@@ -173,24 +173,24 @@ class Subject:
         """Skip each of these probes because of another defect, unless it has seen a sign of its own or has not run."""
         why = f'the defect "{by.name}" would hide it: cure that, and check again'
         for defect in defects:
-            if self.verdict(defect) not in (None, Verdict.FOUND) and defect not in self._signs:
-                self._findings[defect.name] = Finding(defect.name, Verdict.SKIPPED, why, hidden_by=by.name)
+            if self.verdict(defect) not in (None, ProbeOutcome.FOUND) and defect not in self._signs:
+                self._findings[defect.name] = ProbeResult(defect.name, ProbeOutcome.SKIPPED, why, hidden_by=by.name)
 
     def has(self, defect: Defect) -> bool:
         """Whether this defect has been found."""
-        return self.verdict(defect) is Verdict.FOUND
+        return self.verdict(defect) is ProbeOutcome.FOUND
 
-    def verdict(self, defect: Defect) -> Verdict | None:
+    def verdict(self, defect: Defect) -> ProbeOutcome | None:
         """The verdict so far."""
         return self._findings[defect.name].verdict if defect.name in self._findings else None
 
-    def findings(self, rest: Verdict, why: str, advice: str = RUN_AGAIN) -> list[Finding]:
+    def findings(self, rest: ProbeOutcome, why: str, advice: str = RUN_AGAIN) -> list[ProbeResult]:
         """One finding for each defect; those without a probe so far get the verdict `rest`."""
         return [self._findings.get(name) or _finding(name, rest, why, advice) for name in DEFECTS]
 
 
-def _finding(defect: str, verdict: Verdict, evidence: str, advice: str) -> Finding:
-    return Finding(defect, verdict, evidence, advice=advice if verdict is Verdict.UNDECIDED else "")
+def _finding(defect: str, verdict: ProbeOutcome, evidence: str, advice: str) -> ProbeResult:
+    return ProbeResult(defect, verdict, evidence, advice=advice if verdict is ProbeOutcome.UNDECIDED else "")
 
 
 class Put:

@@ -17,7 +17,7 @@ from retinue.core.keyspace.stream_layout import (
     Consumer,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     decode_part,
     id_field,
     id_text,
@@ -49,7 +49,7 @@ def group_pages(connection: Connection, key: bytes, group: Info, last_id: bytes)
     name, read = group[b"name"], group.get(b"entries-read")
     yield Cursor(name, _id(group[b"last-delivered-id"]), UNKNOWN if read is None else _unsigned(read)).fields()
     consumers: dict[bytes, Consumer] = {}
-    released: list[Pending] = []
+    released: list[PendingEntry] = []
     for pending in _pending(connection, key, name, last_id) if group[b"pending"] else ():
         if pending.delivered_ms == UNKNOWN:
             released.append(pending)
@@ -72,17 +72,19 @@ def group_pages(connection: Connection, key: bytes, group: Info, last_id: bytes)
 def without_times(field: bytes, value: bytes) -> tuple[object, ...]:
     """What two passes must agree on in a part of a group. Its times come from idle times, and so differ."""
     part = decode_part(field, value)
-    if isinstance(part, Pending):
+    if isinstance(part, PendingEntry):
         return field, part.consumer, part.deliveries
     return (field, value) if isinstance(part, Cursor) else (field,)
 
 
-def _pending(connection: Connection, key: bytes, group: bytes, last_id: bytes) -> Iterator[Pending]:
+def _pending(connection: Connection, key: bytes, group: bytes, last_id: bytes) -> Iterator[PendingEntry]:
     first, last = 0, int.from_bytes(last_id)
     while first <= last:
         bounds = id_text(id_field(first)), id_text(last_id)
         page = connection.call(b"XPENDING", key, group, *bounds, b"%d" % PAGE_ELEMENTS) or []
-        yield from [Pending(group, _id(id_), name, _time_ms(ms), _deliveries(count)) for id_, name, ms, count in page]
+        yield from [
+            PendingEntry(group, _id(id_), name, _time_ms(ms), _deliveries(count)) for id_, name, ms, count in page
+        ]
         if len(page) < PAGE_ELEMENTS:
             return
         first = stream_id(page[-1][0]) + 1

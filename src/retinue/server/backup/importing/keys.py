@@ -15,7 +15,7 @@ from retinue.core.keyspace.names import DATABASES, KEY_BYTES
 from retinue.core.keyspace.stream_layout import LAST_ID
 from retinue.server.backup.importing import groups, obstacles
 from retinue.server.backup.importing.connection import Command, Connection, ErrorReply
-from retinue.server.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, Page, all_pages, first_pages
+from retinue.server.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, ElementPage, all_pages, first_pages
 from retinue.server.backup.importing.server import Server
 
 STRING = int(Encoding.RAW)
@@ -133,14 +133,14 @@ class KeyReader:
             elif (value := next(replies)) is not None and self._fits(key, len(value)):
                 yield key, value
 
-    def _pages(self, key: Key, first: Page) -> Iterator[Changes]:
+    def _pages(self, key: Key, first: ElementPage) -> Iterator[Changes]:
         for page in all_pages(self._connection, key.type, key.raw, first):
             if key.type == HASH and page is not first:
                 self._check_field_ttls([(key, page)])
             if self._fits(key, page.longest_bytes):
                 yield page.elements
 
-    def _check_field_ttls(self, pages: list[tuple[Key, Page]]) -> None:
+    def _check_field_ttls(self, pages: list[tuple[Key, ElementPage]]) -> None:
         if not self._checks_field_ttls:
             return
         hashes = [(key, page.elements) for key, page in pages if page.elements]
@@ -151,7 +151,9 @@ class KeyReader:
             elif any(ttl_ms >= 0 for ttl_ms in self._connection.checked(reply) or ()):
                 self.obstacles.add(obstacles.FIELD_TTLS, key.database, key.raw)
 
-    def _stream_pages(self, key: Key, first: Page, info: groups.Info, found: list[groups.Info]) -> Iterator[Changes]:
+    def _stream_pages(
+        self, key: Key, first: ElementPage, info: groups.Info, found: list[groups.Info]
+    ) -> Iterator[Changes]:
         """The head, the entries up to its last id, and the groups that were `found`."""
         head = groups.head_of(info)
         yield {LAST_ID: head.encode()}

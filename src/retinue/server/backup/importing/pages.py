@@ -16,7 +16,7 @@ _WORD_BYTES = 64  # what a word takes in memory beside its content
 _SCANS = {HASH: b"HSCAN", SET: b"SSCAN", ZSET: b"ZSCAN"}
 
 
-class Page(msgspec.Struct, gc=False):
+class ElementPage(msgspec.Struct, gc=False):
     """The reply to a request for about `count` elements of a collection."""
 
     count: int
@@ -33,13 +33,13 @@ class Page(msgspec.Struct, gc=False):
         return min(PAGE_BYTES // (element_bytes + 1) + 1, GROWTH * self.count, PAGE_ELEMENTS)
 
 
-def first_pages(connection: Connection, types: dict[bytes, int]) -> dict[bytes, Page]:
+def first_pages(connection: Connection, types: dict[bytes, int]) -> dict[bytes, ElementPage]:
     """The first page of each of these keys. The pages grow together in rounds, up to about `PIPELINE_BYTES` in all.
 
     Each round reads from the start again, so that a small collection comes from one reply, which no write can tear.
     Small elements may hide large ones behind them, so a size that the source reports takes precedence.
     """
-    pages: dict[bytes, Page] = {}
+    pages: dict[bytes, ElementPage] = {}
     counts = dict.fromkeys(types, FIRST_ELEMENTS)
     sizes: dict[bytes, int] | None = None
     while counts:
@@ -59,7 +59,7 @@ def first_pages(connection: Connection, types: dict[bytes, int]) -> dict[bytes, 
     return pages
 
 
-def all_pages(connection: Connection, type_: int, key: bytes, page: Page) -> Iterator[Page]:
+def all_pages(connection: Connection, type_: int, key: bytes, page: ElementPage) -> Iterator[ElementPage]:
     """This page of a collection, and those after it."""
     yield page
     while page.cursor:
@@ -88,10 +88,10 @@ def _command(type_: int, key: bytes, cursor: int, count: int) -> Command:
     return _SCANS[type_], key, b"%d" % cursor, b"COUNT", b"%d" % count
 
 
-def _page(type_: int, reply: Any, cursor: int, count: int) -> Page:
+def _page(type_: int, reply: Any, cursor: int, count: int) -> ElementPage:
     elements, words, cursor = _decode(type_, reply, cursor, count) if reply else ({}, [], 0)
     lengths = list(map(len, words))
-    return Page(count, elements, cursor, sum(lengths) + _WORD_BYTES * len(words), max(lengths, default=0))
+    return ElementPage(count, elements, cursor, sum(lengths) + _WORD_BYTES * len(words), max(lengths, default=0))
 
 
 def _decode(type_: int, reply: Any, cursor: int, count: int) -> tuple[Changes, list[bytes], int]:

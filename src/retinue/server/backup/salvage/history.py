@@ -37,7 +37,7 @@ class Checkpoint:
         return len(self.slices) == self.count
 
 
-class History:
+class ReplayPlan:
     """The checkpoints and entries to replay, and what they lack."""
 
     def __init__(self, remains: Remains) -> None:

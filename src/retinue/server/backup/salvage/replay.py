@@ -16,7 +16,7 @@ from retinue.core.keyspace.names import is_internal
 from retinue.core.keyspace.stream_layout import LAST_ID, Cursor
 from retinue.node.storage.rows import slices_of
 from retinue.server.backup.incomplete_streams import made_consistent, rewound
-from retinue.server.backup.salvage.history import Checkpoint, History
+from retinue.server.backup.salvage.history import Checkpoint, ReplayPlan
 
 
 class _Loss(NamedTuple):
@@ -36,7 +36,7 @@ class _Chunk(NamedTuple):
 class Replay:
     """The keys at `history.version`. The values of guessed rows are left out, unless `with_guesses`."""
 
-    def __init__(self, history: History, *, with_guesses: bool) -> None:
+    def __init__(self, history: ReplayPlan, *, with_guesses: bool) -> None:
         self.rows: dict[str, Row] = {}
         self.in_doubt: set[str] = set()
         """The keys that may be wrong, including missing ones whose names are known."""

@@ -25,7 +25,7 @@ from retinue.node.storage.watermark import member_count
 from retinue.plumbing.files import replacing
 from retinue.server.backup.format import BackupError, Encoder
 from retinue.server.backup.reading import check
-from retinue.server.backup.salvage.history import History
+from retinue.server.backup.salvage.history import ReplayPlan
 from retinue.server.backup.salvage.remains import Remains
 from retinue.server.backup.salvage.replay import Replay
 from retinue.server.backup.saving import GZIP_LEVEL
@@ -67,7 +67,7 @@ def salvage(data_dir: Path, file: Path, *, with_guesses: bool = False) -> Salvag
     try:
         with replacing(file) as opened:
             remains = _read(data_dir)
-            history = History(remains)
+            history = ReplayPlan(remains)
             replay = Replay(history, with_guesses=with_guesses)
             names = Names(_mark(remains, history, replay) or new_mark(os.urandom))
             report = _report(history, replay, names)
@@ -105,7 +105,7 @@ def _read(data_dir: Path) -> Remains:
     return remains
 
 
-def _mark(remains: Remains, history: History, replay: Replay) -> str | None:
+def _mark(remains: Remains, history: ReplayPlan, replay: Replay) -> str | None:
     """The mark of the databases flag. If the flag may be lost, the names show it."""
     saved = history.hard.configuration
     entries = [each for each in history.entries if each.kind == Kind.CONFIG and each.version not in history.guessed]
@@ -119,7 +119,7 @@ def _mark(remains: Remains, history: History, replay: Replay) -> str | None:
     return likely_mark(replay.rows) if may_be_lost else None
 
 
-def _report(history: History, replay: Replay, names: Names) -> Salvaged:
+def _report(history: ReplayPlan, replay: Replay, names: Names) -> Salvaged:
     may_lack_end = not history.is_end_known or any(last > history.version for _, last in history.lost)
     return Salvaged(
         keys=len(replay.rows),

@@ -11,7 +11,7 @@ from retinue.core.keyspace.stream_layout import (
     UNKNOWN,
     Consumer,
     Cursor,
-    Pending,
+    PendingEntry,
     decode_words,
     id_field,
     id_text,
@@ -184,7 +184,9 @@ class _Delivery:
     def give(self, id_: bytes, words: bytes, deliveries: int, delivered_ms: int) -> None:
         """Add an entry to the reply, and make it pending."""
         self.entries.append((id_, words))
-        self.group.deliver(Pending(self.group.name, id_, self.consumer, delivered_ms, min(deliveries, MAX_DELIVERIES)))
+        self.group.deliver(
+            PendingEntry(self.group.name, id_, self.consumer, delivered_ms, min(deliveries, MAX_DELIVERIES))
+        )
 
     def note_consumer(self, *, is_active: bool) -> None:
         """Record in the store that the consumer was seen, if it has got entries. `is_active`: they became its own."""
@@ -195,7 +197,7 @@ class _Delivery:
         elif (consumer := self.group.consumer(self.consumer)) is not None:
             self.group.put(consumer._replace(seen_ms=self.now_ms))
 
-    def is_idle(self, pending: Pending, min_idle_ms: int) -> bool:
+    def is_idle(self, pending: PendingEntry, min_idle_ms: int) -> bool:
         """Whether the entry may be claimed."""
         return idle_ms(self.now_ms, pending.delivered_ms) >= min_idle_ms
 

@@ -5,7 +5,7 @@ from itertools import chain
 
 from retinue.core.keyspace.datatypes import Group, Stream
 from retinue.core.keyspace.datatypes.groups import count_groups, groups_of
-from retinue.core.keyspace.stream_layout import UNKNOWN, Consumer, Pending, id_text, idle_ms
+from retinue.core.keyspace.stream_layout import UNKNOWN, Consumer, PendingEntry, id_text, idle_ms
 from retinue.node.integers import INTEGER_MAX
 from retinue.node.work import COPIES_PER_ITEM
 from retinue.server.resp.client_state import ClientState
@@ -27,7 +27,7 @@ def _id(stored: bytes) -> bytes:
     return bulk(id_text(stored))
 
 
-def _pending_at(view: View, group: Group, ranks: range) -> Iterator[Pending]:
+def _pending_at(view: View, group: Group, ranks: range) -> Iterator[PendingEntry]:
     view.expect(len(ranks) // COPIES_PER_ITEM)
     return group.pending_at(ranks)
 
@@ -70,7 +70,7 @@ def _summary(client: ClientState, group: Group) -> bytes:
     return array([integer(len(ranks)), *ends, array(owners)])
 
 
-def _idle_entries(view: View, entries: Iterator[Pending], min_idle_ms: int, most: int) -> ReplyTask:
+def _idle_entries(view: View, entries: Iterator[PendingEntry], min_idle_ms: int, most: int) -> ReplyTask:
     now_ms, replies = view.now_ms(), list[bytes]()
     for number, pending in enumerate(entries, 1):
         if len(replies) == most:
@@ -175,7 +175,7 @@ def _full_group(client: ClientState, raw_key: bytes, group: Group, most: int) ->
 
 
 def _full_pending(view: View, group: Group, ranks: range, most: int, *, has_owner: bool) -> dict[str, bytes | Parts]:
-    def reply(pending: Pending) -> bytes:
+    def reply(pending: PendingEntry) -> bytes:
         owner = [bulk(pending.consumer)] if has_owner else []
         return array([_id(pending.id), *owner, integer(pending.delivered_ms), integer(pending.deliveries)])
 

@@ -209,7 +209,7 @@ def _is_small(digits: bytes) -> bool:
     return digits.isdigit() and len(digits) <= _DIGITS and (digits[0] != _ZERO or digits == b"0")
 
 
-class Increment(StepsCommand):
+class FastIncrement(StepsCommand):
     """An `Update` of the executor. Where `update` does not apply, it runs as the ordinary command."""
 
     __slots__ = ("_amount", "_arguments", "key")
@@ -246,13 +246,13 @@ class Increment(StepsCommand):
         return super().run(state)
 
 
-def increment_of(connection: RespConnection, arguments: list[bytes]) -> Increment | None:
+def increment_of(connection: RespConnection, arguments: list[bytes]) -> FastIncrement | None:
     """The command of an `INCR` or `INCRBY`, if it has a short ASCII key and adds a small natural number."""
     if not 0 < len(key := arguments[1]) < _SHORT_BYTES or not key.isascii() or key[0] == MARK_BYTE:
         return None
     if len(arguments) == 2:
-        return Increment(connection, arguments, 1)
-    return Increment(connection, arguments, int(arguments[2])) if _is_small(arguments[2]) else None
+        return FastIncrement(connection, arguments, 1)
+    return FastIncrement(connection, arguments, int(arguments[2])) if _is_small(arguments[2]) else None
 
 
 # --- recognizers: they look header lines up, which is faster than parsing their numbers ---

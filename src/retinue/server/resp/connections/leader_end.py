@@ -23,7 +23,7 @@ from typing import Protocol, cast
 import msgspec
 
 from retinue.node.tasks import Pause
-from retinue.node.writes.circuits import UNKNOWN_REPLY, Circuits, Link
+from retinue.node.writes.circuits import UNKNOWN_REPLY, CircuitLink, Circuits
 from retinue.node.writes.commands import Lane
 from retinue.server.resp.execution.transactions import PortableWatch
 from retinue.server.resp.keys import ReplyTask
@@ -66,7 +66,7 @@ class PortableState(msgspec.Struct, array_like=True):
     watch: PortableWatch | None = None
 
 
-class Connection(Link, Protocol):
+class RequestRunner(CircuitLink, Protocol):
     """The Redis connection that runs the requests of a link."""
 
     subscriptions: Subscriptions
@@ -143,9 +143,9 @@ class Connection(Link, Protocol):
 class LeaderEnd:
     """The rounds and positions of one link, and the reasons for which it closes its circuit."""
 
-    def __init__(self, connection: Connection, circuits: Circuits, circuit_id: bytes, number: int) -> None:
+    def __init__(self, connection: RequestRunner, circuits: Circuits, circuit_id: bytes, number: int) -> None:
         # The connection owns this object, and should be freed without the garbage collector.
-        self._connection = cast(Connection, weakref.proxy(connection))
+        self._connection = cast(RequestRunner, weakref.proxy(connection))
         self._circuits = circuits
         self.circuit = circuits.open(self._connection, circuit_id, number)
         self.lane = Lane(circuit=self.circuit)
@@ -160,7 +160,7 @@ class LeaderEnd:
         self._paused_bytes = 0
         """The input since the pause began."""
         self._has_unrecorded_reply = False
-        self._frames = frames.FrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
+        self._frames = frames.ProxyFrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
         self._offset = 0
         """The difference between a request's position and its number on this connection."""
         self._next_read: int | None = None

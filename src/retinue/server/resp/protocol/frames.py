@@ -148,7 +148,7 @@ def request(*arguments: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(arguments), b"".join([b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments]))
 
 
-class FrameReader[Header]:
+class ProxyFrameReader[Header]:
     """Splits a stream into headers and the chunks of their payloads."""
 
     def __init__(self, decoder: msgspec.msgpack.Decoder[Header], header_limit_bytes: int = 1 << 32) -> None:

@@ -20,7 +20,7 @@ from retinue.core.keyspace.stream_layout import (
     PENDING,
     Cursor,
     Head,
-    Pending,
+    PendingEntry,
     decode_part,
     decode_words,
     id_field,
@@ -109,7 +109,7 @@ class ReplicaStream:
                 yield b"XGROUP", b"DESTROY", key, group
             elif kind == CONSUMERS:
                 yield b"XGROUP", b"CREATECONSUMER" if part else b"DELCONSUMER", key, group, rest
-            elif isinstance(part, Pending):
+            elif isinstance(part, PendingEntry):
                 state = b"TIME", b"%d" % part.delivered_ms, b"RETRYCOUNT", _count(part.deliveries)
                 yield b"XCLAIM", key, group, part.consumer, b"0", id_text(rest), *state, b"FORCE", b"JUSTID"
             else:
