@@ -85,7 +85,7 @@ class Cluster:
         """Messages that a `hold` keeps back."""
         self.delivered: list[Sent] = []
         self.effects: list[tuple[str, Effect]] = []
-        self.after_step: list[Callable[[], None]] = []
+        self.after_cycle: list[Callable[[], None]] = []
         self.replies: dict[int, Result | ReadResult] = {}
         """Results by call id."""
         self._holds: list[Match] = []
@@ -226,7 +226,7 @@ class Cluster:
         """One event into one node; saves are durable before anything else is performed."""
         self._has_leased |= isinstance(event, StrongRead) and event.by_lease
         effects = self.nodes[name].step(event, self.now)
-        for listener in self.after_step:
+        for listener in self.after_cycle:
             listener()
         kinds = [isinstance(effect, SAVES) for effect in effects]
         assert kinds == sorted(kinds, reverse=True), "saves come first"

@@ -102,7 +102,7 @@ def test_each_version_commits_as_soon_as_the_rules_allow(seed):
 def calls_of_burst(write_of, count):
     """The function calls of a leader that gets the acknowledgements of so many writes in a random order."""
     cluster, versions = silent(1, 1), range(1, count + 1)
-    cluster.after_step.clear()  # The checks of the invariants pass over all pending versions.
+    cluster.after_cycle.clear()  # The checks of the invariants pass over all pending versions.
     cluster.propose(*map(write_of, versions))
     with cProfile.Profile() as profile:
         for version in random.Random(0).sample(versions, count):

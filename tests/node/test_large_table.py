@@ -82,7 +82,7 @@ def test_a_follower_replaces_its_table_by_a_snapshot_and_refuses_reads_meanwhile
         fill(leader, "new" * 20)
         leader("DELETE", f"/kv/{KEYS[0]}").checked()
         wait_until(lambda: leader.node.replica.log.floor > follower.last_version)
-        follower.node.add_step_listener(lambda: seen.append(follower.node.driver.is_loading))
+        follower.node.add_cycle_listener(lambda: seen.append(follower.node.driver.is_loading))
         leader("PATCH", "/config", {"cut": []}).checked()
         wait_until(lambda: follower.node.replica.log.trusted == leader.last_version)
         assert seen.count(True) == 1

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from retinue.client.blocks import Block
 from retinue.client.interruptions import suppress_own
-from retinue.client.lease import CHECK_S, LockLease, LockSteps, Pause
+from retinue.client.lease import CHECK_S, LockFlow, LockLease, Pause
 from retinue.client.wakeup import Wakeup
 from retinue.plumbing.clock import now_s
 
@@ -50,7 +50,7 @@ class Claim:
         """Whether the claim waits for the lock."""
         return not self.lease.fencing_token and self.is_active()
 
-    def acquire(self, queue: ClaimQueue, name_key: object, deadline_s: float) -> LockSteps[bool]:
+    def acquire(self, queue: ClaimQueue, name_key: object, deadline_s: float) -> LockFlow[bool]:
         """Wait in the lock object's `queue`, then in that of `name_key`, then for the holders in other clients."""
         self._queue, self._name_key = queue, name_key
         if not (yield from queue.wait(self, deadline_s)):
@@ -99,7 +99,7 @@ class ClaimQueue:
             self._remove(claim)
         return None
 
-    def wait(self, claim: Claim, deadline_s: float) -> LockSteps[bool]:
+    def wait(self, claim: Claim, deadline_s: float) -> LockFlow[bool]:
         """Join the queue. False if it is not the claim's turn by the deadline."""
         self._claims.append(claim)
         while self.first() is not claim:

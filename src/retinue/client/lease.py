@@ -72,8 +72,8 @@ class Read(NamedTuple):
     deadline_s: float
 
 
-LockStep = Request | Pause | Read
-type LockSteps[T] = Generator[LockStep, Any, T]
+LockAction = Request | Pause | Read
+type LockFlow[T] = Generator[LockAction, Any, T]
 
 
 class LockLease:
@@ -149,7 +149,7 @@ class LockLease:
 
     # --- acquiring ---
 
-    def acquire(self, deadline_s: float) -> LockSteps[bool]:
+    def acquire(self, deadline_s: float) -> LockFlow[bool]:
         """Take the lock. False if another holder still has it at the deadline."""
         late_grants = 0
         while late_grants < MAX_LATE_GRANTS:
@@ -193,7 +193,7 @@ class LockLease:
                 return False
         return now_s() < self._end_s
 
-    def _wait(self, version: object, deadline_s: float) -> LockSteps[None]:
+    def _wait(self, version: object, deadline_s: float) -> LockFlow[None]:
         """Wait until the key, which had this version, may be free."""
         end_s = min(deadline_s, now_s() + min(max(self._ttl_s, MIN_WATCH_S), MAX_WATCH_S))
         with suppress_own(RetinueError, DeadlinePassed):
@@ -203,7 +203,7 @@ class LockLease:
         if not self._is_closed():
             yield self._backoff(end_s)
 
-    def _watch(self, version: object, end_s: float) -> LockSteps[bool]:
+    def _watch(self, version: object, end_s: float) -> LockFlow[bool]:
         """Whether the key is deleted before the stream ends. A new watch begins after this version."""
         parser, self._open_watch = self._open_watch, None
         if parser is None:
@@ -228,7 +228,7 @@ class LockLease:
 
     # --- holding ---
 
-    def keep(self, is_wanted: Callable[[], bool] = lambda: True) -> LockSteps[bool]:
+    def keep(self, is_wanted: Callable[[], bool] = lambda: True) -> LockFlow[bool]:
         """Renew the lease until it is released, lost or no longer wanted. True if it was lost first."""
         while self._is_held() and is_wanted():
             if (left_s := self._renew_s - now_s()) > 0:
@@ -240,7 +240,7 @@ class LockLease:
     def _is_held(self) -> bool:
         return not self.is_released and not self.loss()
 
-    def _renew_in_time(self) -> LockSteps[None]:
+    def _renew_in_time(self) -> LockFlow[None]:
         if self._renewal is None or self._renewal[0] != self._version:
             self._renewal = self._version, _request_id(), now_s()
         (_, request_id, start_s), self._backoff_s = self._renewal, MIN_BACKOFF_S

@@ -23,7 +23,7 @@ from retinue.client.blocks import Block, tracked_exit
 from retinue.client.claims import Claim, ClaimQueue
 from retinue.client.deadlines import deadline_after
 from retinue.client.interruptions import suppress_own
-from retinue.client.lease import LockLease, LockSteps, log
+from retinue.client.lease import LockFlow, LockLease, log
 from retinue.client.router import Router
 from retinue.client.wakeup import Wakeup
 from retinue.errors import BadRequest, LockError, LockLost, LockTimeout
@@ -33,11 +33,11 @@ DEFAULT_TTL_S = 10.0
 
 
 class _Run(Protocol):
-    def __call__[T](self, steps: LockSteps[T], wakeup: Wakeup) -> T: ...
+    def __call__[T](self, steps: LockFlow[T], wakeup: Wakeup) -> T: ...
 
 
 class _AsyncRun(Protocol):
-    def __call__[T](self, steps: LockSteps[T], wakeup: Wakeup) -> Awaitable[T]: ...
+    def __call__[T](self, steps: LockFlow[T], wakeup: Wakeup) -> Awaitable[T]: ...
 
 
 _tasks: dict[asyncio.Task[None], Router | None] = {}
@@ -163,7 +163,7 @@ class _LockState:
             block = current
         return Claim(self, LockLease(self._router, self.name, self._ttl_s, self._is_closed), caller, block)
 
-    def _acquiring(self, claim: Claim, deadline_s: float, loop: object = None) -> LockSteps[bool]:
+    def _acquiring(self, claim: Claim, deadline_s: float, loop: object = None) -> LockFlow[bool]:
         if not (yield from claim.acquire(self._queue, (os.getpid(), loop, self._router, self.name), deadline_s)):
             return False
         caller, self._last_claim = self._caller(), claim
@@ -321,13 +321,13 @@ class AsyncLock(_LockState):
             if claim.lease.may_have_written:
                 self._start_cleanup(claim, claim.lease.abandon())
 
-    def _start_cleanup(self, claim: Claim, steps: LockSteps[None]) -> asyncio.Task[None]:
+    def _start_cleanup(self, claim: Claim, steps: LockFlow[None]) -> asyncio.Task[None]:
         cleaning = self._clean_up(claim, steps)
         cleaning.send(None)  # A task that is cancelled before its first step would never enter the `try`.
         claim.cleanup = _in_background(cleaning, self._router)
         return claim.cleanup
 
-    async def _clean_up(self, claim: Claim, steps: LockSteps[None]) -> None:
+    async def _clean_up(self, claim: Claim, steps: LockFlow[None]) -> None:
         try:
             await asyncio.sleep(0)
             await self._run(steps, claim.wakeup)
@@ -372,7 +372,7 @@ async def finish_releases(router: Router) -> None:
         await asyncio.wait(releases)
 
 
-def _renewing(claim: Claim, lock: _LockState) -> LockSteps[Callable[[], object] | None]:
+def _renewing(claim: Claim, lock: _LockState) -> LockFlow[Callable[[], object] | None]:
     """Renew a lease until its release, or the end of its `with` block. After a loss, returns the call of `on_lost`."""
     if (yield from claim.lease.keep(claim.is_wanted)):
         log.warning("Lock %r was lost, because %s.", lock.name, claim.lease.loss())

@@ -34,7 +34,7 @@ class KeyChanges:
         """Call `listener` whenever a read of one of these distinct keys may have another result."""
         if not self._listeners:
             self._log.on_trusted = self._newly_trusted.append
-            self._driver.after_step.add(self._poll)
+            self._driver.after_cycle.add(self._poll)
         for key in keys:
             self._listeners.setdefault(key, {})[listener] = None
             if key in self._log.versions_of:
@@ -48,7 +48,7 @@ class KeyChanges:
                 del self._listeners[key]
         if not self._listeners:
             self._log.on_trusted = self._rows = None
-            self._driver.after_step.discard(self._poll)
+            self._driver.after_cycle.discard(self._poll)
 
     def _poll(self) -> None:
         for key in self._changed_keys():

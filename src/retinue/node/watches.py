@@ -157,7 +157,7 @@ class Watches:
         """Register a watcher. The log is tailed as long as there is one."""
         self.count += 1
         if not self._tasks:
-            self._driver.after_step.add(self._stepped.set)
+            self._driver.after_cycle.add(self._stepped.set)
             self._tasks = [asyncio.create_task(self._tail_log()), asyncio.create_task(self._check_staleness())]
         try:
             yield
@@ -326,7 +326,7 @@ class Watches:
     def _end_reading(self) -> None:
         while self._tasks:
             self._tasks.pop().cancel()
-        self._driver.after_step.discard(self._stepped.set)
+        self._driver.after_cycle.discard(self._stepped.set)
         self._forget_recent()
 
     def _forget_recent(self) -> None:

@@ -40,7 +40,7 @@ def test_a_failing_step_listener_does_not_stop_replication(host: Host, caplog: p
 
     cluster = Cluster(host)
     for follower in cluster.followers:
-        follower.node.driver.after_step.add(fail)
+        follower.node.driver.after_cycle.add(fail)
     assert [cluster.leader("PUT", "/kv/a", {"value": number}).status for number in range(5)] == [200] * 5
     cluster.stop()
     errors = {record.getMessage() for record in caplog.records if record.levelname == "ERROR"}
@@ -101,7 +101,7 @@ def put_large(driver, size_bytes, finish):
 async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[int]]:
     """Write `count` values at once, of which two fill a step. Their results, and how many versions each step gave."""
     futures, lasts = [new_future() for _ in range(count)], [driver.replica.log.last]
-    driver.after_step.add(lambda: lasts.append(driver.replica.log.last))
+    driver.after_cycle.add(lambda: lasts.append(driver.replica.log.last))
     for future in futures:
         put_large(driver, STEP_BYTES // 2, partial(resolve, future))
     results = [result for result in await asyncio.gather(*futures) if isinstance(result, Result)]

@@ -98,7 +98,7 @@ def test_a_follower_that_has_missed_a_move_skips_its_addresses(local, nodes, ret
     local.move(first_ports if returns else ())
     local.start(1)
     seen, node = set(), nodes.node(1)
-    node.add_step_listener(lambda: seen.update(each.http_url for each in node.members))
+    node.add_cycle_listener(lambda: seen.update(each.http_url for each in node.members))
     local.start(3, 0)  # Without follower2, its address of the second start stays in the roster.
     nodes.put("green")
     wait_until(lambda: nodes[1]("GET", "/kv/color").json_object.get("value") == "green")

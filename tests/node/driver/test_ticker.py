@@ -11,7 +11,7 @@ def test_idle_nodes_wake_for_a_write_and_for_a_lost_leader(host: Host) -> None:
         wait_until(lambda: all(node.driver.ticker.is_idle for node in nodes))
         seen = [set() for _ in nodes]
         for node, states in zip(nodes, seen, strict=True):
-            node.add_step_listener(lambda ticker=node.driver.ticker, states=states: states.add(ticker.is_idle))
+            node.add_cycle_listener(lambda ticker=node.driver.ticker, states=states: states.add(ticker.is_idle))
         assert cluster.leader("PUT", "/kv/color", {"value": "blue"}).status < 300
         wait_until(lambda: all(False in states for states in seen))
         wait_until(lambda: all(node.driver.ticker.is_idle for node in nodes))

@@ -356,7 +356,7 @@ def sent_at_once(host, *connections):
     """Give each connection a read, all in one loop iteration. Return whether each has responded by then."""
 
     async def give():
-        await until(lambda: not connections[0]._app.node.is_step_scheduled())
+        await until(lambda: not connections[0]._app.node.is_cycle_scheduled())
         for connection in connections:
             connection.data_received(READ)
         return [connection.cycle.response_complete for connection in connections]

@@ -141,11 +141,11 @@ def test_a_client_that_is_closed_during_its_pop_does_not_get_the_job_that_goes_b
 
     def end_during_the_commit():
         if leader.node.replica.log.has_pop_receipts:
-            leader.node.remove_step_listener(end_during_the_commit)
+            leader.node.remove_cycle_listener(end_during_the_commit)
             connection.end()
 
     async def listen():
-        leader.node.add_step_listener(end_during_the_commit)
+        leader.node.add_cycle_listener(end_during_the_commit)
 
     assert client.ask("RPUSH jobs first") == ":1"
     leader.host.run(listen())

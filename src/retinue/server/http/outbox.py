@@ -30,8 +30,8 @@ class Outbox:
         A connection that also got the previous response has no others to wait for.
         """
         previous_id, self._last_id = self._last_id, id(connection)
-        would_follow_step = not self._waiting and self._node.is_step_scheduled()
-        if previous_id == self._last_id or would_follow_step or len(response) > RESPONSE_BYTES:
+        would_follow_cycle = not self._waiting and self._node.is_cycle_scheduled()
+        if previous_id == self._last_id or would_follow_cycle or len(response) > RESPONSE_BYTES:
             connection.send_response(response)
             return
         if not self._waiting:

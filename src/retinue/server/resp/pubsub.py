@@ -169,16 +169,16 @@ class PubSub:
 
     def follow_log(self) -> None:
         """Messages are about to be logged: deliver them as soon as they are trusted."""
-        self._server.node.add_step_listener(self._after_step)
+        self._server.node.add_cycle_listener(self._after_cycle)
 
-    def _after_step(self) -> None:
+    def _after_cycle(self) -> None:
         node = self._server.node
         if node.is_syncing():
             node.messages.note_versions()
         else:
             self.deliver_logged()
         if not node.messages.pending:
-            node.remove_step_listener(self._after_step)
+            node.remove_cycle_listener(self._after_cycle)
 
     def deliver_logged(self) -> None:
         """Deliver the logged messages that have become trusted."""

@@ -137,7 +137,7 @@ class RespServer:
         detect_dead_clients(self._server)
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
-        self.node.add_step_listener(self.sentinel_events.poll)
+        self.node.add_cycle_listener(self.sentinel_events.poll)
         self.sentinel_events.poll()  # An idle core takes no step.
         self.node.set_access_listener(self._check_tokens)
         self.node.set_long_step_listener(self._keepalives.send)
@@ -160,7 +160,7 @@ class RespServer:
         if self._server is None:
             return
         self._server.close()
-        self.node.remove_step_listener(self.sentinel_events.poll)
+        self.node.remove_cycle_listener(self.sentinel_events.poll)
         self._all_closed = asyncio.Event()
         for connection in list(self.connections.values()):
             connection.end()

@@ -126,7 +126,7 @@ class _PendingQuery:
         self._handler = handler
         self._slot = client.defer_reply()
         self._timer = client.server.loop.call_later(HOLD_S, self._end)
-        client.node.add_step_listener(self._poll)
+        client.node.add_cycle_listener(self._poll)
 
     def _poll(self) -> None:
         if leader_address(self._client.node) is not None:
@@ -135,7 +135,7 @@ class _PendingQuery:
     def _end(self) -> None:
         if self._slot.reply is None:
             self._timer.cancel()
-            self._client.node.remove_step_listener(self._poll)
+            self._client.node.remove_cycle_listener(self._poll)
             self._slot.fill(self._handler(self._client))
 
 

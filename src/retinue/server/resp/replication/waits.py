@@ -26,7 +26,7 @@ class FollowerWait:
         self._reply = reply
         self._timer = client.server.loop.call_later(timeout_ms / 1000, self.end) if timeout_ms else None
         # Any step of the core may bring the acknowledgement that is missing.
-        client.node.add_step_listener(self.poll)
+        client.node.add_cycle_listener(self.poll)
         client.node.cluster.share_commit()
 
     def is_due(self, time_s: float) -> bool:
@@ -45,7 +45,7 @@ class FollowerWait:
         if client.follower_wait is not self:
             return
         client.follower_wait = None
-        client.node.remove_step_listener(self.poll)
+        client.node.remove_cycle_listener(self.poll)
         if self._timer is not None:
             self._timer.cancel()
         count = self._acked_count()
