@@ -35,20 +35,21 @@ _COLLECT = {"leader": ["--toggle-collect=ffi_call", "--collect-atstart=yes"], "f
 
 def _program(parsed: argparse.Namespace, folder: Path) -> list[str]:
     if parsed.client:
-        return [str(CHECKOUT / "bench" / "client_calls.py")]
+        return ["bench.client_calls"]
     options = {"--sharded": parsed.sharded, f"--only={parsed.only}": parsed.only, f"--data={folder}": parsed.synced}
     chosen = [option for option, is_chosen in options.items() if is_chosen]
-    return [str(CHECKOUT / "bench" / "lockstep.py"), f"--nodes={parsed.nodes}", *chosen, *parsed.workload]
+    return ["bench.lockstep", f"--nodes={parsed.nodes}", *chosen, *parsed.workload]
 
 
 def count(commit: str, parsed: argparse.Namespace) -> dict[str, float]:
     """Thousands of instructions per operation, by workload. Raises `CalledProcessError` or `ClusterError`."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        environment = os.environ | {"PYTHONPATH": str(source_of(commit, folder)), "PYTHONHASHSEED": "0"}
+        import_path = f"{source_of(commit, folder)}{os.pathsep}{CHECKOUT}"
+        environment = os.environ | {"PYTHONPATH": import_path, "PYTHONHASHSEED": "0"}
         valgrind = ["valgrind", "-q", "--tool=callgrind", "--instr-atstart=no", "--dump-before=getppid"]
         valgrind += _COLLECT.get(parsed.only, [])
-        program = [sys.executable, "-P", *_program(parsed, folder), "--callgrind"]
+        program = [sys.executable, "-Pm", "bench.harness.any_commit", *_program(parsed, folder), "--callgrind"]
         printed = subprocess.check_output([*valgrind, f"--callgrind-out-file={folder}/out", *program], env=environment)
         counts, nodes = {}, parsed.nodes - 1 if parsed.only == "follower" else 1
         for number, (workload, operations) in enumerate(map(json.loads, printed.splitlines()), 1):

@@ -62,7 +62,8 @@ def main() -> int:
         reset_environment()
     if parsed.release:
         variables = os.environ | {"PYTHONPATH": str(source_of(parsed.release))}
-        return subprocess.call([sys.executable, "-m", __spec__.name, *sys.argv[1:], "--release="], env=variables)
+        command = [sys.executable, "-m", "bench.harness.any_commit", __spec__.name, *sys.argv[1:], "--release="]
+        return subprocess.call(command, env=variables)
     began_s = time.monotonic()
     with ProcessPoolExecutor(parsed.jobs, multiprocessing.get_context("fork")) as pool:
         outcomes = Counter(pool.map(partial(_run, parsed), range(parsed.seed, parsed.seed + parsed.count)))
