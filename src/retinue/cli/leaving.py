@@ -1,7 +1,6 @@
 """Subcommands that set this machine's data aside: `leave` for good, `resync` to fetch it again."""
 
 import argparse
-import time
 from dataclasses import replace
 
 from retinue.cli import destination, members, output
@@ -13,6 +12,7 @@ from retinue.cluster.home.files import Home, default_home, named_home
 from retinue.cluster.home.standing import MemberSurvey, survey
 from retinue.cluster.local.healing import blocking_damage
 from retinue.errors import ClusterError, Conflict, NoLeader, NotFound, RetinueError, Unreachable
+from retinue.plumbing.polling import Polls
 
 SURVEY_TIMEOUT_S = 10.0
 """How long to wait for an election, or for a node that has just started."""
@@ -37,12 +37,11 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 
 def _conclusive_survey(home: Home) -> MemberSurvey:
-    deadline, has_waited = time.monotonic() + SURVEY_TIMEOUT_S, False
-    while not (standing := survey(home)).is_conclusive and time.monotonic() < deadline:
-        if not has_waited:
+    for number, _ in enumerate(Polls(_POLL_S, SURVEY_TIMEOUT_S)):
+        if (standing := survey(home)).is_conclusive:
+            break
+        if number == 0:
             output.note("Waiting for a leader.")
-        has_waited = True
-        time.sleep(_POLL_S)
     return standing
 
 
@@ -173,8 +172,8 @@ def _check_may_resync(standing: MemberSurvey) -> None:
 
 def _await_data(home: Home) -> None:
     """Wait until the node is ready for reads, for as long as the leader is sending it data."""
-    noted_s = fetching_s = time.monotonic()
-    while True:
+    noted_s = fetching_s = 0.0
+    for waited_s in Polls(_POLL_S):
         try:
             ready = call(process.own_url(home), "GET", "/readyz", ca=home.ca_file)
             why = "" if ready.status == 200 else str(ready.json_object.get("detail"))
@@ -182,15 +181,14 @@ def _await_data(home: Home) -> None:
             why = error.detail
         if not why:
             return
-        if (now_s := time.monotonic()) > noted_s + _NOTE_S:
-            noted_s = now_s
+        if waited_s > noted_s + _NOTE_S:
+            noted_s = waited_s
             output.note(why)
             standing = survey(home)
             if any(
                 each["name"] == standing.member and each["state"] in ("snapshot", "catching_up")
                 for each in standing.leader.get("followers", ())
             ):
-                fetching_s = now_s
-        if now_s > fetching_s + RESYNC_S:
+                fetching_s = waited_s
+        if waited_s > fetching_s + RESYNC_S:
             raise ClusterError(f"The node has not caught up, and goes on trying: run `retinue doctor`. {why}")
-        time.sleep(_POLL_S)

@@ -4,23 +4,17 @@ import argparse
 import json
 import os
 import sys
-import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from retinue.errors import EXIT_DONE, RetinueError, SettingsError
+from retinue.plumbing.escaping import escape_controls
 from retinue.plumbing.platforms import json_for_stdout
 
 if TYPE_CHECKING:
     from rich.table import Table
-
-_ESCAPED = ("Cc", "Cf", "Cs", "Zl", "Zp")
-"""Unicode categories that a terminal might interpret: controls, formats, surrogates, line and paragraph separators."""
-
-_JOINER = "\u200d"
-"""A format character that joins emoji and changes nothing else."""
 
 
 UNWRAPPED_WIDTH = 400
@@ -43,13 +37,13 @@ def prepare() -> None:
 
 def safe(text: object, keep: str = "") -> str:
     """Escape the control characters of a text, except those in `keep`."""
-    return _escape_controls(str(text), keep, _escape)
+    return escape_controls(str(text), keep)
 
 
 def safe_json(value: object, indent: int | None = 2) -> str:
     """Encode JSON for a terminal: control characters are escaped, other non-ASCII characters are kept in UTF-8."""
     text = json_for_stdout(json.dumps(value, ensure_ascii=False, indent=indent))
-    return _escape_controls(text, "\n", lambda char: json.dumps(char)[1:-1])
+    return escape_controls(text, "\n", lambda char: json.dumps(char)[1:-1])
 
 
 def result(parsed: argparse.Namespace, document: object, show: Callable[[], None]) -> int:
@@ -165,17 +159,3 @@ def format_value(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     return json.dumps(value, ensure_ascii=False)
-
-
-def _escape_controls(text: str, keep: str, escape: Callable[[str], str]) -> str:
-    if text.isprintable():
-        return text
-    return text.translate({ord(char): escape(char) for char in set(text) if char not in keep and _is_control(char)})
-
-
-def _is_control(char: str) -> bool:
-    return char != _JOINER and unicodedata.category(char) in _ESCAPED
-
-
-def _escape(char: str) -> str:
-    return char.encode("unicode_escape", "backslashreplace").decode("ascii")

@@ -1,7 +1,6 @@
 """`retinue recover`: after the loss of a majority, go on with this machine's node as a cluster of one."""
 
 import argparse
-import time
 
 from retinue.cli import output
 from retinue.cli.changes import start_node, stop_node
@@ -14,6 +13,7 @@ from retinue.cluster.home import process
 from retinue.cluster.home.files import Home, default_home, named_home
 from retinue.core.origin import supersedes
 from retinue.errors import ClusterError, Conflict
+from retinue.plumbing.polling import Polls
 
 LEADER_TIMEOUT_S = 5.0
 """How long a node may go on naming a leader that has just died."""
@@ -77,9 +77,9 @@ def _is_alone(own: NodeReport) -> bool:
 
 def _checked(home: Home, *, force: bool) -> tuple[Survey, NodeReport]:
     """Ask all members, and return this node's report too. Raises unless a recovery here is the best repair."""
-    deadline_s = time.monotonic() + LEADER_TIMEOUT_S
-    while _silent_leader(survey := survey_home(home)) and time.monotonic() < deadline_s:
-        time.sleep(_POLL_S)
+    for _ in Polls(_POLL_S, LEADER_TIMEOUT_S):
+        if not _silent_leader(survey := survey_home(home)):
+            break
     name, own = home.identity().name, survey.own
     if own is None:
         raise ClusterError(f"The node of {name} does not respond: run `retinue restart`, then this command again.")

@@ -4,7 +4,6 @@ One of three replicas has the write when it is acknowledged: it is near the prim
 primary is then killed, along with its entries in flight. Whether the write survives depends on the next primary.
 """
 
-import asyncio
 import enum
 import importlib
 from contextlib import AbstractAsyncContextManager
@@ -89,12 +88,10 @@ async def _write(target: Target, value: str) -> None:
 
 async def _value_at(target: Target, node: str) -> str:
     """Wait until a node has a value, and return it. The node may have just started."""
-    deadline_ms = target.now_ms() + TIMEOUT_MS
-    while (seen := await target.read(node, KEY)).cell is None:
-        if target.now_ms() > deadline_ms:
-            raise ClusterError(f"{node} has nothing after {TIMEOUT_MS / 1000:g} s: {seen.detail or 'no value'}")
-        await asyncio.sleep(POLL_S)
-    return seen.cell.value
+    async for _ in target.polls(POLL_S, TIMEOUT_MS):
+        if (seen := await target.read(node, KEY)).cell is not None:
+            return seen.cell.value
+    raise ClusterError(f"{node} has nothing after {TIMEOUT_MS / 1000:g} s: {seen.detail or 'no value'}")
 
 
 async def _fate_at(target: Target, node: str) -> Fate:

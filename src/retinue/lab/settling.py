@@ -133,12 +133,12 @@ class KeyPoller:
 async def settle(target: Target, watch: KeyPoller, *, timeout_ms: float, quiet_ms: float = float("inf")) -> Settled:
     """Poll until all nodes are equal, nothing has changed for `quiet_ms`, or the timeout expires."""
     begun_ms = watch.changed_ms = target.now_ms()
-    while True:
+    async for _ in target.polls(POLL_S):
         await watch.poll()
         settled = watch.settled(await leader_of(target), target.now_ms() - begun_ms)
         if settled.equal or settled.quiet_ms >= quiet_ms or settled.waited_ms >= timeout_ms:
-            return settled
-        await asyncio.sleep(POLL_S)
+            break
+    return settled
 
 
 async def leader_of(target: Target) -> str:

@@ -13,6 +13,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import IO, Any, BinaryIO
 
+from retinue.plumbing.file_locks import flock
 from retinue.plumbing.platforms import IS_MACOS, IS_WINDOWS, sync_descriptor, sync_path
 
 PRIVATE = 0o600
@@ -200,7 +201,7 @@ def remove_leftover(file: Path) -> None:
 
 
 def remove_temporary(temporary: Path, *, wait: bool) -> None:
-    """Delete a temporary file of `replacing`. Without `wait`, this raises unless its writer is known to have ended."""
+    """Delete a temporary file of `replacing`. Without `wait`, it is deleted only if its writer has ended."""
     with suppress(FileNotFoundError):
         if IS_WINDOWS:  # It refuses while the file is open.
             temporary.unlink()
@@ -214,7 +215,10 @@ def remove_temporary(temporary: Path, *, wait: bool) -> None:
             temporary.unlink()  # Another user's process has left it.
             return
         try:
-            _lock(descriptor, wait=wait)
+            if wait:
+                _wait_for_lock(descriptor)
+            elif not flock(descriptor):
+                return
             if _has_name(os.fstat(descriptor), temporary):
                 temporary.unlink()
         finally:
@@ -237,7 +241,7 @@ def _created(temporary: Path, mode: int) -> Iterator[BinaryIO]:
             continue
         with opened:
             if not IS_WINDOWS:
-                _lock(opened.fileno(), wait=True)
+                _wait_for_lock(opened.fileno())
             if not _has_name(own := os.fstat(opened.fileno()), temporary):
                 continue  # Another writer has just taken it for a leftover.
             try:
@@ -251,14 +255,9 @@ def _created(temporary: Path, mode: int) -> Iterator[BinaryIO]:
                     temporary.unlink()
 
 
-def _lock(descriptor: int, *, wait: bool) -> None:
-    import fcntl  # not at the top: Windows lacks it
-
-    if wait:
-        with suppress(OSError):  # Some network file systems have no locks.
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-    else:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+def _wait_for_lock(descriptor: int) -> None:
+    with suppress(OSError):  # Some network file systems have no locks.
+        flock(descriptor, wait=True)
 
 
 def _has_name(file: os.stat_result, name: Path) -> bool:

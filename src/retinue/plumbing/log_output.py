@@ -5,6 +5,8 @@ import os
 import sys
 from contextlib import suppress
 
+from retinue.plumbing.escaping import escape_controls
+
 _SYSLOG_PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))
 _SYSLOG_DEBUG = 7
 
@@ -19,11 +21,7 @@ class _EscapingFormatter(logging.Formatter):
         text = super().format(record)
         traceback = record.exc_text or ""
         message = text.removesuffix("\n" + traceback)
-        return "\n  ".join(_escaped(line) for line in (message, *traceback.splitlines()))
-
-
-def _escaped(text: str) -> str:
-    return "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text)
+        return "\n  ".join(escape_controls(line) for line in (message, *traceback.splitlines()))
 
 
 class _JournalFormatter(_EscapingFormatter):

@@ -11,16 +11,15 @@ import shutil
 import signal
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
 
-from retinue.plumbing.clock import now_s
 from retinue.plumbing.interpreter import PYTHON, real_python, with_import_path
 from retinue.plumbing.platforms import IS_MACOS
+from retinue.plumbing.polling import Polls
 
 _POLL_S = 0.003
 _PARENT_POLL_S = 0.25
@@ -216,9 +215,9 @@ def wait(
     processes: Sequence[psutil.Process], timeout_s: float, lasts: Callable[[psutil.Process], bool] = alive
 ) -> list[psutil.Process]:
     """Wait for these processes to exit, or until `lasts` is false. Returns those that remain after `timeout_s`."""
-    deadline = now_s() + timeout_s
-    while (remaining := list(filter(lasts, processes))) and now_s() < deadline:
-        time.sleep(_POLL_S)
+    for _ in Polls(_POLL_S, timeout_s):
+        if not (remaining := list(filter(lasts, processes))):
+            break
     return remaining
 
 

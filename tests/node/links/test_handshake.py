@@ -101,7 +101,7 @@ def test_only_handshake_frames_are_accepted_before_authentication(payload: bytes
 
 
 def test_untrusted_text_is_sanitized_and_truncated() -> None:
-    assert printable("a\x1b[31m\nb\u202e") == "a?[31m?b?"
+    assert printable("a\x1b[31m\nb\u202e") == r"a\x1b[31m\nb\u202e"
     assert len(printable("x" * 10_000)) == 400
 
 

@@ -3,7 +3,6 @@
 import argparse
 import os
 import shlex
-import time
 
 import msgspec
 
@@ -23,6 +22,7 @@ from retinue.cli.options import Subparsers, add_home_option, add_subcommand
 from retinue.cluster.local.lookup import DEFAULT_URL, running_cluster
 from retinue.errors import EXIT_DONE, EXIT_VIOLATION, Unreachable
 from retinue.plumbing import parsing
+from retinue.plumbing.polling import Polls
 
 DEFAULT_WAIT_S = 300.0
 MAX_WAIT_S = 86_400
@@ -58,9 +58,8 @@ def _seconds(text: str) -> object:
 
 
 def _doctor(parsed: argparse.Namespace) -> int:
-    deadline_s, shown = time.monotonic() + (parsed.wait or 0), None
-    to = None
-    while True:
+    to = shown = None
+    for waited_s in Polls(POLL_S, parsed.wait or 0):
         try:
             if to is None or (not parsed.url and to.urls == (DEFAULT_URL,)):  # A local cluster may have started since.
                 to = destination.resolve(parsed)
@@ -72,11 +71,10 @@ def _doctor(parsed: argparse.Namespace) -> int:
             start = Cure([Step(HERE, action=f"start the node or the cluster in {error.fields['data_dir']}")])
             survey, findings = Survey(None, [], {}, {}), [Finding("wrong", Check.ADDRESS, None, error.detail, [start])]
         wrong = [finding for finding in findings if finding.level == "wrong"]
-        if not wrong or time.monotonic() >= deadline_s:
+        if not wrong or waited_s >= (parsed.wait or 0):
             break
         if shown != (shown := (wrong[0].check, wrong[0].member)):
             output.note(f"waiting: {wrong[0].problem}")
-        time.sleep(POLL_S)
     passed = not (findings if parsed.wait is None else wrong)
     output.result(parsed, _document(survey, findings, passed), lambda: _show(survey, findings))
     return EXIT_DONE if passed else EXIT_VIOLATION

@@ -15,6 +15,7 @@ import msgspec
 from retinue import tokens
 from retinue.cluster.home import aside
 from retinue.errors import DataDirError, SettingsError
+from retinue.plumbing.file_locks import flock
 from retinue.plumbing.files import (
     GIT_RULES,
     delete_file,
@@ -306,13 +307,9 @@ def _normalized(directory: Path) -> Path:
 @contextmanager
 def locked(descriptor: int, if_taken: str) -> Iterator[None]:
     """Lock an open file for the block, then close it. Raises `DataDirError` with `if_taken` if it is locked already."""
-    import fcntl  # not at the top: Windows lacks it
-
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise DataDirError(if_taken) from None
+        if not flock(descriptor):
+            raise DataDirError(if_taken)
         yield
     finally:
         os.close(descriptor)

@@ -14,6 +14,7 @@ from retinue.cluster.home.files import NEW_SETTINGS, Home, Identity
 from retinue.errors import RetinueError
 from retinue.node.driver.addresses import members_of
 from retinue.node.node import Node
+from retinue.plumbing.polling import Polls
 from retinue.plumbing.settings import Settings
 from retinue.plumbing.tls.certificates import Authority
 from retinue.server.process import open_store
@@ -64,8 +65,7 @@ async def _bootstrap(settings: Settings, meta: Meta) -> None:
             store.set_meta(name, value)
         try:
             await node.start(failures.append)
-            while not (failures or node.replica.serving or node.driver.disk_full):  # noqa: ASYNC110 - no event exists
-                await asyncio.sleep(_POLL_S)
+            await Polls(_POLL_S).until(lambda: failures or node.replica.serving or node.driver.disk_full)
             if failures:
                 raise failures[0]
             await node.driver.durable_prefix()

@@ -18,6 +18,7 @@ from retinue.cluster.local.logs import read_end
 from retinue.errors import ClusterError, DataDirError, SettingsError, Unreachable
 from retinue.plumbing import processes
 from retinue.plumbing.parsing import join_address
+from retinue.plumbing.polling import Polls
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
@@ -135,16 +136,19 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
         if as_unit or (not background and supervisor(home) != "background" and systemd.is_available()):
             how = systemd.start(home, START_TIMEOUT_S)
             is_late = time.monotonic() >= deadline.at_s
-            while is_late and not _listens(home, url):
+            for _ in Polls(_POLL_S):
+                if not is_late or _listens(home, url):
+                    break
                 if deadline.has_passed(running(home)):
                     raise _not_listening(home)
-                time.sleep(_POLL_S)
             return how
         systemd.uninstall(home)
         command = [*processes.RETINUE, "serve", "--home", str(home.path)]
         process = processes.spawn(command, os.environ, home.log_file)
         how = f"It runs in the background (pid {process.pid}); after a reboot, run `{command_for(home, 'start')}`."
-    while not (_listens(home, url) and running(home) in (None, process)):
+    for _ in Polls(_POLL_S):
+        if _listens(home, url) and running(home) in (None, process):
+            break
         if not processes.alive(process):
             if (process := running(home)) is None:
                 last = " ".join(read_end(home.log_file, 1)[0] if home.log_file.exists() else [])
@@ -154,7 +158,6 @@ def start(home: Home, *, background: bool = False, as_unit: bool = False) -> str
             how = f"Another command has started it (pid {process.pid})."
         elif deadline.has_passed(process):
             raise _not_listening(home)
-        time.sleep(_POLL_S)
     return how
 
 
@@ -166,12 +169,13 @@ def own_status(home: Home) -> dict[str, Any]:
 def await_healing(home: Home) -> None:
     """Wait while a node that has just started heals its damaged files. Its ports close for a moment at the end."""
     deadline, healing = _StartDeadline(running(home)), HealingDeadline()
-    while (process := running(home)) is not None and not deadline.has_passed(process):
+    for _ in Polls(_HEALING_POLL_S):
+        if (process := running(home)) is None or deadline.has_passed(process):
+            return
         with suppress(Unreachable):
             damage = blocking_damage(own_status(home))
             if damage is None or healing.has_passed(damage):
                 return
-        time.sleep(_HEALING_POLL_S)
 
 
 class _StartDeadline:

@@ -1,6 +1,5 @@
 """Asking the nodes of a local cluster how they are, and waiting for them."""
 
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -17,6 +16,7 @@ from retinue.cluster.local.healing import HealingDeadline, blocking_damage
 from retinue.cluster.local.supervisor import Supervisor
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.plumbing.clock import now_s
+from retinue.plumbing.polling import Polls
 
 START_TIMEOUT_S = 30.0
 HEALTH_TIMEOUT_S = 2.0
@@ -25,9 +25,9 @@ _MIN_POLL_S, _MAX_POLL_S = 0.002, 0.03
 
 def poll(why_not: Callable[[], str], timeout_s: float) -> str:
     """Call `why_not`, at first often, until it returns "". After `timeout_s`, returns its last reason."""
-    started_s = now_s()
-    while (reason := why_not()) and (waited_s := now_s() - started_s) < timeout_s:
-        time.sleep(min(max(waited_s / 8, _MIN_POLL_S), _MAX_POLL_S))
+    for _ in Polls(_MAX_POLL_S, timeout_s, shortest_s=_MIN_POLL_S):
+        if not (reason := why_not()):
+            break
     return reason
 
 

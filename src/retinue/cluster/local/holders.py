@@ -18,6 +18,7 @@ import psutil
 from retinue.cluster.local import state as cluster_state
 from retinue.errors import ClusterError
 from retinue.plumbing import processes
+from retinue.plumbing.file_locks import flock
 from retinue.plumbing.files import PRIVATE, PRIVATE_DIRECTORY
 
 FOLDER = "holders"
@@ -35,8 +36,6 @@ class Hold:
     """This program's hold on a directory. Take it under `locked`. Raises `ClusterError`."""
 
     def __init__(self, data_dir: Path, *, is_temporary: bool) -> None:
-        import fcntl  # not at the top, because the command imports this module on Windows too
-
         suffix = f"{_TEMPORARY}{processes.started_s(psutil.Process())}" if is_temporary else secrets.token_hex(4)
         self._file = data_dir / FOLDER / f"{os.getpid()}-{_namespaces()}-{suffix}"
         try:
@@ -44,7 +43,7 @@ class Hold:
             self._descriptor = os.open(self._file, os.O_RDWR | os.O_CREAT, PRIVATE)
         except OSError as error:
             raise ClusterError(f"{self._file.parent} cannot be written: {error.strerror}.") from None
-        fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+        flock(self._descriptor, wait=True)
         self._inode = os.fstat(self._descriptor)
         # A daemon closes all descriptors, and a mapping keeps the lock. Python's `mmap` would later close a descriptor
         # that the daemon uses for something else by then.
@@ -121,16 +120,13 @@ def _holds(file: Path) -> bool:
 
 def is_locked(file: Path) -> bool:
     """Whether any program has the exclusive lock of this file."""
-    import fcntl
-
     try:
         with file.open("rb") as opened:
-            fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            return not flock(opened.fileno(), "shared")
     except FileNotFoundError:
         return False
-    except OSError:  # Any other error than the lock's leaves it open, and a store that is in use must not end.
+    except OSError:  # The answer is unknown, and a store that is in use must not end.
         return True
-    return False
 
 
 def _namespaces() -> str:

@@ -10,7 +10,6 @@ import os
 import shutil
 import signal
 import threading
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,7 @@ from retinue.errors import RetinueError
 from retinue.plumbing import processes
 from retinue.plumbing.files import directory_id
 from retinue.plumbing.interpreter import Installation, has_lost_code
+from retinue.plumbing.polling import Polls
 from retinue.plumbing.ports import PortClaims
 
 log = logging.getLogger("retinue")
@@ -118,8 +118,9 @@ def has_other_code(process: psutil.Process) -> bool:
 
 def wait_for_record(data_dir: Path, is_recorded: Callable[[], bool]) -> bool:
     """False if the program that has spawned this process was killed before it wrote the record."""
-    while not is_recorded() and holders.is_locked(data_dir / owner.LOCK_FILE):
-        time.sleep(_RECORD_POLL_S)
+    for _ in Polls(_RECORD_POLL_S):
+        if is_recorded() or not holders.is_locked(data_dir / owner.LOCK_FILE):
+            break
     return is_recorded()
 
 

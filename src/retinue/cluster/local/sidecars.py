@@ -6,7 +6,6 @@ process, so that the next one can take the same port.
 
 import os
 import signal
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,8 +21,8 @@ from retinue.cluster.local.identity import Place, identify
 from retinue.cluster.local.logs import read_end
 from retinue.errors import ClusterError
 from retinue.plumbing import processes
-from retinue.plumbing.clock import now_s
 from retinue.plumbing.files import delete_file
+from retinue.plumbing.polling import Polls
 
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
@@ -105,16 +104,16 @@ class Sidecar[R: _Record]:
             process = owner.spawn(command, environment, log, state.settings if state else {})
         except OSError as error:
             raise ClusterError(f"The {self.name} cannot be started: {error.strerror}.") from None
-        deadline = now_s() + START_TIMEOUT_S
         try:
-            while (found := self.running(data_dir)) is None:
-                if not processes.alive(process) or now_s() > deadline:
-                    raise ClusterError(f"The {self.name} did not start: {_last_words(log)}")
-                time.sleep(_POLL_S)
+            for _ in Polls(_POLL_S, START_TIMEOUT_S):
+                if (found := self.running(data_dir)) is not None:
+                    return found
+                if not processes.alive(process):
+                    break
+            raise ClusterError(f"The {self.name} did not start: {_last_words(log)}")
         except BaseException:
             processes.terminate([process], 0)  # Without a record, `stop` would not find it.
             raise
-        return found
 
     def stop(self, data_dir: Path) -> bool:
         """Stop the sidecar. Return whether it was running."""

@@ -1,11 +1,9 @@
 """The state file of a local cluster: its settings, its nodes and their processes."""
 
-import itertools
 import logging
 import os
-import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -19,11 +17,13 @@ from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, SettingsError
 from retinue.node.storage.watermark import WATERMARK_NAME
 from retinue.plumbing import processes
+from retinue.plumbing.file_locks import flock
 from retinue.plumbing.files import PRIVATE, hide_from_git, make_directory
+from retinue.plumbing.polling import Polls
 
 log = logging.getLogger("retinue")
 
-_LOCK_POLL_S, _QUIET_POLLS = 0.01, 3000
+_LOCK_POLL_S, _QUIET_WAIT_S = 0.01, 30.0
 
 
 class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -143,8 +143,6 @@ def write(data_dir: Path, state: ClusterState) -> None:
 @contextmanager
 def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
     """Hold the lock that lets one program at a time start and stop nodes. Creates the directory."""
-    import fcntl  # not at the top, because the command imports this module on Windows too
-
     try:
         make_directory(data_dir)
         hide_from_git(data_dir, owner.OWN_NAMES)
@@ -153,18 +151,17 @@ def locked(data_dir: Path, name: str = LOCK_FILE) -> Iterator[None]:
         message = f"DATA_DIR={data_dir} cannot be used ({error.strerror})"
         raise SettingsError(f"{message}: choose a writable directory.") from None
     owner.hand_over_files(data_dir)
-    with os.fdopen(descriptor, "wb") as lock:
-        for polls in itertools.count():  # Blocking would stop all greenlets of gevent, also the one that has the lock.
-            with suppress(BlockingIOError):
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            if polls == _QUIET_POLLS:
-                log.warning(
-                    "Waiting for %s: another program is starting or stopping nodes, or is suspended.", data_dir / name
-                )
-            time.sleep(_LOCK_POLL_S)
+    with os.fdopen(descriptor, "wb"):
+        # Blocking would stop all greenlets of gevent, also the one that has the lock.
+        if not any(flock(descriptor) for _ in Polls(_LOCK_POLL_S, _QUIET_WAIT_S)):
+            log.warning(
+                "Waiting for %s: another program is starting or stopping nodes, or is suspended.", data_dir / name
+            )
+            for _ in Polls(_LOCK_POLL_S):
+                if flock(descriptor):
+                    break
         try:
             yield
         finally:
             owner.hand_over_files(data_dir)
-            fcntl.flock(lock, fcntl.LOCK_UN)  # Another thread may have forked a child, which shares the lock.
+            flock(descriptor, "unlock")  # Another thread may have forked a child, which shares the lock.

@@ -1,13 +1,12 @@
 """Reading `GET /status` from several nodes, and choosing the node whose summary speaks for the cluster."""
 
-import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from retinue.client.blocking import call
 from retinue.errors import RetinueError
-from retinue.plumbing.clock import now_s
+from retinue.plumbing.polling import Polls
 
 TIMEOUT_S = 1.0
 LINK_TIMEOUT_S = 3.0
@@ -45,12 +44,11 @@ def best_informed(statuses: Iterable[StatusBody]) -> StatusBody:
 
 def status_after_start(urls: Sequence[str], started: Collection[str], **access: Any) -> StatusBody:
     """The best informed status, after a short wait for the leader to count on the members that have just `started`."""
-    deadline = now_s() + LINK_TIMEOUT_S
-    while True:
+    for _ in Polls(_POLL_S, LINK_TIMEOUT_S):
         status = best_informed(read_statuses(urls, **access).values())
-        if not started or not _is_starting(status, started) or now_s() >= deadline:
-            return status
-        time.sleep(_POLL_S)
+        if not started or not _is_starting(status, started):
+            break
+    return status
 
 
 def _is_starting(status: StatusBody, started: Collection[str]) -> bool:

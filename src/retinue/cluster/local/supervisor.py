@@ -20,10 +20,10 @@ from retinue.cluster.local.state import Application, ClusterState, NodeRecord
 from retinue.core.quorum import is_member_name
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.plumbing import processes
-from retinue.plumbing.clock import now_s
 from retinue.plumbing.files import delete_file, directory_id, make_directory, move, replace_file
 from retinue.plumbing.interpreter import PYTHON
 from retinue.plumbing.parsing import join_address, switch
+from retinue.plumbing.polling import Polls
 from retinue.plumbing.ports import PortClaims, taken_port
 from retinue.plumbing.settings import DEFINITIONS, PEER_PORT_OFFSET, PREFIX, RESP_PORT_OFFSET, Settings, names_of
 from retinue.plumbing.tls.credentials import Credentials
@@ -308,13 +308,14 @@ class Supervisor:
 
     def _claim_ports(self) -> PortClaims:
         """Claim all ports. Those that are claimed while no process of this directory runs belong to another."""
-        claims, deadline = PortClaims(), now_s() + _CLAIM_TIMEOUT_S
+        claims = PortClaims()
         has_processes = any(map(self.running, self.names)) or SUPERVISOR.running(self.data_dir)
-        while (taken := claims.take(self.host, self.ports)) and not has_processes:
+        for waited_s in Polls(_CLAIM_POLL_S):
+            if not (taken := claims.take(self.host, self.ports)) or has_processes:
+                break
             claims.close()
-            if now_s() >= deadline:
+            if waited_s >= _CLAIM_TIMEOUT_S:
                 raise self._port_in_use(taken, self.names[self.ports.index(taken)])
-            time.sleep(_CLAIM_POLL_S)
         return claims
 
     def start_supervisor(self, claims: PortClaims) -> None:

@@ -11,8 +11,8 @@ from retinue.lab.histories.diagnosis import counted
 from retinue.lab.reports.figures import COLOURS, INK, PANEL_INCHES, QUIET, new_axes, new_figure, title
 from retinue.lab.reports.page import REPORT, write_page
 from retinue.lab.reports.phrases import rounded
-from retinue.lab.reports.text import safe
 from retinue.lab.results import Analysis, Plot, table
+from retinue.plumbing.escaping import escape_controls
 
 PLOT = "advice"
 
@@ -105,7 +105,7 @@ def plot_of(advice: Advice) -> Plot:
     longest_ms = max(row.p95_ms or row.p50_ms or 0.0 for row in advice.quorums)
     axes.set_xlim(0, AXIS_LENGTH * longest_ms or 1)
     probes = f"{counted(advice.probes, 'probe')}{' each' if advice.is_chosen else ''}"
-    title(axes, textwrap.fill(safe(f"{probes} on {advice.cluster}"), 44))
+    title(axes, textwrap.fill(escape_controls(f"{probes} on {advice.cluster}"), 44))
     return Plot(PLOT, _caption(advice), figure)
 
 
@@ -119,7 +119,7 @@ def _draw_heading(axes: Any, advice: Advice, row: QuorumAdvice, position: int) -
     heading = f"{name}: survives {_losses(row)}"
     axes.text(0, position - HEADING_ABOVE, heading, color=INK, fontsize=10, fontweight="bold", va="center")
     if last := last_to_ack(advice, row):
-        waits = f"waits for {safe(last)}{' too' if row.quorum > 1 else ''}"
+        waits = f"waits for {escape_controls(last)}{' too' if row.quorum > 1 else ''}"
         if len(waits) > LINE_CHARACTERS:
             waits = f"{waits[: LINE_CHARACTERS - 1]}…"
         axes.text(0, position - REPLICA_ABOVE, waits, color=QUIET, fontsize=10, va="center")

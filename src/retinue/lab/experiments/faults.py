@@ -396,22 +396,17 @@ class _FaultTrial(_Trial):
 
     async def _set_quorum(self) -> None:
         """Set the write quorum once enough followers are live: a leader rejects a quorum that cannot commit."""
-        begun_ms = self._now_ms()
-        while True:
-            try:
+        async for _ in self._target.polls(LEADER_POLL_S, CATCH_UP_LIMIT_MS):
+            with suppress(NoQuorum):
                 return await choose_quorum(self._target, self._quorum)
-            except NoQuorum:
-                if self._now_ms() > begun_ms + CATCH_UP_LIMIT_MS:
-                    raise
-            await asyncio.sleep(LEADER_POLL_S)
+        return await choose_quorum(self._target, self._quorum)
 
     async def _catch_up(self, record: ActionRecord, session: str) -> None:
         """Measure how long a healed node takes to get every write that clients had seen when it was healed."""
-        while self._now_ms() < record.at_ms + CATCH_UP_LIMIT_MS:
+        async for _ in self._target.polls(0.02, record.at_ms + CATCH_UP_LIMIT_MS - self._now_ms()):
             if (await self._target.read(record.node, self._keys[0], session=session)).responded:
                 record.caught_up_ms = self._now_ms() - record.at_ms
                 return
-            await asyncio.sleep(0.02)
 
     async def _wait_for_writes(self, player: SchedulePlayer, successor: str) -> None:
         """Wait until a write commits that began after the healing; promote `successor` if no node leads."""

@@ -23,6 +23,7 @@ from retinue.lab.targets.dialects import named_dialect
 from retinue.lab.tasks import run_here
 from retinue.lab.urls import http_url, http_urls, refusal
 from retinue.node.links.network import Delay
+from retinue.plumbing.escaping import escape_controls
 from retinue.plumbing.files import sync_directory, write_output
 from retinue.plumbing.platforms import require_posix
 from retinue.plumbing.redaction import redacted_errors
@@ -235,7 +236,7 @@ def _finish(arguments: argparse.Namespace, batch: ClassCheck) -> None:
 def _show(arguments: argparse.Namespace, results: Sequence[Checked]) -> None:
     from retinue.lab.grader import graders, screen
     from retinue.lab.grader.batch import PROJECTS, TABLE
-    from retinue.lab.reports.text import print_lines, safe
+    from retinue.lab.reports.text import print_lines
 
     is_single, done = len(results) == 1, [checked for checked in results if not checked.is_pending]
     for option, name, text in (
@@ -267,4 +268,4 @@ def _show(arguments: argparse.Namespace, results: Sequence[Checked]) -> None:
             print_lines(f"Table: {folder / TABLE}", f"A folder for each project: {folder / PROJECTS}")
         print_lines(*([f"Report: {results[0].report}"] if results[0].report else []))
     if is_single and results[0].error:
-        print("retinue:", "\n  ".join(map(safe, results[0].error.split("\n"))), file=sys.stderr)
+        print("retinue:", "\n  ".join(map(escape_controls, results[0].error.split("\n"))), file=sys.stderr)

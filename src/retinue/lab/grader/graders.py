@@ -13,7 +13,7 @@ from retinue.lab.grader.probes.defects import DEFECTS
 from retinue.lab.grader.probes.findings import ProbeResult
 from retinue.lab.grader.result import Checked
 from retinue.lab.grader.screen import demand_of
-from retinue.lab.reports.text import safe
+from retinue.plumbing.escaping import escape_controls
 
 FORMAT = 1
 
@@ -76,21 +76,27 @@ def as_junit(results: Sequence[Checked]) -> str:
     """A suite for each solution and a case for each probe. A note passes; an undecided probe is skipped."""
     root = ElementTree.Element("testsuites", name="retinue check")
     for checked in results:
-        name = safe(checked.name)
+        name = escape_controls(checked.name)
         suite = ElementTree.SubElement(root, "testsuite", name=name, time=str(checked.check_s))
         for finding in checked.findings:
             case = ElementTree.SubElement(suite, "testcase", classname=name, name=finding.fault)
-            defect, evidence, label = DEFECTS[finding.fault], safe(finding.evidence), checked.grading.label(finding)
+            defect, evidence, label = (
+                DEFECTS[finding.fault],
+                escape_controls(finding.evidence),
+                checked.grading.label(finding),
+            )
             if label == "FAIL":
                 failure = ElementTree.SubElement(case, "failure", message=evidence)
                 failure.text = f"{demand_of(defect)}\nUsually: {defect.cause}.\nCure: {defect.cure}."
             elif label in ("undecided", "skipped", "ignored"):
-                ElementTree.SubElement(case, "skipped", message=f"{label}: {evidence}").text = safe(finding.advice)
+                ElementTree.SubElement(case, "skipped", message=f"{label}: {evidence}").text = escape_controls(
+                    finding.advice
+                )
             else:
                 ElementTree.SubElement(case, "system-out").text = f"{label}: {evidence}"
         if checked.error:
             case = ElementTree.SubElement(suite, "testcase", classname=name, name="the check runs")
-            ElementTree.SubElement(case, "error", message=safe(" ".join(checked.error.splitlines())))
+            ElementTree.SubElement(case, "error", message=escape_controls(" ".join(checked.error.splitlines())))
     for element in (*root, root):
         for attribute, tag in (("tests", "testcase"), ("failures", "failure"), ("errors", "error"), ("skipped",) * 2):
             element.set(attribute, str(sum(1 for _ in element.iter(tag))))
@@ -109,5 +115,5 @@ def as_csv(results: Sequence[Checked]) -> str:
         cells = [checked.name, checked.result, *(", ".join(checked.names(label)) for label in labels.values())]
         cells += [" ".join(checked.error.splitlines()), checked.compose_file, Path(checked.folder).name]
         cells += [by_defect.get(name, "") for name in DEFECTS]
-        writer.writerow(_FORMULA.sub(r"\1'", safe(cell)) for cell in cells)
+        writer.writerow(_FORMULA.sub(r"\1'", escape_controls(cell)) for cell in cells)
     return f"\ufeff{buffer.getvalue()}"

@@ -13,7 +13,7 @@ from retinue.lab.grader import graders, page
 from retinue.lab.grader.compose import scratch
 from retinue.lab.grader.result import Checked
 from retinue.lab.reports.folder import not_writable, write_file
-from retinue.lab.reports.text import safe
+from retinue.plumbing.escaping import escape_controls
 from retinue.plumbing.files import make_directory
 
 LOGS = "logs"
@@ -66,7 +66,7 @@ def write_handout(folder: Path, checked: Checked, name: str) -> None:
         raise not_writable(folder, error) from None
     for service, text in checked.logs.items():
         lines = _COLOURS.sub("", text).expandtabs().splitlines()
-        content = "".join(f"{line if line.isprintable() else safe(line)}\n" for line in lines)
+        content = "".join(f"{escape_controls(line)}\n" for line in lines)
         write_file(folder / LOGS, f"{service}.log", content.encode())
     write_file(folder, "report.json", graders.as_json(own).encode())
     page.write_report(folder, own)

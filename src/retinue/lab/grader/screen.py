@@ -16,8 +16,9 @@ from retinue.lab.grader.probes.findings import ProbeResult
 from retinue.lab.grader.probes.subject import Progress
 from retinue.lab.grader.result import Checked
 from retinue.lab.histories.diagnosis import counted
-from retinue.lab.reports.text import lines_of, safe
+from retinue.lab.reports.text import lines_of
 from retinue.lab.results import ResultTable, TableCell
+from retinue.plumbing.escaping import escape_controls
 
 WIDEST = 120
 INDENT = "     "
@@ -31,7 +32,7 @@ def progress_of(name: str) -> Iterator[Progress]:
     begun_s = time.monotonic()
 
     def line(stage: str) -> str:
-        return safe(f"{name}{': ' if name else ''}{time.monotonic() - begun_s:3.0f} s  {stage}")
+        return escape_controls(f"{name}{': ' if name else ''}{time.monotonic() - begun_s:3.0f} s  {stage}")
 
     def log(stage: str) -> None:
         with suppress(OSError):  # The cleanup must go on when the terminal has closed.
@@ -136,6 +137,6 @@ def advice_on(results: Sequence[Checked], remedy: str = "") -> list[str]:
 def print_wrapped(lines: Sequence[str]) -> None:
     """Print lines as text. They are wrapped only for a terminal, so that in a file each finding is one line."""
     width = min(shutil.get_terminal_size().columns, WIDEST)
-    for line in map(safe, lines):
+    for line in map(escape_controls, lines):
         is_wrapped = sys.stdout.isatty() and not line.startswith("Report")
         print(textwrap.fill(line, width, subsequent_indent=INDENT, break_on_hyphens=False) if is_wrapped else line)

@@ -5,8 +5,9 @@ from typing import NamedTuple
 
 import jinja2
 
-from retinue.lab.reports.text import format_cells, numeric, safe
+from retinue.lab.reports.text import format_cells, numeric
 from retinue.lab.results import ResultTable
+from retinue.plumbing.escaping import escape_controls
 
 PAGE_CHARACTERS = 78
 """How many characters of 9 points fit across a printed page, in a wide font and with margins of 2 cm."""
@@ -66,4 +67,4 @@ def environment(*folders: Path) -> jinja2.Environment:
 
 def _printable(value: object) -> object:
     """Make control characters visible. Markup is escaped afterwards."""
-    return "\n".join(map(safe, value.split("\n"))) if type(value) is str else value
+    return "\n".join(map(escape_controls, value.split("\n"))) if type(value) is str else value

@@ -4,6 +4,7 @@ import textwrap
 from collections.abc import Sequence
 
 from retinue.lab.results import NO, YES, ResultTable, RunSummary, TableCell, Verdict, name_and_unit
+from retinue.plumbing.escaping import escape_controls
 
 WIDTH = 80
 MAX_LINES = 18
@@ -39,16 +40,11 @@ def _format_cell(cell: TableCell, decimals: int) -> str:
     if cell is None:
         return "-"
     if isinstance(cell, str):
-        return safe(cell)
+        return escape_controls(cell)
     if isinstance(cell, tuple):  # Without thousands separators, four pairs of some seconds fit a terminal.
         measured, theory = cell
         return f"{measured:.{decimals}f} ({theory:.{decimals}f})"
     return f"{cell:,.{decimals}f}" if isinstance(cell, float) else f"{cell:,}"
-
-
-def safe(text: str) -> str:
-    """Escape control characters, which a server's response may contain and a terminal would interpret."""
-    return "".join(char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text)
 
 
 def numeric(table: ResultTable) -> list[bool]:
@@ -66,14 +62,16 @@ def lines_of(table: ResultTable, width: int | None = None) -> list[str]:
     chosen = table.columns if width is None else table.columns[: table.printed]
     for name, right, cells in zip(chosen, numeric(table), zip(*format_cells(table), strict=True), strict=False):
         heading, unit = name_and_unit(name) if right else (name, "")
-        columns.append([safe(heading), *(f"{cell} {unit}" if unit and cell != "-" else cell for cell in cells)])
+        columns.append(
+            [escape_controls(heading), *(f"{cell} {unit}" if unit and cell != "-" else cell for cell in cells)]
+        )
         longest = max(map(len, columns[-1]))
         padded = [cell.rjust(longest) if right else cell.ljust(longest) for cell in columns[-1]]
         longer = [f"{line}  {cell}" for line, cell in zip(lines, padded, strict=True)]
         if width is not None and len(longer[0]) > width:
             break
         lines = longer
-    return [*_title_lines(safe(table.title), width), *(line.rstrip() for line in lines)]
+    return [*_title_lines(escape_controls(table.title), width), *(line.rstrip() for line in lines)]
 
 
 def _title_lines(title: str, width: int | None) -> list[str]:
@@ -96,7 +94,9 @@ def brief(summary: RunSummary, last: Sequence[str], note: str = "") -> list[str]
     first = summary.key_table or next(iter(summary.tables), None)
     above = [*textwrap.wrap(summary.workload, WIDTH), *(lines_of(first, WIDTH) if first else [])]
     repeated = any(summary.conclusion in message for message in messages)
-    conclusion = [] if repeated else textwrap.wrap(safe(summary.conclusion), WIDTH, max_lines=2, placeholder=" ...")
+    conclusion = (
+        [] if repeated else textwrap.wrap(escape_controls(summary.conclusion), WIDTH, max_lines=2, placeholder=" ...")
+    )
     findings = _findings(messages, SCREEN_LINES - len(last) - len(conclusion) - min(len(above), _MIN_TABLE_LINES))
     below = [*conclusion, *(line for finding in findings for line in finding), *last]
     available = min(SCREEN_LINES, MAX_LINES + sum(len(finding) - 1 for finding in findings)) - len(below)
@@ -120,7 +120,7 @@ def _findings(messages: Sequence[str], max_lines: int) -> list[list[str]]:
 
 def _wrapped(message: str) -> list[str]:
     """The lines of a message. A very long one loses its middle, because it ends with the cause."""
-    lines = textwrap.wrap(safe(message), WIDTH, subsequent_indent="  ", break_on_hyphens=False)
+    lines = textwrap.wrap(escape_controls(message), WIDTH, subsequent_indent="  ", break_on_hyphens=False)
     return lines if len(lines) <= _MAX_MESSAGE_LINES else [*lines[:2], "  ...", *lines[3 - _MAX_MESSAGE_LINES :]]
 
 
@@ -134,7 +134,7 @@ def analysis_lines(summary: RunSummary) -> list[str]:
 
 def print_table(table: ResultTable) -> None:
     """Print a table on standard output, with its title above and its notes below."""
-    print("\n".join([*lines_of(table), *map(safe, table.notes)]), end="\n\n")
+    print("\n".join([*lines_of(table), *map(escape_controls, table.notes)]), end="\n\n")
 
 
 def verdict_line(name: str, verdict: Verdict) -> str:
@@ -145,4 +145,4 @@ def verdict_line(name: str, verdict: Verdict) -> str:
 def print_lines(*lines: str) -> None:
     """Print lines on standard output, with control characters escaped."""
     for line in lines:
-        print(safe(line))
+        print(escape_controls(line))

@@ -10,6 +10,7 @@ from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pool
 from retinue.errors import RetinueError
 from retinue.lab.targets.retinue_discovery import POLL_S, newest_leader
+from retinue.plumbing.polling import Polls
 
 TIMEOUT_S = 20.0
 """How long to try without progress: enough for an election, and for the writes that are in flight."""
@@ -46,8 +47,9 @@ async def _delete_batch(leader: Pool, prefix: str) -> int:
 
     # An interrupted run leaves writes in flight, whose keys are listed only after their commit.
     last_version = (await request("GET", "/status"))["last_version"]
-    while (await request("GET", "/status"))["trusted"] < last_version:  # noqa: ASYNC110 - it polls another process
-        await asyncio.sleep(POLL_S)
+    async for _ in Polls(POLL_S):
+        if (await request("GET", "/status"))["trusted"] >= last_version:
+            break
     limit = min((await request("GET", "/config"))["batch_limit"], KEYS_PER_BATCH)
     page = await request("GET", f"/kv?prefix={prefix}&limit={limit}")
     if deletes := [{"key": item["key"], "delete": True} for item in page["items"]]:

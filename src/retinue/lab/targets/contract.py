@@ -8,6 +8,7 @@ target both are virtual, so the same code takes seconds instead of minutes.
 """
 
 import enum
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -19,6 +20,7 @@ from retinue.core.events import Outcome
 from retinue.errors import EXIT_USAGE, RetinueError
 from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import Delivery, NetworkConditions
+from retinue.plumbing.polling import Polls
 
 if TYPE_CHECKING:
     from retinue.lab.targets.redis import RedisConnection
@@ -182,6 +184,10 @@ class Target(ABC):
     @abstractmethod
     def now_ms(self) -> float:
         """The clock used for all results."""
+
+    def polls(self, interval_s: float, timeout_ms: float = math.inf) -> Polls:
+        """The turns of a loop that polls, with a timeout on the target's clock."""
+        return Polls(interval_s, timeout_ms / 1000, now_s=lambda: self.now_ms() / 1000)
 
     @abstractmethod
     async def leader(self) -> str | None:

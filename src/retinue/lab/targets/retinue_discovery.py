@@ -1,7 +1,6 @@
 """Discovery of a running retinue cluster: its nodes, its leader, its settings, and what this client may change."""
 
 import asyncio
-import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -18,6 +17,7 @@ from retinue.lab.targets.dialects import error_message
 from retinue.lab.targets.http import fetch
 from retinue.node.links.network import Network, NetworkPatch
 from retinue.plumbing import resolver
+from retinue.plumbing.polling import Polls
 
 RESPONSE_TIMEOUT_S = 2.0
 """Request timeout for a node that may be down."""
@@ -179,12 +179,11 @@ async def _given_members(servers: Pools, known: Mapping[str, object]) -> dict[st
 
 async def _wait_for_returning_leader(pools: Mapping[str, Pool]) -> None:
     """Wait for a change of the leader that is due, because it would fall into the measurement."""
-    returning, deadline_s = list(pools.values()), time.monotonic() + RETURN_TIMEOUT_S
-    while time.monotonic() < deadline_s:
+    returning = list(pools.values())
+    async for _ in Polls(POLL_S, RETURN_TIMEOUT_S):
         returning = [pool for pool, status in (await _statuses(returning)).items() if _is_returning(status)]
         if not returning:
             return
-        await asyncio.sleep(POLL_S)
 
 
 def _is_returning(status: Mapping[str, object]) -> bool:

@@ -5,7 +5,6 @@ of each replicated entry all take virtual time.
 """
 
 import asyncio
-import math
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
@@ -96,7 +95,7 @@ class SimulatedTarget(Target):
         loop.enter(self._cluster.time)
         for name in self.nodes:
             self._cluster.start(name)
-        await self._wait_until(self._cluster.complete)
+        await self.polls(POLL_S).until(self._cluster.complete)
         return self
 
     async def __aexit__(
@@ -107,12 +106,6 @@ class SimulatedTarget(Target):
         violations = self._cluster.oracle.violations
         if error is None and violations:
             raise BrokenSimulation(f"The simulated cluster violated a guarantee: {violations[0]}; please report this.")
-
-    async def _wait_until(self, condition: Callable[[], bool], deadline_ms: float = math.inf) -> None:
-        while not condition():
-            if self.now_ms() >= deadline_ms:
-                return
-            await asyncio.sleep(POLL_S)
 
     # --- clients and nodes ---
 
@@ -299,7 +292,7 @@ class SimulatedTarget(Target):
             raise takeover_error(result, node)
         self._leader = node
         promoted = self._cluster.nodes[node]
-        await self._wait_until(lambda: promoted.has_quorum or not promoted.leadership, deadline)
+        await self.polls(POLL_S, deadline - self.now_ms()).until(lambda: promoted.has_quorum or not promoted.leadership)
 
 
 def _cell(row: Row | None) -> Cell | None:

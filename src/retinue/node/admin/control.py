@@ -1,6 +1,5 @@
 """An operator's requests to read or change the configuration of a running node, and to promote it."""
 
-import asyncio
 from collections.abc import Mapping
 from copy import copy
 
@@ -17,6 +16,7 @@ from retinue.node.naming import epoch_note
 from retinue.node.refusals import lack_of_followers, not_leader, takeover_error, write_error
 from retinue.node.view import ClusterView
 from retinue.plumbing.parsing import acknowledgements
+from retinue.plumbing.polling import Polls
 
 CONFIGURE_TIMEOUT_MS = 10_000.0
 PROMOTE_TIMEOUT_MS = 5_000.0
@@ -106,10 +106,10 @@ class Control:
 
     async def _wait_for_quorum(self, deadline: float) -> None:
         """Wait until enough followers are reachable for a write: the next request after a promotion is usually one."""
-        while (leadership := self._driver.replica.leadership) is not None and leadership.reachable < leadership.quorum:
-            if self._driver.now_ms >= deadline:
+        async for _ in Polls(POLL_S, (deadline - self._driver.now_ms) / 1000):
+            leadership = self._driver.replica.leadership
+            if leadership is None or leadership.reachable >= leadership.quorum:
                 return
-            await asyncio.sleep(POLL_S)
 
     def _promotion_message(self, version: int) -> str:
         """The message of a successful promotion, which ended at `version`."""

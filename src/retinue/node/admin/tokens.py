@@ -4,7 +4,6 @@ A token is a random part, a dot, and the version from which it is valid. Only th
 lets a node that is behind tell "not yet" from "not valid".
 """
 
-import asyncio
 import hashlib
 import re
 import secrets
@@ -18,7 +17,7 @@ from retinue.node.admin.members import MemberRequests
 from retinue.node.driver.driver import Driver
 from retinue.node.reads import ReadWaits
 from retinue.node.view import ClusterView
-from retinue.plumbing import clock
+from retinue.plumbing.polling import Polls
 from retinue.tokens import TOKEN_BYTES, TOKEN_LENGTH, Role
 
 MAX_TOKENS = 1000
@@ -140,11 +139,7 @@ class ClusterTokens:
             await self._reads.confirm_leadership()  # A new or deposed leader would judge the name by old metadata.
         await self._requests.update_metadata(change)
         version = max((replica.log.configuration_version, *replica.log.configurations_above))
-        deadline_s = clock.node_s() + SPREAD_TIMEOUT_S
-        while any(self._behind(version).values()):
-            if clock.node_s() >= deadline_s:
-                break
-            await asyncio.sleep(POLL_S)
+        await Polls(POLL_S, SPREAD_TIMEOUT_S).until(lambda: not any(self._behind(version).values()))
         if replica.log.trusted < version:
             raise QuorumTimeout("The change of the token is not in force yet: repeat it.")
         return version, [cluster.naming.name(name) for name in self._behind(version)]

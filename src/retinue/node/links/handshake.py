@@ -22,6 +22,7 @@ import msgspec
 from retinue.core.messages import LongStep
 from retinue.core.origin import are_different_clusters
 from retinue.node.links.frames import FrameError
+from retinue.plumbing.escaping import escape_controls
 
 
 class Protocols(NamedTuple):
@@ -195,7 +196,7 @@ def decode_handshake(payload: bytes | memoryview) -> HandshakeFrame:
 
 def printable(text: str) -> str:
     """Truncate and sanitize untrusted text for logs and terminals."""
-    return "".join(c if c.isprintable() else "?" for c in text[:REASON_LIMIT])
+    return escape_controls(text[:REASON_LIMIT])
 
 
 def new_challenge(protocols: Protocols = PROTOCOLS) -> Challenge:

@@ -59,6 +59,7 @@ from retinue.node.links.refused import REFUSAL_TTL_S, RefusedCallers
 from retinue.plumbing import clock, resolver
 from retinue.plumbing.local_users.gate import Gate, PortProtocols, listen
 from retinue.plumbing.local_users.users import own_users
+from retinue.plumbing.polling import Polls
 from retinue.plumbing.status import LinkStatus
 from retinue.plumbing.tls.credentials import Credentials
 
@@ -74,8 +75,8 @@ OWN_STALL_S = 1.0
 # The interval of pings and link checks on an idle node.
 IDLE_HEARTBEAT_S = 1.0
 
-# `publish_delays` waits up to 0.25 s for unresponsive nodes.
-PUBLISH_POLLS, PUBLISH_POLL_S = 125, 0.002
+# `publish_delays` waits this long for unresponsive nodes.
+PUBLISH_TIMEOUT_S, PUBLISH_POLL_S = 0.25, 0.002
 
 # Limit of inbound connections in the handshake. Above it the oldest is closed, as the most likely to be idle.
 UNAUTHENTICATED_LIMIT = 64
@@ -449,10 +450,9 @@ class Peers:
         links = [peer.dialed for name, peer in self._peers.items() if peer.dialed and not self.network.cut(name)]
         for link in links:
             link.ping()
-        for _ in range(PUBLISH_POLLS):
+        async for _ in Polls(PUBLISH_POLL_S, PUBLISH_TIMEOUT_S):
             if all(link.acked_ping_ns >= since_ns or link.is_closed for link in links):
                 return
-            await asyncio.sleep(PUBLISH_POLL_S)
 
     def redis_ports(self) -> dict[str, int]:
         """The Redis ports of the members that this node reaches, or that its leader advertised."""

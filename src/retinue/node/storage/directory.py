@@ -4,7 +4,6 @@ A file is identified before it is modified, so a database of another application
 """
 
 import errno
-import fcntl
 import os
 import shlex
 import shutil
@@ -25,6 +24,7 @@ from retinue.node.storage.ownership import mount_advice
 from retinue.node.storage.rows import APPLICATION_ID, FORMAT, NEWEST_FORMAT, DamagedRow
 from retinue.node.storage.wal import WalIndex, read_index
 from retinue.node.storage.watermark import WATERMARK_NAME
+from retinue.plumbing.file_locks import flock
 from retinue.plumbing.files import delete_file, entries, hide_from_git, make_directory, move, replace_file
 from retinue.plumbing.platforms import boot_id, file_system_type, sync_descriptor
 
@@ -226,7 +226,12 @@ class DataDirectory:
     def _lock(self) -> None:
         """Take the lock, and save the previous process's WAL index before SQLite resets it."""
         try:
-            fcntl.flock(self._lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not flock(self._lock_file):
+                holder = self._read_lock_info()
+                raise DataDirError(
+                    f"The data directory {self.path} is in use by process {holder.pid if holder else 'unknown'}: stop"
+                    " that process, or choose another directory with the setting data_dir."
+                )
             before = self._read_lock_info()
             if before and not before.writes_watermark and self.database.exists() and not _was_ours(str(self.database)):
                 replace_file(self.path / WATERMARK_NAME, b"")  # It shows that a node has used this database.
@@ -237,12 +242,6 @@ class DataDirectory:
             if (self.path / _REPLACEMENT_NAME).exists():
                 self._finish_replacement()
             shutil.rmtree(self.path / STAGING_NAME, ignore_errors=True)
-        except BlockingIOError:
-            holder = self._read_lock_info()
-            raise DataDirError(
-                f"The data directory {self.path} is in use by process {holder.pid if holder else 'unknown'}: stop that"
-                " process, or choose another directory with the setting data_dir."
-            ) from None
         except OSError as error:
             raise _unusable(self.path, error) from error
 

@@ -74,6 +74,7 @@ from retinue.node.storage.wal import connect_read_only, kept_wal, size_of, visib
 from retinue.node.storage.watermark import WatermarkWriter, member_count
 from retinue.plumbing.files import delete_file
 from retinue.plumbing.platforms import forget_cached
+from retinue.plumbing.polling import Polls
 
 log = logging.getLogger(__name__)
 
@@ -215,8 +216,9 @@ class Store:
             self._keep_copy()
         # The next commit then restarts the write-ahead log, so that no frames of a torn transaction remain after it.
         with self.reading():
-            while self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1] < 0:
-                time.sleep(_CHECKPOINT_WAIT_S)  # Another program is checkpointing.
+            for _ in Polls(_CHECKPOINT_WAIT_S):  # Another program may be checkpointing.
+                if self._db.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()[1] >= 0:
+                    break
         self._transact(first_commit)
         self._is_writing = True
         self.directory.forget_last_process()

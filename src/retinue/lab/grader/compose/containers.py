@@ -13,6 +13,7 @@ from retinue.lab.grader.compose.docker import DockerError, docker, last_lines
 from retinue.lab.grader.compose.rewriting import LABEL
 from retinue.lab.grader.probes.nodes import NodeExited
 from retinue.lab.grader.probes.subject import pools_at
+from retinue.plumbing.polling import Polls
 
 
 class Ports(NamedTuple):
@@ -61,15 +62,13 @@ class Containers:
 
     async def wait_until_up(self, services: Sequence[str], one_shots: Collection[str], timeout_s: float) -> None:
         """Wait until no health check is pending, and the `one_shots` have ended."""
-        ends_s = time.monotonic() + timeout_s
-        while time.monotonic() < ends_s:
+        async for _ in Polls(0.5, timeout_s):
             states = {name: each["State"] for name, each in (await self._inspect(services)).items()}
             if not any(
                 state["Running"] and (name in one_shots or (state.get("Health") or {}).get("Status") == "starting")
                 for name, state in states.items()
             ):
                 return
-            await asyncio.sleep(0.5)
 
     async def wait_for_http(
         self, services: Mapping[str, Ports], timeout_s: float, restarts: int = 0

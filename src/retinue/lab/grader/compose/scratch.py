@@ -10,6 +10,7 @@ from pathlib import Path
 
 from retinue.errors import ClusterError
 from retinue.lab.grader.compose.containers import Containers
+from retinue.plumbing.file_locks import flock
 
 COMPOSE_FILE = "compose.json"
 """It is in the folder for as long as the engine may have something of the copy."""
@@ -26,11 +27,10 @@ def parent() -> Path:
 
 @contextmanager
 def _locked(folder: Path) -> Iterator[None]:
-    import fcntl  # not at the top: Windows lacks it
-
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not flock(handle):
+            raise ClusterError(f"Another check is using {folder}.")
         yield
     finally:
         os.close(handle)

@@ -132,9 +132,8 @@ class Tracker:
 
     async def wait(self, condition: Callable[[], bool], until_ms: float) -> bool:
         """Wait for a condition, at most until a time. Return whether it holds."""
-        while not condition() and self.subject.target.now_ms() < until_ms:  # noqa: ASYNC110 - it depends on the time too
-            await asyncio.sleep(POLL_S)
-        return condition()
+        target = self.subject.target
+        return await target.polls(POLL_S, until_ms - target.now_ms()).until(condition)
 
     async def wait_for_copies(self, write: Tracked, grace_ms: float) -> None:
         """Give the missing copies `grace_ms` to arrive, and on a busy machine the time for one more read of each."""

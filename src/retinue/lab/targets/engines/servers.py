@@ -24,6 +24,7 @@ from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
 from retinue.lab.targets.engines.proxies import DelayProxy
 from retinue.node.links.network import Network
 from retinue.plumbing import processes
+from retinue.plumbing.polling import Polls
 from retinue.plumbing.ports import free_ports
 
 START_TIMEOUT_S = 60.0
@@ -122,11 +123,12 @@ class Servers(ABC):
 
     async def until(self, ready: Callable[[], Awaitable[bool]], what: str) -> None:
         """Wait until `ready`. Raises `ClusterError` if a server exits, or on a timeout."""
-        deadline_s = time.monotonic() + START_TIMEOUT_S
-        while not await ready():
-            if self._keeper.ended or time.monotonic() > deadline_s:
-                raise ClusterError(f"{what} failed. Last log line of the servers: {self._last_log_line()}")
-            await asyncio.sleep(_POLL_S)
+        async for _ in Polls(_POLL_S, START_TIMEOUT_S):
+            if await ready():
+                return
+            if self._keeper.ended:
+                break
+        raise ClusterError(f"{what} failed. Last log line of the servers: {self._last_log_line()}")
 
     def _spawn(self, name: str, command: Sequence[str | Path | int]) -> psutil.Process:
         argv = processes.as_user(self.user, [str(word) for word in command])

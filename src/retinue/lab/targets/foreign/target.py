@@ -15,6 +15,7 @@ from retinue.lab.targets.dialects import MS, Dialect, error_message, excerpt
 from retinue.lab.targets.foreign.discovery import PROBE_PREFIX, Api, DiscoveryOptions, NotDiscovered, discover
 from retinue.lab.targets.foreign.schemas import ReadRoute
 from retinue.lab.targets.http import TIMEOUT_S, HttpTarget, fetch
+from retinue.plumbing.polling import Polls
 
 RESTART_TIMEOUT_S = 60.0
 
@@ -172,8 +173,7 @@ class Restarter:
 
 async def _wait_for(pool: Pool) -> None:
     """Wait until a server responds."""
-    while True:
+    async for _ in Polls(0.1):
         with suppress(RetinueError):
             await fetch(pool, "/health")
             return
-        await asyncio.sleep(0.1)
