@@ -1,17 +1,24 @@
-"""The directories that each release's `LocalCluster` has left are opened by today's."""
+"""The directories that each release's `LocalCluster` has left are opened by today's, also while they run."""
 
 import json
+import shutil
+import time
+from contextlib import suppress
 
 import pytest
 import redis
 
-from retinue import LocalCluster
+from retinue import LocalCluster, __version__
 from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.lifetime import WATCH_POLL_S
+from retinue.cluster.local.proxy import PROXY
 from retinue.plumbing.ports import free_ports
+from tests.cluster.embedded.programs import HOLDER, PACKAGE, install, program
 from tests.releases.record_databases import observe_databases
 from tests.releases.record_embedded import NODE_COUNTS
-from tests.releases.recorded import releases_with, store_addresses, unpack
+from tests.releases.recorded import PREVIOUS, releases_with, source_of, store_addresses, unpack
 from tests.releases.workload import request
+from tests.waiting import wait_until
 
 
 def move_to_ports(directory, ports, proxy_port):
@@ -42,3 +49,34 @@ def test_a_directory_opens_with_its_nodes_ports_and_keys_and_takes_writes(releas
         with redis.Redis("127.0.0.1", proxy_port, db=15) as client:
             assert client.rpush(b"old/\xff\0list", "later") == 3
         assert cluster.client().request("PUT", "/kv/new?w=all", {"value": 1})["acks"] == count - 1
+
+
+def test_a_program_of_the_previous_release_leaves_todays_nodes_running(tmp_path):
+    """It restarts on its own code the nodes whose installation it takes for deleted."""
+    python = install(tmp_path / "release", source_of(PREVIOUS) / "retinue")
+    with LocalCluster(directory=tmp_path / "store") as store:
+        pid = store.nodes[0].pid
+        with program(tmp_path / "store", python=python) as old:
+            assert old.stdout.readline()
+            time.sleep(3 * WATCH_POLL_S)
+            assert store.nodes[0].pid == pid
+
+
+def test_a_running_store_restarts_its_processes_after_an_upgrade_in_place(tmp_path):
+    python, directory = install(tmp_path / "release", source_of(PREVIOUS) / "retinue"), tmp_path / "store"
+    with program(directory, HOLDER.replace("redis_url", "proxy_url"), python) as old:
+        url, cluster = old.stdout.readline().strip(), Cluster.load(directory)
+        with redis.from_url(url) as client:
+            client.set("key", "value")
+        (package,) = tmp_path.glob("release/lib/*/site-packages/retinue")
+        shutil.rmtree(package)
+        shutil.copytree(PACKAGE, package)
+        for process in (cluster.find_process("leader"), PROXY.process(directory)):
+            process.kill()
+
+        def read():
+            with suppress(redis.ConnectionError), redis.from_url(url) as client:
+                return client.get("key")
+
+        wait_until(lambda: read() == b"value", "the node and the proxy run again")
+        assert request(cluster.ports[0], "GET", "/status").json_object["release"] == __version__

@@ -1,15 +1,21 @@
 """Programs that open a directory, and the processes of its store."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import venv
 from contextlib import contextmanager
+from pathlib import Path
 
 import psutil
 
+import retinue
 from retinue.plumbing import processes
 from tests.waiting import wait_until
+
+PACKAGE = Path(retinue.__file__).parent
 
 HOLDER = """
 import sys, retinue
@@ -31,6 +37,15 @@ def program(directory, code=HOLDER, python=sys.executable, **options):
     options |= {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([python, "-c", code, directory], **options) as started:
         yield started
+
+
+def install(release, package=PACKAGE):
+    """An environment with its own copy of a package. Returns its Python."""
+    venv.create(release, symlinks=True)
+    (packages,) = release.glob("lib/*/site-packages")
+    shutil.copytree(package, packages / "retinue")
+    (packages / "dependencies.pth").write_text(str(Path(psutil.__file__).parents[1]))
+    return release / "bin/python"
 
 
 def run_subcommand(directory, *arguments):

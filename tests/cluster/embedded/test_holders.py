@@ -5,7 +5,6 @@ import shutil
 import signal
 import socket
 import sys
-import venv
 from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -14,14 +13,13 @@ import psutil
 import pytest
 import redis
 
-import retinue
 from retinue import LocalCluster
 from retinue.cluster.local import holders
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.sidecars import SUPERVISOR
 from retinue.errors import RetinueError, SettingsError
 from retinue.plumbing import processes
-from tests.cluster.embedded.programs import HOLDER, crash, processes_of, program
+from tests.cluster.embedded.programs import HOLDER, crash, install, processes_of, program
 from tests.server.resp.serving import in_threads
 from tests.waiting import wait_until
 
@@ -128,15 +126,6 @@ def test_a_program_that_is_not_python_writes_in_its_last_exit_handler(directory)
     with program(directory, EXITING) as exiting:
         assert (exiting.stdout.read(), exiting.wait()) == ("[True, True]\n", 0)
     assert not processes_of(directory), "the program waits for the end"
-
-
-def install(release):
-    """An environment with its own copy of the package. Returns its Python."""
-    venv.create(release, symlinks=True)
-    (packages,) = release.glob("lib/*/site-packages")
-    shutil.copytree(Path(retinue.__file__).parent, packages / "retinue")
-    (packages / "dependencies.pth").write_text(str(Path(psutil.__file__).parents[1]))
-    return release / "bin/python"
 
 
 def test_a_deployment_deletes_the_environment_and_the_link_of_the_first_program(directory, tmp_path):
