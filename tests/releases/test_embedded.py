@@ -56,7 +56,7 @@ def test_a_program_of_the_previous_release_leaves_todays_nodes_running(tmp_path)
     python = install(tmp_path / "release", source_of(PREVIOUS) / "retinue")
     with LocalCluster(directory=tmp_path / "store") as store:
         pid = store.nodes[0].pid
-        with program(tmp_path / "store", python=python) as old:
+        with program(tmp_path / "store", python=python, env={}) as old:
             assert old.stdout.readline()
             time.sleep(3 * WATCH_POLL_S)
             assert store.nodes[0].pid == pid
@@ -64,7 +64,7 @@ def test_a_program_of_the_previous_release_leaves_todays_nodes_running(tmp_path)
 
 def test_a_running_store_restarts_its_processes_after_an_upgrade_in_place(tmp_path):
     python, directory = install(tmp_path / "release", source_of(PREVIOUS) / "retinue"), tmp_path / "store"
-    with program(directory, HOLDER.replace("redis_url", "proxy_url"), python) as old:
+    with program(directory, HOLDER.replace("redis_url", "proxy_url"), python, env={}) as old:
         url, cluster = old.stdout.readline().strip(), Cluster.load(directory)
         with redis.from_url(url) as client:
             client.set("key", "value")

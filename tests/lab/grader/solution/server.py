@@ -1,6 +1,6 @@
 """One node of a solution of the exercise, correct unless its settings switch faults on.
 
-It reads the settings.py and routes.py that tests/exercise/projects.py writes next to it. Discovery reads this file too,
+It reads the settings.py and routes.py that ../projects.py writes next to it. Discovery reads this file too,
 so it must quote no path.
 
 Versions come from the clock and survive a restart. The leader stores a write once it has its quorum, and revokes it on

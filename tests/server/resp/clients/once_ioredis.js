@@ -1,6 +1,6 @@
 // Counts in several ways through ioredis with default settings, and fails at any error, reconnection, gap or repeat.
 //
-//     node tests/resp/clients/once_ioredis.js URL     # prints each number that all ways have reached
+//     node tests/server/resp/clients/once_ioredis.js URL     # prints each number that all ways have reached
 
 "use strict";
 

@@ -1,6 +1,6 @@
 // Writes through a Sentinel client of Node.js, and prints the number of each write that was acknowledged.
 //
-//     node tests/resp/clients/sentinel_node.js ioredis|redis PORT...     # the Redis ports of all nodes
+//     node tests/server/resp/clients/sentinel_node.js ioredis|redis PORT...     # the Redis ports of all nodes
 
 "use strict";
 
