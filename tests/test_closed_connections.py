@@ -26,7 +26,8 @@ from retinue.node.writes.commands import Lane
 from retinue.plumbing.settings import PEER_PORT_OFFSET, RESP_PORT_OFFSET
 from retinue.server.http.connection import HttpConnection, UvicornConnection
 from retinue.server.proxy.circuit import Circuit
-from retinue.server.proxy.relay import Link, Relay
+from retinue.server.proxy.link import LeaderLink
+from retinue.server.proxy.relay import Relay
 from retinue.server.proxy.server import ProxyServer
 from retinue.server.resp.connections.connection import RespConnection
 from retinue.server.resp.lua.collector import gc_paused
@@ -38,7 +39,7 @@ from tests.waiting import in_loop, wait_until
 PARTS = (asyncio.BaseProtocol, ssl.SSLObject, BlockingConnection, Lane)
 """The objects that make up a connection and hold its buffers."""
 
-CIRCUIT_PARTS = (Relay, Link, Circuit, RespConnection, Lane)
+CIRCUIT_PARTS = (Relay, LeaderLink, Circuit, RespConnection, Lane)
 """These leave out the connections with which a proxy polls the nodes, because those stay open."""
 
 LARGE = b"x" * 200_000

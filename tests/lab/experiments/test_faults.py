@@ -12,11 +12,12 @@ from matplotlib.image import imread
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
-from retinue.lab.experiments.faults import Attempt, Faults, FaultsSettings, bins, median_latency_ms, outages
+from retinue.lab.experiments.faults import Faults, FaultsSettings, bins, median_latency_ms, outages
 from retinue.lab.experiments.faults_report import Bin, FailureCount, FinalState, TrialResult
 from retinue.lab.histories.checks import STRONG_ONLY, check_outcome
 from retinue.lab.histories.history import Level, OperationKind, load_history
 from retinue.lab.histories.replicas import NodeFacts
+from retinue.lab.observed import ObservedAttempt
 from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import NAMED
@@ -242,8 +243,8 @@ def test_a_quorum_needs_the_addresses_of_the_followers() -> None:
 # --- availability over time ---
 
 
-def attempt(begun_ms: float, ended_ms: float, outcome: Outcome = Outcome.COMMITTED) -> Attempt:
-    return Attempt(begun_ms, ended_ms, outcome)
+def attempt(begun_ms: float, ended_ms: float, outcome: Outcome = Outcome.COMMITTED) -> ObservedAttempt:
+    return ObservedAttempt(begun_ms, ended_ms, outcome)
 
 
 def test_attempts_count_in_the_bin_in_which_they_end() -> None:
