@@ -1,4 +1,4 @@
-"""The lock protocol when responses are lost or late: its steps go to a real node, through a faulty transport."""
+"""The lock protocol when responses are lost or late: its requests go to a real node, through a faulty transport."""
 
 import asyncio
 import math
@@ -19,25 +19,25 @@ def new_lease(leader, ttl_s=600, retry=True):
     return LockLease(Router(leader.http.url, has_token=False, timeout_s=20, retry=retry), "job", ttl_s, lambda: False)
 
 
-def run(steps, *faults):
-    """Perform the steps. Each of `faults` is called after one request has been served, and may lose its response."""
+def run(flow, *faults):
+    """Perform the flow. Each of `faults` is called after one request has been served, and may lose its response."""
     faults = list(faults)
     with closing(Connections()) as connections:
         try:
-            step = next(steps)
+            action = next(flow)
             while True:
-                if isinstance(step, Pause):
-                    step = steps.send(time.sleep(step.duration_s))
+                if isinstance(action, Pause):
+                    action = flow.send(time.sleep(action.duration_s))
                     continue
-                assert isinstance(step, Request)
-                response = connections.send(step)
+                assert isinstance(action, Request)
+                response = connections.send(action)
                 try:
                     if faults:
                         faults.pop(0)()
                 except ResponseLost as lost:
-                    step = steps.throw(lost)
+                    action = flow.throw(lost)
                 else:
-                    step = steps.send(response)
+                    action = flow.send(response)
         except StopIteration as end:
             return end.value
 

@@ -22,11 +22,11 @@ def deadline_after(timeout_s: float | None) -> float:
     return math.inf if timeout_s is None else now_s() + timeout_s
 
 
-def until[T](deadline_s: float, steps: Flow[T]) -> Flow[T]:
+def until[T](deadline_s: float, flow: Flow[T]) -> Flow[T]:
     """Run an operation with its backoffs and request timeouts shortened to the deadline. Raises `DeadlinePassed`."""
-    with closing(steps):
+    with closing(flow):
         try:
-            request = next(steps)
+            request = next(flow)
             while (left_s := deadline_s - now_s()) > MIN_REQUEST_S:
                 pause_s = min(request.pause_s, left_s / 2)
                 timeout_s = min(request.timeout_s, left_s - pause_s)
@@ -35,9 +35,9 @@ def until[T](deadline_s: float, steps: Flow[T]) -> Flow[T]:
                 except (NotSent, ResponseLost) as failure:
                     if deadline_s - now_s() <= MIN_REQUEST_S:
                         break  # The node was not given its full timeout, so the router must not avoid it.
-                    request = steps.throw(failure)
+                    request = flow.throw(failure)
                 else:
-                    request = steps.send(response)
+                    request = flow.send(response)
         except StopIteration as end:
             result: T = end.value
             return result

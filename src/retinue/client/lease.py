@@ -61,13 +61,13 @@ _TAKEN_AWAY = "its key has expired, or another client has deleted or overwritten
 
 
 class Pause(NamedTuple):
-    """A step: wait this long, or until a wakeup."""
+    """An action of a lock flow: wait this long, or until a wakeup."""
 
     duration_s: float
 
 
 class Read(NamedTuple):
-    """A step: return the next chunk of the stream that was opened last. A `Pause` closes that stream."""
+    """An action of a lock flow: return the next chunk of the stream that was opened last, which a `Pause` closes."""
 
     deadline_s: float
 

@@ -33,11 +33,11 @@ DEFAULT_TTL_S = 10.0
 
 
 class _Run(Protocol):
-    def __call__[T](self, steps: LockFlow[T], wakeup: Wakeup) -> T: ...
+    def __call__[T](self, flow: LockFlow[T], wakeup: Wakeup) -> T: ...
 
 
 class _AsyncRun(Protocol):
-    def __call__[T](self, steps: LockFlow[T], wakeup: Wakeup) -> Awaitable[T]: ...
+    def __call__[T](self, flow: LockFlow[T], wakeup: Wakeup) -> Awaitable[T]: ...
 
 
 _tasks: dict[asyncio.Task[None], Router | None] = {}
@@ -321,16 +321,16 @@ class AsyncLock(_LockState):
             if claim.lease.may_have_written:
                 self._start_cleanup(claim, claim.lease.abandon())
 
-    def _start_cleanup(self, claim: Claim, steps: LockFlow[None]) -> asyncio.Task[None]:
-        cleaning = self._clean_up(claim, steps)
+    def _start_cleanup(self, claim: Claim, flow: LockFlow[None]) -> asyncio.Task[None]:
+        cleaning = self._clean_up(claim, flow)
         cleaning.send(None)  # A task that is cancelled before its first step would never enter the `try`.
         claim.cleanup = _in_background(cleaning, self._router)
         return claim.cleanup
 
-    async def _clean_up(self, claim: Claim, steps: LockFlow[None]) -> None:
+    async def _clean_up(self, claim: Claim, flow: LockFlow[None]) -> None:
         try:
             await asyncio.sleep(0)
-            await self._run(steps, claim.wakeup)
+            await self._run(flow, claim.wakeup)
         except GeneratorExit:
             raise
         except BaseException:

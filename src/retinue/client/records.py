@@ -60,9 +60,9 @@ class RecordsClient:
             headers["Retinue-Forward"] = "no"
         # On a slow link, an early second attempt would only compete with the first.
         wait_s = DEFAULT_TIMEOUT_S + len(body or b"") / SLOWEST_BYTES_PER_S
-        steps = router.send_with_retries(method, path, body, headers, at_leader=True, wait_s=wait_s, is_slow=True)
+        flow = router.send_with_retries(method, path, body, headers, at_leader=True, wait_s=wait_s, is_slow=True)
         try:
-            response = self._client._run(steps)
+            response = self._client._run(flow)
             self._cluster = response.cluster
             return msgspec.json.decode(response.body, type=schema)
         except msgspec.DecodeError:

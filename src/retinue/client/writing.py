@@ -105,8 +105,8 @@ class Writing(Retries):
     ) -> Flow[WriteReceipt | None]:
         """Delete a key. If it does not exist, return `None` with `missing_ok`, and else raise `KeyNotFound`."""
         write = _Write("DELETE", "/kv/", arguments.key_text(key), None, {}, is_conditional=True)
-        steps = self._write_if(write, if_version, **options)
-        return _unless_missing(steps) if arguments.flag(missing_ok, "missing_ok") else steps
+        flow = self._write_if(write, if_version, **options)
+        return _unless_missing(flow) if arguments.flag(missing_ok, "missing_ok") else flow
 
     def renew(
         self, key: str, ttl: Duration | None, *, if_version: int | str | None = None, **options: Unpack[WriteOptions]
@@ -154,8 +154,8 @@ class Writing(Retries):
         write = _batch_write(encoded := _encoded(writes), tags)
         if failing := {key: NO_TAG for key, tag in tags.items() if tag != _ABSENT_TAG}:
             write.failing = _batch_write(encoded, failing)
-        steps = self._rejecting_tags(self._write(write, **options), versions, sent)
-        return self._recording_tags(steps, [key for key, _ in pairs])
+        flow = self._rejecting_tags(self._write(write, **options), versions, sent)
+        return self._recording_tags(flow, [key for key, _ in pairs])
 
     def delete_prefix(self, prefix: str, request_id: RequestId) -> Flow[int]:
         """Delete the keys with a prefix, page by page, and return their number."""
@@ -190,17 +190,17 @@ class Writing(Retries):
         return self._rejecting_tags(self._write(write, **options), {key: version}, {key: sent})
 
     def _rejecting_tags(
-        self, steps: Flow[WriteReceipt], versions: Mapping[str, object], sent: Mapping[str, object]
+        self, flow: Flow[WriteReceipt], versions: Mapping[str, object], sent: Mapping[str, object]
     ) -> Flow[WriteReceipt]:
         try:
-            return (yield from steps)
+            return (yield from flow)
         except ConditionFailed as error:
             if (key := str(error.fields.get("key"))) in sent:
                 self.tags.reject(key, versions[key], sent[key])
             raise
 
-    def _recording_tags(self, steps: Flow[WriteReceipt], keys: list[str]) -> Flow[WriteReceipt]:
-        receipt = yield from steps
+    def _recording_tags(self, flow: Flow[WriteReceipt], keys: list[str]) -> Flow[WriteReceipt]:
+        receipt = yield from flow
         for key in keys:
             self.tags.record(key, receipt.answer, receipt.etag)
         return receipt
@@ -214,7 +214,7 @@ class Writing(Retries):
             return self._call(given_id, write.headers, self._send_write(write, w, timeout_ms))
         return self._send_write(write, w, timeout_ms)
 
-    def _call(self, request_id: str, headers: dict[str, str], steps: Flow[WriteReceipt]) -> Flow[WriteReceipt]:
+    def _call(self, request_id: str, headers: dict[str, str], flow: Flow[WriteReceipt]) -> Flow[WriteReceipt]:
         """Send a conditional write whose request id the caller may use again.
 
         A final failure ends only this call. If its outcome stays unknown, the next write with that id continues it.
@@ -226,7 +226,7 @@ class Writing(Retries):
         for oldest in list(calls)[:-CALLS_IN_DOUBT]:
             calls.pop(oldest, None)
         try:
-            receipt = yield from steps
+            receipt = yield from flow
         except RetinueError as error:
             if error.outcome != UNKNOWN and (error.fields.get("final") or RETRY_HEADER not in headers):
                 calls.pop(request_id, None)
@@ -273,9 +273,9 @@ class Writing(Retries):
         return True
 
 
-def _unless_missing(steps: Flow[WriteReceipt]) -> Flow[WriteReceipt | None]:
+def _unless_missing(flow: Flow[WriteReceipt]) -> Flow[WriteReceipt | None]:
     try:
-        return (yield from steps)
+        return (yield from flow)
     except KeyNotFound as error:
         reraise_interruption(error)
         return None

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-STEP_ROWS = 256
+SLICE_ROWS = 256
 CHUNK_BYTES = 128 << 10
 
 
@@ -65,7 +65,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
 def _parts(encoder: Encoder, state: BackupState) -> Iterator[bytes]:
     """The records, in parts that each take one step of a task."""
     rows = state.rows.drain()
-    while page := next_page(_up_to_collection(rows), STEP_ROWS):
+    while page := next_page(_up_to_collection(rows), SLICE_ROWS):
         parts = encoder.parts(item for item in page if state.is_alive(*item))
         del page  # A collection's row would keep all later changes in memory, for as long as the client takes.
         yield from parts

@@ -197,7 +197,7 @@ class Forwarder:
     ) -> exchange.Response:
         try:
             send = partial(self._pool_for(leader.url).request, method, target, body, headers)
-            response = await self._outlasting_steps(send, timeout_s + len(body) // SLOWEST_BYTES_PER_S)
+            response = await self._outlasting_long_steps(send, timeout_s + len(body) // SLOWEST_BYTES_PER_S)
             if response.is_gateway_error:
                 raise ResponseLost(f"status {response.status} from a proxy")
         except NotSent as failure:
@@ -214,7 +214,7 @@ class Forwarder:
             ) from None
         return response
 
-    async def _outlasting_steps(self, send: _Send, timeout_s: float) -> exchange.Response:
+    async def _outlasting_long_steps(self, send: _Send, timeout_s: float) -> exchange.Response:
         """Send with a timeout that waits during the leader's long steps, unless the caller has chosen a short one."""
         if timeout_s <= CONNECT_TIMEOUT_S:  # Only the pool knows whether it has sent anything by then.
             return await send(timeout_s)

@@ -239,7 +239,7 @@ def test_a_reply_that_is_too_large_comes_in_parts(start_leader: StartLeader, ope
 
 
 def test_a_reply_that_is_too_large_ends_its_transaction(served: Served, client: redis.Redis) -> None:
-    served.node.limits.reply_bytes = elements.STEP_BYTES
+    served.node.limits.reply_bytes = elements.SLICE_BYTES
     with pytest.raises(redis.ResponseError, match="Nothing was written"):
         client.pipeline().hset("h", "f", "x" * 10_000).hmget("h", ["f"] * 3).execute()
     assert not client.exists("h")

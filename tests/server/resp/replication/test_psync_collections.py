@@ -93,7 +93,7 @@ def test_a_file_alone_has_every_stream_as_valkey_reads_it(tmp_path: Path, caplog
     assert "needs Valkey 9.1" in caplog.text
 
 
-def test_a_large_collection_is_encoded_in_small_steps() -> None:
+def test_a_large_collection_is_encoded_in_small_slices() -> None:
     rows = {
         "list": collection_row(LIST, dict.fromkeys(range(10_000), b"")),
         "stream": stream_row({(1, number): [b"f", b"v"] for number in range(10_000)}, (2, 0)),

@@ -8,7 +8,7 @@ Redis (`client|id`), after a call of `container` for its command.
 A function takes the `ClientState` and the arguments, the command name first. It returns
 * `bytes`, the reply, for a read. `connections/dispatch.py` decides when it runs;
 * `Changes` for a blind write, which reads nothing;
-* `KeySteps` for a read-modify-write command; see `execution/writes.py`;
+* `ReadModifyWrite` for a read-modify-write command; see `execution/writes.py`;
 * `Atomic` for a script, a change of collections, or a move between keys, or `Blocking` if it may wait (`execution/`);
 * `FlushAll`, or the `TransactionState` that `EXEC` is to run;
 * `None` for a deferred reply: the command has called `client.defer_reply` or `client.start_task`.

@@ -29,7 +29,7 @@ EMPTY = b"*0\r\n"
 NOT_POSITIVE = "ERR value is out of range, must be positive"
 NO_KEYS = "ERR numkeys should be greater than 0"
 
-STEP_BYTES = 16 << 10
+SLICE_BYTES = 16 << 10
 """A task adds about so much to a reply in one step."""
 
 ENCODING_BYTES = 6
@@ -203,13 +203,13 @@ def multi_pop_of(words: list[bytes], ends: tuple[str, str]) -> MultiPop:
 
 def listing(view: View, head: bytes, replies: Iterable[bytes]) -> ReplyTask:
     """Join the parts of a reply in steps. Raises `CommandError` as soon as it gets too large."""
-    body, pause_at = bytearray(head), STEP_BYTES
+    body, pause_at = bytearray(head), SLICE_BYTES
     for reply in replies:
         body += reply
         if len(body) > pause_at:
             if len(body) > view.limits.reply_bytes:
                 raise reply_too_large(view.limits, "use a range, a count, HSCAN, SSCAN or ZSCAN")
-            pause_at = min(len(body) + STEP_BYTES, view.limits.reply_bytes)
+            pause_at = min(len(body) + SLICE_BYTES, view.limits.reply_bytes)
             yield None
     return bytes(body)
 

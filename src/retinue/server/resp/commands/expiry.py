@@ -7,7 +7,7 @@ from retinue.node.ttl import now_ms
 from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import integer_of, printable, word_of
 from retinue.server.resp.commands.table import ONE_KEY, READ, WRITE, command
-from retinue.server.resp.execution.writes import KeySteps, StoredValue
+from retinue.server.resp.execution.writes import ReadModifyWrite, StoredValue
 from retinue.server.resp.protocol.replies import ONE, ZERO, CommandError, integer
 
 EXPIRY_OPTIONS = ("EX", "PX", "EXAT", "PXAT")
@@ -62,12 +62,12 @@ def _conditions_of(words: list[bytes]) -> set[str]:
 
 
 @command("expire pexpire expireat pexpireat", -3, WRITE, ONE_KEY)
-def expire(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def expire(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """[P]EXPIRE key time [NX | XX | GT | LT]: a value expires after this time. [P]EXPIREAT: at this time since 1970."""
     given = _conditions_of(arguments[3:]) if len(arguments) > 3 else ()
     timestamp = timestamp_of(arguments[2], word_of(arguments[0]), arguments[0], client.view.now_ms, positive=False)
 
-    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+    def modify(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if stored is None:
             return ZERO, None
         before = stored.expires_ms
@@ -79,14 +79,14 @@ def expire(client: ClientState, arguments: list[bytes]) -> KeySteps:
         )
         return (ZERO, stored) if refused else (ONE, with_expiry(stored, timestamp))
 
-    return KeySteps([client.view.name_of(arguments[1])], step)
+    return ReadModifyWrite([client.view.name_of(arguments[1])], modify)
 
 
 @command("persist", 2, WRITE, ONE_KEY)
-def persist(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def persist(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """PERSIST key: removes the TTL of a key."""
 
-    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+    def modify(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         return (ZERO, stored) if stored is None or not stored.expires_ms else (ONE, with_expiry(stored, 0))
 
-    return KeySteps([client.view.name_of(arguments[1])], step)
+    return ReadModifyWrite([client.view.name_of(arguments[1])], modify)

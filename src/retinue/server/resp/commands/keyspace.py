@@ -13,7 +13,7 @@ from retinue.server.resp.commands.arguments import (
 from retinue.server.resp.commands.table import ALL_KEYS, ONE_KEY, READ, TWO_KEYS, WRITE, command, container
 from retinue.server.resp.execution.draft import Atomic, Draft, finish
 from retinue.server.resp.execution.edits import copy_of
-from retinue.server.resp.execution.writes import FlushAll, KeySteps
+from retinue.server.resp.execution.writes import FlushAll, ReadModifyWrite
 from retinue.server.resp.keys import KEYS_PER_SLICE, Pattern, ReplyTask, count_many, find_all, find_some
 from retinue.server.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, array, bulk, integer, status, text
 
@@ -138,16 +138,16 @@ def randomkey(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 @command("del unlink", -2, WRITE, ALL_KEYS)
-def delete(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def delete(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """DEL key [key ...]: deletes keys; UNLINK is the same."""
     names = list(map(client.view.name_of, arguments[1:]))
-    return KeySteps(names, lambda stored: (ZERO, None) if stored is None else (ONE, None))
+    return ReadModifyWrite(names, lambda stored: (ZERO, None) if stored is None else (ONE, None))
 
 
 @command("delifeq", 3, WRITE, ONE_KEY)
-def delifeq(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def delifeq(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """DELIFEQ key value: deletes a key if this is its value."""
-    return KeySteps(
+    return ReadModifyWrite(
         [client.view.name_of(arguments[1])],
         lambda stored: (ONE, None) if stored is not None and stored.value == arguments[2] else (ZERO, stored),
         needs_string=True,

@@ -10,7 +10,7 @@ from retinue.server.resp.commands.expiry import EXPIRY_OPTIONS, timestamp_of, wi
 from retinue.server.resp.commands.keyspace import is_long, start_read
 from retinue.server.resp.commands.table import ALL_KEYS, ONE_KEY, PAIRS, READ, WRITE, command
 from retinue.server.resp.execution.draft import Atomic, Draft
-from retinue.server.resp.execution.writes import Changes, KeySteps, StoredValue, check_batch
+from retinue.server.resp.execution.writes import Changes, ReadModifyWrite, StoredValue, check_batch
 from retinue.server.resp.keys import MgetReply, get_many
 from retinue.server.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandError, bulk, error, integer
 
@@ -59,7 +59,7 @@ def _old(client: ClientState, stored: StoredValue | None) -> bytes:
 
 
 @command("set", -3, WRITE, ONE_KEY)
-def set_(client: ClientState, arguments: list[bytes]) -> Changes | KeySteps:
+def set_(client: ClientState, arguments: list[bytes]) -> Changes | ReadModifyWrite:
     """SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]: sets a value."""
     key, value = client.view.name_to_write(arguments[1]), limited(client, arguments[2])
     if len(arguments) == 3:
@@ -69,8 +69,8 @@ def set_(client: ClientState, arguments: list[bytes]) -> Changes | KeySteps:
     expires_ms = timestamp_of(given[timed], timed, arguments[0], client.view.now_ms) if timed else 0
     if timed and len(given) == 1:
         return (Change(_PUT, key, value, _RAW, expires_ms),)
-    step = partial(_set_if, client, given, StoredValue(value, _RAW, expires_ms))
-    return KeySteps([key], step, needs_string="GET" in given or "IFEQ" in given)
+    modify = partial(_set_if, client, given, StoredValue(value, _RAW, expires_ms))
+    return ReadModifyWrite([key], modify, needs_string="GET" in given or "IFEQ" in given)
 
 
 def _set_options(*words: bytes) -> tuple[Mapping[str, bytes], str]:
@@ -92,7 +92,7 @@ _short_set_options = lru_cache(256)(_set_options)
 def _set_if(
     client: ClientState, given: Mapping[str, bytes], wanted: StoredValue, stored: StoredValue | None
 ) -> tuple[bytes, StoredValue | None]:
-    """The step of `SET` with these options."""
+    """The `Modifier` of `SET` with these options."""
     if stored is None:
         is_allowed = "XX" not in given and "IFEQ" not in given
     else:
@@ -141,29 +141,31 @@ def _pairs(client: ClientState, arguments: list[bytes]) -> dict[str, bytes]:
 
 
 @command("setnx", 3, WRITE, ONE_KEY)
-def setnx(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def setnx(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """SETNX key value: sets the value of a key that has none."""
     after = StoredValue(limited(client, arguments[2]))
     key = client.view.name_to_write(arguments[1])
-    return KeySteps([key], lambda stored: (ONE, after) if stored is None else (ZERO, stored))
+    return ReadModifyWrite([key], lambda stored: (ONE, after) if stored is None else (ZERO, stored))
 
 
 @command("getset", 3, WRITE, ONE_KEY, returns_value=True)
-def getset(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def getset(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """GETSET key value: sets a value and returns the one before."""
     after = StoredValue(limited(client, arguments[2]))
     key = client.view.name_to_write(arguments[1])
-    return KeySteps([key], lambda stored: (_old(client, stored), after), needs_string=True)
+    return ReadModifyWrite([key], lambda stored: (_old(client, stored), after), needs_string=True)
 
 
 @command("getdel", 2, WRITE, ONE_KEY, returns_value=True)
-def getdel(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def getdel(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """GETDEL key: deletes a key and returns its value."""
-    return KeySteps([client.view.name_of(arguments[1])], lambda stored: (_old(client, stored), None), needs_string=True)
+    return ReadModifyWrite(
+        [client.view.name_of(arguments[1])], lambda stored: (_old(client, stored), None), needs_string=True
+    )
 
 
 @command("getex", -2, WRITE, ONE_KEY, returns_value=True)
-def getex(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def getex(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]: returns a value and sets when it expires."""
     given = dict(options_of(arguments[2:], ("PERSIST",), EXPIRY_OPTIONS))
     if len(given) > 1:
@@ -173,12 +175,12 @@ def getex(client: ClientState, arguments: list[bytes]) -> KeySteps:
         for word, raw in given.items()
     ]
 
-    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+    def modify(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         if stored is None or not timestamps or not (timestamps[0] or stored.expires_ms):
             return _old(client, stored), stored
         return bulk(stored.value), with_expiry(stored, timestamps[0])
 
-    return KeySteps([client.view.name_of(arguments[1])], step, needs_string=True)
+    return ReadModifyWrite([client.view.name_of(arguments[1])], modify, needs_string=True)
 
 
 def _edited(before: StoredValue, value: bytes) -> StoredValue:
@@ -187,10 +189,10 @@ def _edited(before: StoredValue, value: bytes) -> StoredValue:
 
 
 @command("append", 3, WRITE, ONE_KEY)
-def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def append(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """APPEND key value: adds to the end of a value."""
 
-    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+    def modify(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         before = stored or StoredValue(b"")
         try:
             value = limited(client, before.value + arguments[2])
@@ -198,17 +200,17 @@ def append(client: ClientState, arguments: list[bytes]) -> KeySteps:
             return error(str(failed)), stored
         return integer(len(value)), _edited(before, value)
 
-    return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
+    return ReadModifyWrite([client.view.name_to_write(arguments[1])], modify, needs_string=True)
 
 
 @command("setrange", 4, WRITE, ONE_KEY)
-def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
+def setrange(client: ClientState, arguments: list[bytes]) -> ReadModifyWrite:
     """SETRANGE key offset value: overwrites a part of a value, which is padded with zero bytes if it is too short."""
     offset, part = integer_of(arguments[2]), arguments[3]
     if offset < 0:
         raise CommandError("ERR offset is out of range")
 
-    def step(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
+    def modify(stored: StoredValue | None) -> tuple[bytes, StoredValue | None]:
         before = stored or StoredValue(b"")
         if not part:
             return integer(len(before.value)), stored
@@ -217,4 +219,4 @@ def setrange(client: ClientState, arguments: list[bytes]) -> KeySteps:
         value = before.value[:offset].ljust(offset, b"\0") + part + before.value[offset + len(part) :]
         return integer(len(value)), _edited(before, value)
 
-    return KeySteps([client.view.name_to_write(arguments[1])], step, needs_string=True)
+    return ReadModifyWrite([client.view.name_to_write(arguments[1])], modify, needs_string=True)

@@ -10,7 +10,7 @@ from retinue.server.resp.client_state import ClientState
 from retinue.server.resp.commands.arguments import ECHOED_NAME_BYTES, printable, word_of
 from retinue.server.resp.execution.draft import Atomic
 from retinue.server.resp.execution.transactions import TransactionState
-from retinue.server.resp.execution.writes import Changes, FlushAll, KeySteps
+from retinue.server.resp.execution.writes import Changes, FlushAll, ReadModifyWrite
 from retinue.server.resp.protocol.replies import CommandError, array, status
 from retinue.server.resp.unknown_commands import record_refused, record_unknown
 from retinue.tokens import Role
@@ -20,7 +20,7 @@ PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 # Key positions among the arguments: first, last, and step.
 NO_KEY, ONE_KEY, TWO_KEYS, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, 2, 1), (1, -1, 1), (1, -1, 2)
 
-Work = bytes | Changes | KeySteps | Atomic | FlushAll | TransactionState | None
+Work = bytes | Changes | ReadModifyWrite | Atomic | FlushAll | TransactionState | None
 """What the function of a command returns; see `__init__.py`."""
 Run = Callable[["ClientState", list[bytes]], Work]
 KeyFinder = Callable[[list[bytes]], list[bytes]]

@@ -25,7 +25,7 @@ from retinue.server.resp.execution.atomic import AtomicCommand, PipelinedRead, R
 from retinue.server.resp.execution.blocking import BlockedCommand, BlockedRead, Blocking
 from retinue.server.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.server.resp.execution.transactions import ExecCommand, TransactionState
-from retinue.server.resp.execution.writes import FlushAll, KeySteps, PutCommand, StepsCommand
+from retinue.server.resp.execution.writes import FlushAll, PutCommand, ReadModifyWrite, ReadModifyWriteCommand
 from retinue.server.resp.protocol.parser import UNAUTHENTICATED_BULK_MAX, Oversized
 from retinue.server.resp.protocol.replies import INTERNAL_ERROR, LOADING, CommandError, error, read_only, refusal
 from retinue.server.resp.slowlog import UNTIL_REPLY
@@ -231,14 +231,14 @@ def _submit(connection: RespConnection, work: Work) -> None:
     leadership = node.replica.leadership
     if (proxied := connection.proxied) is not None and (work := _unless_recorded(connection, proxied, work)) is None:
         return
-    if leadership is not None and not leadership.recovered and isinstance(work, (Atomic, KeySteps)):
+    if leadership is not None and not leadership.recovered and isinstance(work, (Atomic, ReadModifyWrite)):
         connection.has_failed_write = True
         raise CommandError(LOADING)
-    command: AtomicCommand | StepsCommand | PutCommand
+    command: AtomicCommand | ReadModifyWriteCommand | PutCommand
     if type(work) is Atomic:
         command = AtomicCommand(connection, work)
-    elif type(work) is KeySteps:
-        command = StepsCommand(connection, work)
+    elif type(work) is ReadModifyWrite:
+        command = ReadModifyWriteCommand(connection, work)
     elif type(work) is tuple:
         if len(work) == 1 and connection.try_lone_put(work[0]):
             return

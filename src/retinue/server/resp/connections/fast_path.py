@@ -34,7 +34,7 @@ from retinue.server.resp.commands.table import READ
 from retinue.server.resp.connections import dispatch
 from retinue.server.resp.connections.slots import DeferredSlot, Slot
 from retinue.server.resp.connections.states import IDLE, LONE_GET, LONE_SET, LONE_WRITE, QUEUED
-from retinue.server.resp.execution.writes import KeySteps, StepsCommand
+from retinue.server.resp.execution.writes import ReadModifyWrite, ReadModifyWriteCommand
 from retinue.server.resp.protocol.parser import SHORT_INPUT_BYTES, Oversized, whole_requests
 from retinue.server.resp.protocol.replies import ERROR_BYTE, NULLS, OK, CommandError, bulk
 from retinue.server.resp.slowlog import LARGE_WRITE_BYTES, UNTIL_REPLY
@@ -209,7 +209,7 @@ def _is_small(digits: bytes) -> bool:
     return digits.isdigit() and len(digits) <= _DIGITS and (digits[0] != _ZERO or digits == b"0")
 
 
-class FastIncrement(StepsCommand):
+class FastIncrement(ReadModifyWriteCommand):
     """An `Update` of the executor. Where `update` does not apply, it runs as the ordinary command."""
 
     __slots__ = ("_amount", "_arguments", "key")
@@ -240,9 +240,9 @@ class FastIncrement(StepsCommand):
 
     def run(self, state: State) -> Writes:
         """Run as the ordinary command."""
-        steps = incr(self.connection, self._arguments)
-        assert isinstance(steps, KeySteps)
-        self._step, self._needs_string = steps.step, True
+        work = incr(self.connection, self._arguments)
+        assert isinstance(work, ReadModifyWrite)
+        self._modify, self._needs_string = work.modify, True
         return super().run(state)
 
 

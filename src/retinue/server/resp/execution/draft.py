@@ -27,7 +27,7 @@ from retinue.plumbing import clock
 from retinue.server.resp.execution.step_clock import LONG_S, StepClock
 from retinue.server.resp.execution.writes import (
     Changes,
-    KeySteps,
+    ReadModifyWrite,
     StoredValue,
     check_batch,
     content_for,
@@ -283,15 +283,15 @@ class Draft(View):
                 return result
             if isinstance(result, Atomic):
                 return result.work(self)
-            assert isinstance(result, (tuple, KeySteps)), "a flush or a deferred reply is never run here"
+            assert isinstance(result, (tuple, ReadModifyWrite)), "a flush or a deferred reply is never run here"
             return self._write(result)
         except StepTooLarge as failed:
             raise Aborted(str(failed)) from None
         except CommandError as failed:
             return error(str(failed))
 
-    def _write(self, wanted: Changes | KeySteps) -> bytes:
-        if not isinstance(wanted, KeySteps):
+    def _write(self, wanted: Changes | ReadModifyWrite) -> bytes:
+        if not isinstance(wanted, ReadModifyWrite):
             for change in wanted:
                 self.put(change.key, StoredValue(change.value, change.encoding, change.expires_ms))
             return OK
@@ -300,7 +300,7 @@ class Draft(View):
             before = self.get(key)
             if wanted.needs_string and before is not None and before.patch is not None:
                 raise CommandError(WRONG_TYPE)
-            reply, after = wanted.step(before)
+            reply, after = wanted.modify(before)
             if after is not before:
                 self.put(key, after)
             replies.append(reply)

@@ -36,18 +36,18 @@ class StoredValue(msgspec.Struct, frozen=True, gc=False):
 
 Changes = tuple[Change, ...]
 
-KeyStep = Callable[[StoredValue | None], tuple[bytes, StoredValue | None]]
+Modifier = Callable[[StoredValue | None], tuple[bytes, StoredValue | None]]
 """One command on one key: maps the stored value to the reply and the new stored value.
 
 It returns the identical object if nothing is to be written, and has no side effects.
 """
 
 
-class KeySteps(msgspec.Struct, frozen=True):
+class ReadModifyWrite(msgspec.Struct, frozen=True):
     """A read-modify-write command: one step, applied to each key. With several keys, the integer replies are summed."""
 
     keys: list[str]
-    step: KeyStep
+    modify: Modifier
     needs_string: bool = False
     """Whether a collection is an error."""
 
@@ -79,7 +79,7 @@ def content_for(stored: StoredValue | None) -> Content:
 
 
 def sum_of(replies: Sequence[bytes]) -> bytes:
-    """The reply of a command, from the replies of its steps."""
+    """The reply of a command, from the replies of its work."""
     return replies[0] if len(replies) == 1 else integer(sum([int(reply[1:]) for reply in replies]))
 
 
@@ -118,18 +118,18 @@ class PutCommand(Slot):
     finish = Slot.resolve
 
 
-class StepsCommand(Slot):
+class ReadModifyWriteCommand(Slot):
     """Reads each of its keys once, and may write it."""
 
-    __slots__ = ("_needs_string", "_step", "commit_reply", "keys")
+    __slots__ = ("_modify", "_needs_string", "commit_reply", "keys")
     reads = needs_confirmation = True
 
-    def __init__(self, connection: RespConnection, steps: KeySteps) -> None:
+    def __init__(self, connection: RespConnection, work: ReadModifyWrite) -> None:
         self.connection = connection
         self.reply, self.work_s = None, 0.0
-        self.keys = steps.keys if len(steps.keys) == 1 else list(dict.fromkeys(steps.keys))
-        self._needs_string = steps.needs_string
-        self._step = steps.step
+        self.keys = work.keys if len(work.keys) == 1 else list(dict.fromkeys(work.keys))
+        self._needs_string = work.needs_string
+        self._modify = work.modify
         self.commit_reply = b""
         """The reply if the entry commits."""
 
@@ -143,7 +143,7 @@ class StepsCommand(Slot):
                 self.commit_reply = error(WRONG_TYPE)
                 return ()
             before = None if row is None else stored_value_of(row)
-            self.commit_reply, after = self._step(before)
+            self.commit_reply, after = self._modify(before)
             if len(self.commit_reply) > SMALL_REPLY_BYTES:
                 if self.connection.reply_budget.held_bytes > BUDGET_BYTES + self.connection.limits.reply_bytes:
                     self.commit_reply = TOO_MANY_REPLIES
@@ -156,7 +156,7 @@ class StepsCommand(Slot):
         replies, writes = [], []
         for key in self.keys:
             before = stored_value_of(state.get(key))
-            reply, after = self._step(before)
+            reply, after = self._modify(before)
             replies.append(reply)
             if after is not before:
                 writes.append((key, content_for(after)))

@@ -9,7 +9,7 @@ local floor, log, max, min = math.floor, math.log, math.max, math.min
 local host_is_over, now_s, arm = S.host_is_over, S.host_now_s, S.host_arm
 
 local GROWTH = log(4) / 5
-local TRUSTED_STEP = 500
+local TRUSTED_INTERVAL = 500
 local POLL_KIB, POLL_S = 8192, 0.001 -- a poll is due if this much may have been read, and this time has passed
 local LONG_KIB = S.LONG_BYTES / 1024 -- with a string this long, a poll is due at once
 local SLOW_KIB, LONG_SLOW_KIB = 8192, 65536 -- with one this long, every instruction is followed by a check
@@ -20,7 +20,7 @@ local aborted -- the cap that the script went past
 local read_kib, peak_kib = 0, 0
 local heap, live, collect_at, ceiling -- KiB
 local poll_at_s, collect_at_s = 0, 0
-local longest, step -- KiB of the longest string that may exist; instructions between two checks
+local longest, interval -- KiB of the longest string that may exist; instructions between two checks
 local confirmed -- `longest` without the growth since the last GC cycle, which may be that of a table
 local trusted = false
 local hook
@@ -34,10 +34,10 @@ local function set_longest(kib)
   local slow_kib = SLOW_KIB
   if kib >= LONG_KIB then slow_kib, read_kib, poll_at_s = LONG_SLOW_KIB, POLL_KIB, 0 end
   slow_kib = min(slow_kib, S.memory_limit / 1024 / 16) -- it also bounds the garbage between two checks
-  longest, step = kib, max(1, floor(log(slow_kib / kib) / GROWTH))
+  longest, interval = kib, max(1, floor(log(slow_kib / kib) / GROWTH))
 end
 
-local function set_hook() sethook(hook, "", trusted and TRUSTED_STEP or step) end
+local function set_hook() sethook(hook, "", trusted and TRUSTED_INTERVAL or interval) end
 
 local function next_gc_kib() return heap + max(SLACK_KIB, min(heap, (ceiling - heap) / 4)) end
 
@@ -53,7 +53,7 @@ end
 -- `..` builds its result in a buffer, of which each GC cycle leaves a quarter. So a second GC cycle frees 3/16 of
 -- the longest such string, which shows whether it was a string that made the heap grow.
 local function collect()
-  sethook(hook, "", TRUSTED_STEP) -- so that it does not fire in between
+  sethook(hook, "", TRUSTED_INTERVAL) -- so that it does not fire in between
   local begun_s = now_s()
   free_garbage()
   if longest > confirmed then
@@ -93,13 +93,14 @@ local function check(instructions)
 end
 
 function hook()
-  check(trusted and TRUSTED_STEP or step)
-  sethook(hook, "", trusted and TRUSTED_STEP or step + 1) -- Lua counts the hook's own instructions, such as its return
+  check(trusted and TRUSTED_INTERVAL or interval)
+  -- Lua counts the hook's own instructions, such as its return.
+  sethook(hook, "", trusted and TRUSTED_INTERVAL or interval + 1)
 end
 
 -- Our own loops call `check` after anything slow, so the hook fires less often. They must not run a script's code.
 function S.trust()
-  sethook(hook, "", TRUSTED_STEP)
+  sethook(hook, "", TRUSTED_INTERVAL)
   local grown = gcinfo() - heap
   if grown > longest then set_longest(grown) end
   trusted = true
@@ -111,9 +112,9 @@ function S.distrust(bytes)
     confirmed = bytes / 1024
     set_longest(max(longest, confirmed))
   end
-  check(step) -- setting the hook resets its count, so a loop around us would never be checked
+  check(interval) -- setting the hook resets its count, so a loop around us would never be checked
   trusted = false
-  sethook(hook, "", step)
+  sethook(hook, "", interval)
 end
 
 -- The result of a guarded Python function, which has lifted the memory cap.
@@ -153,7 +154,7 @@ end
 -- Returns the bytes by which the heap has shrunk from its peak.
 function S.collect_if_due()
   if resting and not aborted and longest <= 64 and gcinfo() < resting + SLACK_KIB then return 0 end
-  repeat until free_garbage() < 16 -- the buffer and the table of strings shrink in steps
+  repeat until free_garbage() < 16 -- the buffer and the table of strings shrink gradually
   local freed_kib = peak_kib - heap
   resting, peak_kib, longest, confirmed = heap, 0, 1, 1
   return freed_kib * 1024

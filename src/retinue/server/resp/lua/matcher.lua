@@ -79,7 +79,7 @@ end
 
 local subject, level -- of the match in progress
 local starts, lengths = {}, {} -- of its captures
-local steps = {}
+local matchers = {}
 
 -- The position after the match of the items from `item` on, or nil.
 local function match(item, at)
@@ -88,7 +88,7 @@ local function match(item, at)
     item, at = item.next, at + 1
   end
   if not item then return at end
-  return steps[item.kind](item, at)
+  return matchers[item.kind](item, at)
 end
 
 local function longest(item, at, least)
@@ -101,15 +101,15 @@ local function longest(item, at, least)
   end
 end
 
-steps["*"] = function(item, at) return longest(item, at, 0) end
-steps["+"] = function(item, at) return longest(item, at, 1) end
-steps["end"] = function(_, at) return at > #subject and at or nil end
+matchers["*"] = function(item, at) return longest(item, at, 0) end
+matchers["+"] = function(item, at) return longest(item, at, 1) end
+matchers["end"] = function(_, at) return at > #subject and at or nil end
 
-steps["?"] = function(item, at)
+matchers["?"] = function(item, at)
   return item.members[byte(subject, at)] and match(item.next, at + 1) or match(item.next, at)
 end
 
-steps["-"] = function(item, at)
+matchers["-"] = function(item, at)
   while true do
     local found = match(item.next, at)
     if found or not item.members[byte(subject, at)] then return found end
@@ -117,9 +117,9 @@ steps["-"] = function(item, at)
   end
 end
 
-function steps.fault(item) error(item.text) end
+function matchers.fault(item) error(item.text) end
 
-function steps.open(item, at)
+function matchers.open(item, at)
   if level == MAX_CAPTURES then error("too many captures") end
   level = level + 1
   starts[level], lengths[level] = at, item.length
@@ -128,7 +128,7 @@ function steps.open(item, at)
   return found
 end
 
-function steps.close(item, at)
+function matchers.close(item, at)
   local capture = level
   while capture > 0 and lengths[capture] ~= OPEN do capture = capture - 1 end
   if capture == 0 then error("invalid pattern capture") end
@@ -138,7 +138,7 @@ function steps.close(item, at)
   return found
 end
 
-function steps.balance(item, at)
+function matchers.balance(item, at)
   if byte(subject, at) ~= item.left then return nil end
   local depth = 1
   for index = at + 1, #subject do
@@ -148,12 +148,12 @@ function steps.balance(item, at)
   end
 end
 
-function steps.frontier(item, at)
+function matchers.frontier(item, at)
   if item.members[at > 1 and byte(subject, at - 1) or 0] or not item.members[byte(subject, at) or 0] then return nil end
   return match(item.next, at)
 end
 
-function steps.same(item, at)
+function matchers.same(item, at)
   local start, length = starts[item.capture], lengths[item.capture]
   if item.capture == 0 or item.capture > level or length == OPEN then error("invalid capture index") end
   if length == POSITION or at + length - 1 > #subject then return nil end

@@ -23,7 +23,7 @@ from retinue.server.resp.protocol.replies import array, bulk
 from retinue.server.resp.replication.streams import ReplicaStream
 
 POSTPONED_BYTES = 64 << 10
-STEP_COMMANDS = 500
+SLICE_COMMANDS = 500
 
 # LINSERT finds its place by a value, and only the replica knows the values. Arguments: an index, the element to insert
 # before it, and the marker.
@@ -91,7 +91,7 @@ class Translator:
             yield b"".join([self._select(key) + self._string(key, row) for key, row in changes])
             return
         commands = self._transaction(changes)
-        while part := b"".join(islice(commands, STEP_COMMANDS)):
+        while part := b"".join(islice(commands, SLICE_COMMANDS)):
             yield part
 
     def _transaction(self, changes: Sequence[tuple[str, Row]]) -> Iterator[bytes]:
