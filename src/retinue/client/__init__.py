@@ -1,5 +1,8 @@
 """HTTP client, used by applications, the command line, the laboratory and the tests.
 
+It may import `core`, `errors`, `plumbing` and `tokens`. Each operation is a *flow*: a generator that yields requests
+and gets their responses, and does no I/O itself. So the blocking and the asyncio client run the same flows.
+
 `blocking.py` has `Client` and `asynchronous.py` has `AsyncClient`; `retinue` exports both. Read `router.py` first: it
 has their reads, `writing.py` their writes, and `updating.py` and `turns.py` the loop of `update`.
 `retries.py` has leader discovery and failover, and `session.py` the session token.

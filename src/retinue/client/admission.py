@@ -37,7 +37,7 @@ class ConcurrencyLimit:
             finally:
                 self._leave(ticket)
         except BaseException:
-            self._leave(ticket)  # The exception may have interrupted the first call.
+            self._leave(ticket)  # The exception may have interrupted the `_leave` above.
             raise
 
     async def _wait(self, ticket: object) -> None:
@@ -63,7 +63,10 @@ class ConcurrencyLimit:
         return result
 
     def _leave(self, ticket: object) -> None:
-        """Free a slot or a place in the queue. A second call completes one that was interrupted at any line."""
+        """Remove an operation, running or queued, and admit the next ones.
+
+        If an exception interrupts this at any line, a second call completes the work.
+        """
         self._running.discard(ticket)
         self._queued.pop(ticket, None)
         while self._queued and len(self._running) < self._limit:

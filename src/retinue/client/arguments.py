@@ -147,7 +147,10 @@ def deleted_prefix(argument: object) -> str:
 
 
 def start_key(argument: object) -> str:
-    """Validate `after`. `None` is refused: a loop may mean the beginning by it, or have taken it from the last page."""
+    """Validate `after`, the key after which a scan starts.
+
+    `None` is refused: a caller's loop may mean the beginning by it, or may have taken it from the last page.
+    """
     if argument is None:
         raise BadRequest('after must not be None: pass after="" for the first page, and stop when `next` is None.')
     return prefix_text(argument, "after")

@@ -61,7 +61,10 @@ class BlockingConnection:
         return response
 
     def _upload(self, head: bytes, request: Request) -> bytes:
-        """Send a request until it ends or the server responds; return what has arrived. Each chunk has the timeout."""
+        """Send a large request in chunks, until its end or an early response. Return the bytes received so far.
+
+        The request's timeout applies to each chunk.
+        """
         self.sock.sendall(head)
         try:
             for chunk in request.chunks():
@@ -76,7 +79,7 @@ class BlockingConnection:
         return b""
 
     def _receive_now(self) -> bytes:
-        """What has arrived, without waiting. With TLS, a socket is also readable for other reasons."""
+        """Return the bytes that have arrived, without waiting. Polling would not do: TLS has records without data."""
         self.sock.settimeout(0)
         try:
             with suppress_own(OSError):

@@ -21,9 +21,13 @@ _AWAIT_ENTER = bytes([dis.opmap["GET_AWAITABLE"], 1])
 
 
 def _is_beginning_with(frame: FrameType) -> bool:
-    """Whether a statement is calling `__enter__`, or awaiting `__aenter__`. The call follows the lookup."""
+    """Whether a `with` statement in this frame is calling `__enter__`, or awaiting `__aenter__`.
+
+    In the bytecode, the call directly follows the instruction that looks the method up.
+    """
     code, at = frame.f_code.co_code, frame.f_lasti
-    is_awaiting = _AWAIT_ENTER in (code[at - 4 : at - 2], code[at - 6 : at - 4])  # the latter from Python 3.15 on
+    # Python 3.15 and later have the second offset.
+    is_awaiting = _AWAIT_ENTER in (code[at - 4 : at - 2], code[at - 6 : at - 4])
     return is_awaiting or code[at - 2] == _LOAD_SPECIAL
 
 
@@ -48,14 +52,17 @@ class _Statement:
         return (on_stack := self._on_stack) is not None and on_stack() is not None
 
     def track(self, exit_method: MethodType) -> Callable[..., Any]:
-        """What to put on the stack. Unlike a bound method, a `partial` stays there while it is called."""
+        """Return the wrapper of `exit_method` that the statement keeps on its stack, and watch it by a weak reference.
+
+        The wrapper is a `partial`, because a bound method would leave the stack while it is called.
+        """
         is_async = inspect.iscoroutinefunction(exit_method)
         tracked = partial(self._begin_async_exit, exit_method) if is_async else partial(exit_method)
         self._on_stack = weakref.ref(tracked)
         return tracked
 
     def _begin_async_exit(self, exit_method: MethodType, *arguments: object) -> object:
-        """The coroutine takes the place of `__aexit__` on the stack."""
+        """Call `__aexit__`, and track its coroutine, which takes the place of the method on the stack."""
         try:
             self._on_stack = weakref.ref(coroutine := exit_method(*arguments))
             return coroutine
@@ -72,7 +79,7 @@ class _TrackedExit:
         self._method = method
 
     def __get__(self, manager: object, owner: type | None = None) -> Callable[..., Any]:
-        """A `with` statement gets `__exit__` just before it calls `__enter__`."""
+        """Bind the exit method, and track the `with` statement that looks it up, just before it calls `__enter__`."""
         if manager is None:
             return self._method
         bound, frame = MethodType(self._method, manager), sys._getframe(1)

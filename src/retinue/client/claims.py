@@ -18,7 +18,7 @@ from retinue.client.wakeup import Wakeup
 from retinue.plumbing.clock import now_s
 
 _competitors: dict[object, ClaimQueue] = {}
-"""The queue of each process, event loop, client and name that is in use."""
+"""The queues of the claims that compete for one lock, by process, event loop, client and lock name."""
 
 
 class Claim:
@@ -66,14 +66,14 @@ class Claim:
         return is_held
 
     def _stop_competing(self) -> None:
-        # A race may drop a queue that is in use. That costs a second watcher, and no more.
+        # A race may drop a queue that is in use. The only cost is a second watch of the lock's key.
         if (competitors := _competitors.get(self._name_key)) is not None:
             competitors.leave(self)
             if competitors.first() is None:
                 _competitors.pop(self._name_key, None)
 
     def leave(self) -> None:
-        """Wake the renewal, and the next caller in each queue."""
+        """Leave the queues. This wakes the renewal of the lease, and the next caller in each queue."""
         self.wakeup.set()
         self._stop_competing()
         if self._queue is not None:

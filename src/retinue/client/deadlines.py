@@ -1,4 +1,4 @@
-"""Deadlines of locks and watches, and cutting an operation of the router short."""
+"""Deadlines of locks and watches, and `until`, which ends a flow at a deadline."""
 
 import math
 from contextlib import closing
@@ -10,7 +10,7 @@ from retinue.client.retries import Flow
 from retinue.plumbing.clock import now_s
 
 MIN_REQUEST_S = 0.005
-"""No request is sent with less time left."""
+"""The least time before a deadline in which a request is still sent."""
 
 
 class DeadlinePassed(Exception):
@@ -23,7 +23,7 @@ def deadline_after(timeout_s: float | None) -> float:
 
 
 def until[T](deadline_s: float, flow: Flow[T]) -> Flow[T]:
-    """Run an operation with its backoffs and request timeouts shortened to the deadline. Raises `DeadlinePassed`."""
+    """Run a flow with its backoffs and request timeouts shortened to the deadline. Raises `DeadlinePassed`."""
     with closing(flow):
         try:
             request = next(flow)

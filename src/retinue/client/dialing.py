@@ -29,10 +29,13 @@ def look_up_unknown(addresses: Iterable[Address]) -> None:
 
 
 def wait_for_names(urls: Iterable[str]) -> None:
-    """For a subcommand, which knows no address yet: a slow name server must not make these nodes look down."""
+    """Wait for the first lookup of the hosts of these URLs.
+
+    A subcommand starts with no cached address, and a slow name server must not make the nodes look down.
+    """
     hosts = []
     for url in urls:
-        with suppress_own(SettingsError):  # The request reports it.
+        with suppress_own(SettingsError):  # The request itself will report an invalid URL.
             hosts.append(dialed_host(parse_address(url)))
     resolver.wait_for_new_names(hosts)
 
@@ -72,7 +75,10 @@ def _begin(address: resolver.IpAddress, port: int) -> socket.socket:
 
 
 def _first_ended(attempts: list[socket.socket], timeout_s: float) -> socket.socket | None:
-    """Wait until an attempt ends. The selector is new, as `unregister` would drop an `OSError` of the application."""
+    """Return a socket whose attempt to connect has ended, or `None` after the timeout.
+
+    Each call has a new selector, because `unregister` would swallow an `OSError` of the application.
+    """
     with selectors.DefaultSelector() as selector:
         for sock in attempts:
             selector.register(sock, selectors.EVENT_WRITE, sock)

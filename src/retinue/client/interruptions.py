@@ -1,4 +1,4 @@
-"""Telling the application's exceptions from the client's own failures.
+"""Distinguishing the application's exceptions from the client's own failures.
 
 A signal handler, such as that of a job's time limit, may raise any exception at any line of the client. Even if that is
 a `TimeoutError`, it is no failure of the node: it must not be retried, converted or suppressed. So each `except` clause
@@ -19,7 +19,8 @@ def is_interruption(error: BaseException) -> bool:
     """Whether the application has raised this exception in the middle of the client's code."""
     if isinstance(error, OSError) and type(error).__module__.partition(".")[0] not in _SOCKET_PACKAGES:
         return True
-    if type(error) is TimeoutError and not error.args:  # Another thread can inject only a class.
+    # An exception that another thread injects is a class, so it has no arguments.
+    if type(error) is TimeoutError and not error.args:
         return True
     return any(_is_handler(frame) for frame, _ in traceback.walk_tb(error.__traceback__))
 
@@ -47,7 +48,7 @@ def reraise_interruption(error: BaseException) -> None:
 
 
 class suppress_own:  # noqa: N801 - as in contextlib
-    """Like `contextlib.suppress`, but an exception of the application passes."""
+    """Suppresses exceptions of these kinds, as `contextlib.suppress` does, unless the application raised them."""
 
     def __init__(self, *kinds: type[BaseException]) -> None:
         self._kinds = kinds

@@ -11,7 +11,7 @@ _CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
 
 
 def without_interim_responses(received: bytes) -> bytes:
-    """What follows the complete interim responses at the start."""
+    """Return the received bytes without the complete interim (1xx) responses at their start."""
     return _INTERIM_RESPONSES.sub(b"", received, count=1)
 
 

@@ -2,7 +2,7 @@
 
 A lock is a key with a TTL, whose value names its holder.
 
-| step    | request                        | after an unknown outcome                                       |
+| phase   | request                        | after an unknown outcome                                       |
 |---------|--------------------------------|----------------------------------------------------------------|
 | acquire | put, if the key is absent      | repeat it with the same request id, until it has succeeded     |
 | wait    | watch for the key's deletion   | poll with a backoff, as when a node accepts no more watchers   |
@@ -95,14 +95,17 @@ class LockLease:
         self._version = 0
         """The last version that this lease is known to have written."""
         self._generation = 0
-        """The client's session at that time. In another one, the same version may be another holder's."""
+        """The generation of the client's session when `_version` was written.
+
+        In another generation, the same version may be another holder's.
+        """
         self._start_s = 0.0
-        """A time before the TTL of that version started."""
+        """A time before the TTL of `_version` started."""
         self._renewal: tuple[int, str, float] | None = None
         """The version, request id and start of the last renewal. If `keep` is cancelled, its next run repeats that."""
         self._loss = ""
         self._ended: dict[str, object] = {}
-        """Who has ended the lease. `setdefault` tests and sets that atomically."""
+        """The caller that has ended the lease, under the key "by". `setdefault` tests and sets it atomically."""
         self._backoff_s = MIN_BACKOFF_S
         self._open_watch: EventParser | None = None
         """The parser of a watch that has shown a deletion, and that the next wait continues."""
@@ -114,12 +117,12 @@ class LockLease:
 
     @property
     def is_released(self) -> bool:
-        """Whether `try_end` was called."""
+        """Whether the holder has ended the lease, by `try_end`."""
         return bool(self._ended)
 
     @property
     def may_have_written(self) -> bool:
-        """Whether `abandon` has anything to undo."""
+        """Whether the lock's key may exist because of this lease, so that `abandon` has to delete it."""
         return (self._put_in_doubt or self._version > 0) and not (self._is_abandoned or self.is_inherited)
 
     @property
@@ -184,7 +187,10 @@ class LockLease:
         return receipt
 
     def _confirm(self, receipt: WriteReceipt) -> Flow[bool]:
-        """Whether a put has left enough of the lease, if need be after a renewal. A replayed one may be of any age."""
+        """Whether the lease is still valid after its put. If the put was slow or replayed, renew the lease first.
+
+        A replayed receipt may be of any age.
+        """
         if receipt.answer.get("replayed") or now_s() >= self._renew_s:
             try:
                 yield from self._renew(_request_id(), now_s())
@@ -194,7 +200,7 @@ class LockLease:
         return now_s() < self._end_s
 
     def _wait(self, version: object, deadline_s: float) -> LockFlow[None]:
-        """Wait until the key, which had this version, may be free."""
+        """Wait until the lock's key, which had this version, may be free."""
         end_s = min(deadline_s, now_s() + min(max(self._ttl_s, MIN_WATCH_S), MAX_WATCH_S))
         with suppress_own(RetinueError, DeadlinePassed):
             if (yield from self._watch(version, end_s)) or now_s() >= end_s:
@@ -204,7 +210,10 @@ class LockLease:
             yield self._backoff(end_s)
 
     def _watch(self, version: object, end_s: float) -> LockFlow[bool]:
-        """Whether the key is deleted before the stream ends. A new watch begins after this version."""
+        """Watch the lock's key, and return whether it is deleted before the stream ends.
+
+        A watch that is still open is continued. A new one begins after `version`.
+        """
         parser, self._open_watch = self._open_watch, None
         if parser is None:
             path = "/watch" + query_of({"prefix": self._name, "since": version})
@@ -301,7 +310,7 @@ class LockLease:
         deadline_s = now_s() + CLEANUP_S
         with suppress_own(RetinueError, DeadlinePassed):
             if self._put_in_doubt:
-                # A read could overtake the put. Its retry cannot.
+                # A read could overtake the put that is in doubt, but a retry with the same request id cannot.
                 yield from until(deadline_s, self._put())
             if self._version:
                 yield from until(deadline_s, self._delete())
@@ -313,10 +322,12 @@ def _request_id() -> str:
 
 
 def _conditional[T](write: Flow[T]) -> Flow[T]:
-    """Raise `ConditionFailed` after an unknown outcome even if it is not final, as on a leader of release 0.26.
+    """Run a conditional write, and raise `ConditionFailed` if a retry after an unknown outcome fails its condition.
 
-    Had that attempt been applied, the retry would have got its receipt. If a put is applied later, the next one gets
-    its receipt, or the key expires.
+    This includes a failure that is not marked as final, as on a leader of release 0.26.
+
+    Had the earlier attempt been applied, the retry would have got its receipt. If a put is applied later, the next one
+    gets its receipt, or the key expires.
     """
     try:
         return (yield from write)

@@ -41,14 +41,17 @@ class _AsyncRun(Protocol):
 
 
 _tasks: dict[asyncio.Task[None], Router | None] = {}
-"""The background tasks, which an event loop references only weakly. Each release has the router of its client."""
+"""The background tasks of locks, kept here because an event loop references them only weakly.
+
+A task that releases a lock maps to the router of its client.
+"""
 
 _entered: ContextVar[Mapping[Block, Claim]] = ContextVar("entered locks", default=MappingProxyType({}))
 """The `with` blocks that the caller has entered or was started in, each with its claim. Some may have ended."""
 
 
 class _LockState:
-    """What `Lock` and `AsyncLock` have in common."""
+    """The state and the logic that `Lock` and `AsyncLock` share."""
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class _LockState:
         self._router = router
         self._is_closed = is_closed
         self._queues: dict[int, ClaimQueue] = {}
-        """By process: a forked one must not wait for the claims of its parent."""
+        """The queue of this object's claims, by process id: a forked process must not wait for those of its parent."""
         self._last_claim: Claim | None = None
 
     def __reduce__(self) -> NoReturn:
@@ -81,7 +84,10 @@ class _LockState:
         return threading.current_thread()
 
     def _block(self) -> Block | None:
-        """The caller's block. A task that was started in one stays there: it must not see a later holder's lease."""
+        """The `with` block of this lock that the caller is in, if any.
+
+        A task that was started in a block stays in it after its end, because it must not see a later holder's lease.
+        """
         blocks, caller = _entered.get(), self._caller()
         own = (block for block in blocks if block.manager() is self)
         return next((block for block in own if block.is_open or block.caller() is not caller), None)
@@ -117,7 +123,7 @@ class _LockState:
         return claim
 
     def _end(self, claim: Claim, call: object) -> None:
-        """Begin a release. Of concurrent calls, only one gets through."""
+        """End the lease, which begins a release. Of several concurrent calls, all but one raise `LockError`."""
         if not claim.lease.try_end(call):
             raise LockError(f"Lock {self.name!r} is being released already.")
         claim.wakeup.set()
@@ -221,7 +227,7 @@ class Lock(_LockState):
         try:
             return self._compete(claim, deadline_s)
         except BaseException:
-            self._abandon(claim)  # The exception may have come before or within the first attempt at this.
+            self._abandon(claim)  # The exception may have skipped or interrupted the `_abandon` in `_compete`.
             raise
 
     def _compete(self, claim: Claim, deadline_s: float) -> bool:
@@ -297,7 +303,7 @@ class AsyncLock(_LockState):
         try:
             return await self._compete(claim, deadline_s)
         except BaseException:
-            self._abandon(claim)  # The exception may have come before or within the first attempt at this.
+            self._abandon(claim)  # The exception may have skipped or interrupted the `_abandon` in `_compete`.
             raise
 
     async def _compete(self, claim: Claim, deadline_s: float) -> bool:
@@ -323,7 +329,7 @@ class AsyncLock(_LockState):
 
     def _start_cleanup(self, claim: Claim, flow: LockFlow[None]) -> asyncio.Task[None]:
         cleaning = self._clean_up(claim, flow)
-        cleaning.send(None)  # A task that is cancelled before its first step would never enter the `try`.
+        cleaning.send(None)  # A task that is cancelled before it first runs would never enter the `try`.
         claim.cleanup = _in_background(cleaning, self._router)
         return claim.cleanup
 
@@ -401,13 +407,16 @@ async def _keep_async(run: _AsyncRun, claim: Claim, lock: _LockState) -> None:
 
 
 def _keep_elsewhere(keep: Callable[[], Any], claim: Claim, name: str, _: object) -> None:
-    """The renewing task has ended. If that was only because its event loop ends, a thread takes over."""
+    """Move the renewal to a thread if its task has ended while the lock is held, because its event loop ends."""
     if not claim.lease.is_released and not claim.lease.loss():
         _start_thread(lambda: asyncio.run(keep()), name)
 
 
 def _start_thread(work: Callable[[], object], name: str) -> None:
-    """`Thread.start` waits on a condition, which an exception can corrupt. So it runs where no signal handler does."""
+    """Run `work` in a daemon thread, which is started from a helper thread, where no signal handler runs.
+
+    `Thread.start` waits on a condition, which the exception of a signal handler could corrupt.
+    """
 
     def start() -> None:
         try:

@@ -25,7 +25,7 @@ class PerLoop[Resource: _Closable]:
         self._entries: dict[tuple[int, asyncio.AbstractEventLoop], tuple[Resource, AsyncGenerator[None]]] = {}
 
     def __reduce__(self) -> tuple[object, ...]:
-        """A pickled copy is open, and has no resources yet."""
+        """Pickle this object without its resources. The copy is open, even if the original is closed."""
         return PerLoop, (self._create,)
 
     async def get(self) -> Resource:
@@ -59,7 +59,10 @@ class PerLoop[Resource: _Closable]:
 
 
 async def _close_at_shutdown(resource: _Closable) -> AsyncGenerator[None]:
-    """A loop has no shutdown callbacks, but `asyncio.run` closes suspended generators while the loop still runs."""
+    """Close `resource` when the running loop shuts down.
+
+    A loop has no shutdown callbacks, but `asyncio.run` closes suspended generators while the loop still runs.
+    """
     pid = os.getpid()
     try:
         yield

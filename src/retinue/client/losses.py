@@ -1,4 +1,4 @@
-"""What a conversion between JSON and a typed value would lose. Each function returns the path of the first loss."""
+"""Finding data that a conversion between JSON and a typed value would lose. A loss is reported by its path."""
 
 import dataclasses
 from collections import deque
@@ -13,7 +13,7 @@ from retinue.client.interruptions import suppress_own
 _CONTAINERS = (dict, list)
 
 _DERIVED = object()
-"""Stands for a tag or a computed field. The type derives it again, so it is never lost."""
+"""The placeholder for a tag or a computed field. The type derives such a field again, so it is never lost."""
 
 
 def is_model(value: object) -> bool:
@@ -22,7 +22,7 @@ def is_model(value: object) -> bool:
 
 
 def unread_field(stored: object, value: object) -> str | None:
-    """A part of the `stored` JSON that the `value` which was read from it has no place for."""
+    """The path of the first part of the `stored` JSON that `value`, which was read from it, lacks; or `None`."""
     # Most values encode back to what is stored, and that test is much faster than the search.
     with suppress_own(TypeError, ValueError, RecursionError):
         if msgspec.json.encode(value) == msgspec.json.encode(stored):
@@ -31,9 +31,9 @@ def unread_field(stored: object, value: object) -> str | None:
 
 
 def _unread_part(stored: object, value: Any, path: str, *, is_candidate: bool = False) -> str | None:
-    """The search of `unread_field`, below this path.
+    """The path of the first part of `stored` that `value` lacks, or `None`. Both are at `path` in the document.
 
-    If the value `is_candidate`, it may have been read from other JSON, so it must have the same shape as well.
+    With `is_candidate`, the value may have been read from other JSON, so a different structure is a loss too.
     """
     if not stored or not isinstance(stored, _CONTAINERS) or value is _DERIVED:
         return None
@@ -56,7 +56,10 @@ def _unread_part(stored: object, value: Any, path: str, *, is_candidate: bool = 
 
 
 def _unread_in_all(stored: object, elements: Set[object], path: str) -> str | None:
-    """A part of a stored element that no element of a set has a place for. A set has no order to pair them by."""
+    """The path of a part of a `stored` element that every element of a set lacks, or `None`.
+
+    Each element is tried, because a set has no order by which to pair it with the stored ones.
+    """
     losses = []
     for element in elements:
         loss = _unread_part(stored, element, path, is_candidate=True)
@@ -107,7 +110,7 @@ def _model_fields(model: Any) -> dict[str, object]:
 
 
 def changed_field(value: Any, read_back: Any, path: str) -> str | None:
-    """A part of a pydantic model that is different in the copy which was read back from its JSON."""
+    """The path of the first part of a pydantic model that differs in the copy read back from its JSON, or `None`."""
     if is_model(value) and type(value) is type(read_back):
         value, read_back = _model_fields(value), _model_fields(read_back)
     elif isinstance(value, list | tuple) and type(value) is type(read_back):

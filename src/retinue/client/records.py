@@ -15,10 +15,10 @@ TIMEOUT_S = 30.0
 """How long a request is retried. A failure costs all the work so far, so this is longer than usual."""
 
 SLOWEST_BYTES_PER_S = 64 << 10
-"""A body adds the time that it takes at this rate to the timeout of an attempt."""
+"""The slowest expected upload rate. The time of a body at this rate is added to the timeout of an attempt."""
 
 EMPTY_BODY_BYTES = len(b'{"records":[]}')
-"""What a body has beside its records and their commas."""
+"""The size of a request body without its records and their commas."""
 
 
 class RecordsResponse(msgspec.Struct):
@@ -46,7 +46,7 @@ class RecordsClient:
         self._cluster = ""
 
     def page(self, prefix: str, after: str) -> RecordsResponse:
-        """The next records with a prefix."""
+        """Read one page of the records whose keys begin with `prefix` and sort after `after`."""
         return self._send("GET", "/records" + query_of({"prefix": prefix, "after": after}), None, {}, RecordsResponse)
 
     def load(self, records: Sequence[bytes]) -> Loaded:

@@ -29,7 +29,7 @@ class KeyValue[V = Any]:
     answer: Mapping[str, Any] = field(repr=False)
     """All fields of the node's HTTP response."""
     etag: str = field(default="", repr=False, compare=False)
-    """Set by `get` and `get_many`. As `if_version` it identifies exactly this value, even if it is not committed."""
+    """The entity tag, set by `get` and `get_many`. As `if_version` it identifies this value, even if uncommitted."""
     expires_ms: int | None = None
     """When the value expires, as a Unix timestamp in milliseconds; `None` without a TTL."""
     type: str = "string"
@@ -71,9 +71,12 @@ class WriteReceipt:
     answer: Mapping[str, Any] = field(repr=False)
     """All fields of the node's HTTP response."""
     etag: str = field(default="", repr=False, compare=False)
-    """As `if_version` it identifies exactly this write, even if it is not committed."""
+    """The entity tag. As `if_version` it identifies exactly this write, even if it is not committed."""
     expires_ms: int | None = None
-    """As in `KeyValue`. Also `None` if a retry was answered after the value had been replaced or deleted."""
+    """When the value expires, as a Unix timestamp in milliseconds; `None` without a TTL.
+
+    It is also `None` if a retry was answered after the value had been replaced or deleted.
+    """
 
 
 class ProvisionalTags:
@@ -111,7 +114,7 @@ class ProvisionalTags:
         return next((older for older, is_rejected in tags.items() if not is_rejected), newest) or version
 
     def reject(self, key: str, version: object, sent: object) -> None:
-        """A write has failed its condition; `sent` is what `resolve` returned for it."""
+        """Mark the tag `sent` as rejected, because a write with it has failed its condition. `resolve` returned it."""
         tags = self._tags_of(key, version)
         if isinstance(sent, str) and sent in tags:
             tags[sent] = True

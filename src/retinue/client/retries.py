@@ -75,13 +75,19 @@ FIRST_TIMEOUT_S = 1.0
 """The request timeout of the first attempt, which is short because a node may hang while another one leads."""
 
 ATTEMPT_SHARE = 0.6
-"""Each attempt but the last gets at most this share of the time left, because a better node may appear meanwhile."""
+"""The share of the remaining time that an attempt may take, unless it is the last.
+
+The rest is kept because a better node may appear meanwhile.
+"""
 
 SLOWEST_BYTES_PER_S = 1 << 20
-"""A large body extends the default timeouts at this rate: a node that is busy with it must not get it again."""
+"""The rate at which a large body extends the default timeouts. A node that is busy with it must not get it again."""
 
 DEFAULT_TIMEOUT_S, LONG_STEP_TIMEOUT_S = 10.0, 180.0
-"""While followers report a long step of the leader, the first grows up to the second. Any other timeout is kept."""
+"""The default timeout of an operation, and how far it grows while followers report a long step of the leader.
+
+A timeout other than the default never grows.
+"""
 
 MAX_DEADLINE_MS = 3_600_000.0
 
@@ -105,13 +111,13 @@ type Flow[T] = Generator[Request, Response, T]
 
 
 class _Round(msgspec.Struct):
-    """One pass over the nodes, with the errors that are more informative than the last one."""
+    """One round of attempts, which tries each node once. It keeps the errors that say more than the last one."""
 
     tried: set[Address]
     leader_error: RetinueError | None = None
     """An error returned by a leader."""
     unlisted_leader: RetinueError | None = None
-    """Names a leader that the token must not be sent to."""
+    """An error that names a leader to which the token must not be sent."""
     rejection: RetinueError | None = None
     """An error returned by a node of another cluster, or by one that does not know the token."""
     no_service: RetinueError | None = None
@@ -145,12 +151,15 @@ class _Waits(msgspec.Struct):
     next_s: float
     longest_s: float
     round_s: float = 0.0
-    """When the current round began."""
+    """When the current round of attempts began."""
     backoff_s: float = MIN_BACKOFF_S
     doubled_s: dict[Address | None, float] = {}
     """The timeouts after lost responses: of each node, and under `None` the latest of any."""
     is_per_node: bool = False
-    """A follower has named the leader, so only the leader can be slow. Until then any address may be."""
+    """Whether each node has its own timeout.
+
+    That is so once a follower has named the leader, as only the leader can be slow. Until then any address may be.
+    """
 
     def note(self, address: Address, error: RetinueError) -> None:
         """Double the timeout if a request got no response."""
@@ -185,7 +194,10 @@ class _End(msgspec.Struct):
     """When the last attempt ended, if it met a long step; else infinite."""
 
     def note(self, error: RetinueError, pause_s: float) -> None:
-        """After a follower's report of a step, a silent node counts as busy: the followers have to apply it too."""
+        """Postpone the end if the failed attempt has met a long step of the leader.
+
+        Once a follower has reported the step, a silent node counts as busy too, because the followers must apply it.
+        """
         ended_s = now_s()
         was_silent = ended_s - pause_s - self.busy_s > FIRST_TIMEOUT_S / 2
         if was_silent or error.fields.get("leader_is_busy"):
@@ -198,7 +210,7 @@ class Retries(NodeChoice):
     """The attempts of one client's requests, and the session that their responses advance."""
 
     _busy_until_s = -math.inf
-    """An operation that begins before then may meet the step that was reported to an earlier one."""
+    """Until this time, a new operation may meet the long step that was reported to an earlier one."""
 
     def __init__(
         self, nodes: str | Iterable[str], *, has_token: bool, timeout_s: float, retry: bool, has_cluster_ca: bool
@@ -209,7 +221,7 @@ class Retries(NodeChoice):
         self._retry = arguments.flag(retry, "retry")
 
     def __getstate__(self) -> dict[str, object]:
-        """A pickled copy keeps the session, but no readings of this machine's clock."""
+        """Pickle the state with the session, but without readings of this machine's clock."""
         return super().__getstate__() | {"_busy_until_s": -math.inf}
 
     def send_with_retries(
@@ -264,7 +276,7 @@ class Retries(NodeChoice):
                     this_round = _Round(set())
                 address = self._choose_retry(address, error, following, at_leader=at_leader)
                 waits.prepare(address, end.at_s - now_s() - pause_s)
-        finally:  # The errors refer to this frame. The cycle would keep the body and the failed connections.
+        finally:  # The errors refer to this frame. That reference cycle would keep the body and the failed connections.
             error = this_round = end = None  # type: ignore[assignment]
 
     def _choose_retry(

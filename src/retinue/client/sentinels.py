@@ -1,4 +1,4 @@
-"""What a Redis client needs to reach the cluster that a URL names."""
+"""`redis_access`: the addresses and options with which a Redis client reaches the cluster of a URL."""
 
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor

@@ -30,7 +30,7 @@ class Session:
 
     def __init__(self) -> None:
         self._states = {0: SessionState()}
-        """By revision. The highest one is current."""
+        """The states by their revision number. The highest revision is the current state."""
 
     def __getstate__(self) -> dict[str, SessionState]:
         return {"state": self.state}

@@ -26,7 +26,7 @@ class _Queue:
 
     @property
     def first(self) -> Wakeup | None:
-        with suppress_own(IndexError):  # Another thread may take the last one at any time.
+        with suppress_own(IndexError):  # The deque may be empty: another thread may remove the last update at any time.
             return self.wakeups[0]
         return None
 
@@ -75,7 +75,7 @@ class UpdateTurns:
         finally:
             if is_progress and not queue.is_abandoned and queue.first is turn.wakeup:
                 queue.progress_s = now_s()
-            with suppress_own(ValueError):  # An exception may have come before it has joined.
+            with suppress_own(ValueError):  # An exception may have come before the turn was appended.
                 queue.wakeups.remove(turn.wakeup)
             if (following := queue.first) is not None:
                 following.set()

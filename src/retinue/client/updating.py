@@ -35,11 +35,17 @@ class UpdateLoop:
         self._end_s: float | None = None
 
     def take_turn(self) -> AbstractContextManager[Turn]:
-        """Queue up behind this client's other updates of the key. The time in the queue does not count."""
+        """Wait behind this client's other updates of the key.
+
+        The time in the queue does not count against the timeout.
+        """
         return self._router.turns.take(self._key, self._router.timeout_s)
 
     def advance(self) -> Flow[bool]:
-        """Write the function's result, if there is one. Return true if `value` needs the function, else it is final."""
+        """Write the function's result, if there is one, and read the key again after a conflict.
+
+        Returns true if the client must call the function on `value`, and false if `value` is the final result.
+        """
         if self._end_s is None:
             self._end_s = now_s() + self._router.timeout_s
             if self._request_id and (yield from self._recall()):
@@ -50,7 +56,8 @@ class UpdateLoop:
                 return False
             except ConditionFailed as conflict:
                 reraise_interruption(conflict)
-                # A conflict is reported when the rival's write commits. After a pause, that rival would win again.
+                # Retry at once. A conflict is reported when the rival's write commits, and after a pause that rival
+                # would win again.
                 self._conflicts += 1
                 if now_s() >= self._end_s:
                     raise self._time_is_up(conflict) from None
@@ -58,7 +65,10 @@ class UpdateLoop:
         return True
 
     def _recall(self) -> Flow[bool]:
-        """Whether an earlier call with this request id has written. The function must not see that call's result."""
+        """Whether an earlier call with this request id has written. If so, `value` becomes that call's result.
+
+        The function must not be applied to that result again.
+        """
         try:
             receipt = yield from self._router.replace(self._key, None, NO_TAG, None, self._request_id)
         except ConditionFailed as error:
@@ -100,7 +110,10 @@ class UpdateLoop:
             self._take_first_result(receipt)
 
     def _read_back(self, value: object) -> object:
-        """The function's result as the next update will get it. Without these checks, only that update would fail."""
+        """Return the function's result as the next update will read it. Raises `BadRequest` if that would lose data.
+
+        Without these checks, this update would succeed, and only the next one would fail.
+        """
         if self._type is None:
             if value != self.value:
                 raise self._bad_result(
@@ -120,7 +133,10 @@ class UpdateLoop:
         return BadRequest(f"The function that updates key {self._key!r} {problem}")
 
     def _take_first_result(self, receipt: WriteReceipt) -> bool:
-        """Take the value that a replayed receipt has, unless that write has left the history."""
+        """Set `value` from a replayed receipt.
+
+        Returns false if the receipt has none, as its write has left the history.
+        """
         if "value" not in receipt.answer:
             return False
         self.value = self._value_of(key_value(receipt.answer))

@@ -28,7 +28,7 @@ def value_fields(value: object) -> dict[str, object]:
 
 
 def json_body(document: object, key: str = "", *, is_text: bool = False) -> bytes:
-    """Encode a body. An error names `key`, whose value it has.
+    """Encode a request body as JSON. `key` is the key whose value is in the body, for the error message.
 
     msgspec is faster, but accepts and refuses the same as `json` only if the value `is_text`.
     """
@@ -43,7 +43,7 @@ def json_body(document: object, key: str = "", *, is_text: bool = False) -> byte
 
 
 def _encoded(document: object) -> bytes:
-    """Encode with `json`. It has no hook for the keys of a dict, so they are converted if it refuses a document."""
+    """Encode a document with `json`. If that refuses it, convert the keys of its dicts, for which there is no hook."""
     with suppress_own(TypeError):
         return _JSON_ENCODER.encode(document).encode()
     return _JSON_ENCODER.encode(_with_plain_keys(document)).encode()
@@ -61,7 +61,7 @@ def _with_plain_keys(value: object) -> object:
 
 
 def plain(key: str, value: object) -> Any:
-    """What a read without a type would return after a put of this value."""
+    """The value as a read without `type` would return it after a put: bytes, or plain JSON types."""
     return bytes(value) if isinstance(value, BYTES_TYPES) else json.loads(json_body(value, key))
 
 
@@ -93,7 +93,7 @@ _JSON_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators
 
 
 def typed(item: KeyValue, value_type: Any) -> KeyValue:
-    """The same item with a value of `value_type`. Raises `WrongType`, and `BadRequest` for an unsupported type."""
+    """A copy of `item` with a value of `value_type`. Raises `WrongType`, and `BadRequest` for an unsupported type."""
     try:
         with _supported(item.key, value_type):
             return dataclasses.replace(item, value=_converted(item, value_type))
@@ -107,7 +107,10 @@ def typed(item: KeyValue, value_type: Any) -> KeyValue:
 
 
 def exactly(key: str, value: object, value_type: Any) -> object:
-    """Convert a result of `plain`, without the leniency for Redis's strings. Raises `msgspec.ValidationError`."""
+    """Convert a plain JSON value or bytes to `value_type`. Raises `msgspec.ValidationError`.
+
+    Unlike in a typed read, a string is not parsed as a number or as JSON.
+    """
     with _supported(key, value_type):
         return _convert(value, value_type, builtin_types=BYTES_TYPES if isinstance(value, str | bytes) else None)
 
@@ -158,7 +161,7 @@ def _converted(item: KeyValue, value_type: Any) -> object:
 
 
 def parsed(value: object) -> object:
-    """The JSON that a string spells; any other value unchanged."""
+    """Decode a string or bytes that contain JSON. Any other value is returned unchanged."""
     if isinstance(value, str | bytes):
         with suppress_own(ValueError, msgspec.DecodeError):
             return msgspec.json.decode(value)

@@ -11,12 +11,13 @@ from retinue.client.interruptions import suppress_own
 class Wakeup:
     """Ends the current or the next wait of one thread or task.
 
-    Any thread or signal handler may call `set`. That of `threading.Event` takes a mutex, and so can deadlock there.
+    Any thread or signal handler may call `set`. `threading.Event.set` takes a mutex, and so can deadlock in a signal
+    handler.
     """
 
     def __init__(self) -> None:
         self._signal = threading.Lock()
-        """Unlocked while a wakeup is pending."""
+        """A lock that is unlocked while a wakeup is pending."""
         self._signal.acquire()
         self._wake_task: Callable[[], object] | None = None
 
@@ -32,7 +33,7 @@ class Wakeup:
         return self._signal.acquire(timeout=timeout_s)
 
     async def wait_async(self, timeout_s: float) -> None:
-        """Like `wait`, in any event loop."""
+        """Wait in the running event loop until a wakeup or the timeout."""
         woken = asyncio.Event()
         self._wake_task = partial(asyncio.get_running_loop().call_soon_threadsafe, woken.set)
         if not self.wait(0):

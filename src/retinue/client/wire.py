@@ -43,11 +43,11 @@ class ResponseParser:
 
     def __init__(self, limit_bytes: float) -> None:
         self.received_bytes = 0
-        """Of the current response."""
+        """The bytes of the current response that have arrived."""
         self.keeps_alive = False
-        """Whether the connection may be used again after that response."""
+        """Whether the connection may be used again after the current response."""
         self.is_streaming = False
-        """The head of a stream was returned."""
+        """Whether the head of a stream was returned, so that `read` has the body."""
         self._limit_bytes = limit_bytes
         self._fields: dict[bytes, bytes] = {}
         self._log: list[bytes | int] = []
@@ -73,7 +73,7 @@ class ResponseParser:
         self._is_head, self._may_stream, self.is_streaming = method == "HEAD", may_stream, False
         self._state = _IN_HEAD
         self._is_followed = False
-        """Another response has begun after the one that was parsed, and has overwritten its status and headers."""
+        """Whether another response has begun after the parsed one, and has overwritten its status and headers."""
         self._head: bytes | None = b""
         """All input so far, until the head of the final response is complete."""
         self._body: list[bytes] = []
@@ -88,13 +88,13 @@ class ResponseParser:
         if self._head is not None:
             self._head += data
             if self._is_followed or (not is_valid and self._state == _IN_HEAD):
-                if (normalized := normalize(self._head)) is not None:  # It has no interim responses.
+                if (normalized := normalize(self._head)) is not None:  # The normalized head has no interim responses.
                     self._fields.clear()
                     self._parser, self._state, self._is_followed, self._body = self._new_parser(), _IN_HEAD, False, []
                     is_valid = self._parse(normalized)
                 elif self.received_bytes < _HEAD_LIMIT_BYTES:
                     self._head = without_interim_responses(self._head)
-                    return None  # The parser stays followed or failed, so the rest of the head comes here too.
+                    return None  # The parser stays in this state, so the rest of the head takes this branch too.
         if self._is_followed:
             raise ResponseLost("the server sent more than one response", begun=True)
         if self._state != _IN_HEAD and not self.is_streaming and self._parser.get_status_code() >= 200:
@@ -144,7 +144,7 @@ class ResponseParser:
         return Response(self._parser.get_status_code(), headers, body, time.perf_counter())
 
     def feed_eof(self) -> Response | None:
-        """The server has closed the connection. Returns the response if that is how it ends."""
+        """Handle the end of the connection. Returns the response if the close is what ends its body."""
         if self._state != _IN_BODY or self.is_streaming:
             return None
         response = self._response(b"".join(self._body))

@@ -1,4 +1,4 @@
-"""The writes of `Client` and `AsyncClient`, without I/O. They are generators, like all operations in `router.py`."""
+"""The writes of `Client` and `AsyncClient`, without I/O. They are flows, like all operations in `router.py`."""
 
 import hashlib
 import itertools
@@ -29,7 +29,7 @@ from retinue.errors import (
 )
 
 CALLS_IN_DOUBT = 1000
-"""A client remembers so many conditional writes with an unknown outcome."""
+"""The number of conditional writes with an unknown outcome that a client remembers."""
 
 NO_TAG = '"0-0"'
 """An entity tag that no key has, whether or not it exists."""
@@ -56,7 +56,10 @@ class _Write(msgspec.Struct):
     query: Mapping[str, object] | None = None
     is_conditional: bool = False
     failing: _Write | None = None
-    """If a condition names a version: the same write with conditions that fail, for a cluster that was recreated."""
+    """A copy of this write with conditions that always fail, which is sent if the cluster was recreated.
+
+    It is `None` unless a condition names a version.
+    """
 
 
 class Writing(Retries):
@@ -282,7 +285,7 @@ def _unless_missing(flow: Flow[WriteReceipt]) -> Flow[WriteReceipt | None]:
 
 
 def _encoded(writes: list[dict[str, Any]]) -> bytes:
-    """The writes of a batch as JSON. Only a failure makes it encode each alone, so that the error names the key."""
+    """Encode the writes of a batch as JSON. After a failure, each is encoded alone, so that the error names its key."""
     try:
         return json_body(writes)
     except BadRequest:
@@ -306,10 +309,10 @@ def _page_id(request_id: str, page: int) -> str:
 
 
 def _recovered_header(cluster: str) -> dict[str, str]:
-    """The header that keeps a write from the predecessor of a recovered cluster, which has a base version."""
+    """The cluster header if `cluster` was recovered from another one, which must not accept the write; else none."""
     return cluster_header(cluster) if base_version(cluster) else {}
 
 
 def _ttl_field(ttl: Duration | None) -> dict[str, object]:
-    """The field of a body for a TTL."""
+    """The field `ttl` of a request body, or no field if `ttl` is `None`."""
     return {} if ttl is None else {"ttl": arguments.ttl_seconds(ttl)}
