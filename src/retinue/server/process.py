@@ -55,7 +55,7 @@ Companion = Callable[[Node], Coroutine[None, None, None]]
 """A task that runs from when the node listens until it stops. It runs again after a damaged store was replaced."""
 
 OnRedis = Callable[[RespServer], Awaitable[None]]
-"""Awaited when the Redis server listens, before the HTTP server does."""
+"""A callback that is awaited when the Redis server listens, before the HTTP server does."""
 
 
 def run_node(
@@ -144,7 +144,7 @@ async def _serve(
             else:
                 if rescue is not None:
                     node.driver.healing.note_rescued(healed, has_replaced=rescue.has_replaced)
-                    rescue = None  # It may hold a state that it has offered to other members.
+                    rescue = None  # Free the rescue, which may hold a state that it has offered to other members.
                 if store.opened.fresh:
                     _warn_of_abandoned_data(settings)
                 node.driver.announcer.use_watcher()
@@ -171,7 +171,10 @@ def _open_node(settings: Settings, secret: bytes) -> Node:
 
 
 def _warn_of_abandoned_data(settings: Settings) -> None:
-    """A follower's default directory is named after its port or id, so changing those leaves its data behind."""
+    """Warn if a follower starts empty while unused data lies beside its directory.
+
+    A follower's default directory is named after its port or id, so changing those leaves its data behind.
+    """
     if settings.role != "follower" or settings.memory or "data_dir" in settings.explicit:
         return
     pattern = "follower-*" if settings.follower_id else "follower*"
@@ -237,7 +240,7 @@ async def _serve_node(
     companion: Companion | None,
     rescue: Rescue | None = None,
 ) -> None:
-    """Serve until the end, or until `rescue` has a whole store again."""
+    """Serve until `ended` is done, or until `rescue` has replaced the damaged store."""
     node = server.node
     try:
         await server.start(lambda error: end(ended, error))
@@ -262,7 +265,10 @@ async def _until_rescued(rescue: Rescue, ended: asyncio.Future[RetinueError | No
 
 
 def _publish_address(url: str) -> None:
-    """Tell the image's health check where the node listens: a home or a flag may override `PORT` and loopback."""
+    """Write the node's URL to `RETINUE_ADDRESS_FILE`, for the health check of the container image.
+
+    The check cannot assume `PORT` and loopback, because a home or a flag may override them.
+    """
     if file := os.environ.get("RETINUE_ADDRESS_FILE"):
         with suppress(OSError):
             replace_file(Path(file), url.encode())

@@ -13,4 +13,4 @@ PAGE_HEADERS = {
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
 }
-"""The page loads nothing from other origins, and no other page may embed or read it."""
+"""The security headers of the pages: a page loads nothing from other origins, and no other may embed or read it."""

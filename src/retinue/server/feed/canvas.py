@@ -1,8 +1,8 @@
 """Canvas: the 128 keys that the live page shows, each as a shade.
 
 The keys `canvas/x,y` have fixed cells in 16 columns and 8 rows. The cells of those that do not exist show the most
-recently written other keys: a new key takes the cell of the least recently written one. If the picture leaves them
-less than a row, they take cells from its end. A deleted key gives its cell back.
+recently written other keys: a new key takes the cell of the least recently written one. If the keys `canvas/x,y` leave
+less than a row free, the other keys take cells from the end of the grid. A deleted key gives its cell back.
 """
 
 from collections.abc import Callable
@@ -20,19 +20,19 @@ COLUMNS = 16
 PAINTED = {f"canvas/{cell % COLUMNS},{cell // COLUMNS}": cell for cell in range(CELLS)}
 
 MAX_NEW_KEYS = 2 * CELLS
-"""A tick considers this many of the newly written keys."""
+"""The number of newly written keys that one tick considers."""
 
 MAX_SCANNED_KEYS = 32 * CELLS
-"""A search of the entries, or of the table, ends after this many keys, even if all were deleted or internal."""
+"""The number of keys after which a search of the entries or the table ends, even if all were deleted or internal."""
 
 
 def shade_of(value: bytes) -> int:
-    """The value itself if it is a number from 1 to 3, else one of those by its checksum. 0 looks like no key."""
+    """The shade of a value: the value itself if it is 1, 2 or 3, else one of these by its checksum. 0 means no key."""
     return int(value) if value in (b"1", b"2", b"3") else 1 + crc32(value) % 3
 
 
 def shade_at(key: str, version: int, written: Row | Change) -> int:
-    """The shade of what a version has written. That of a collection follows from the version."""
+    """The shade of the value that a version has written to `key`. A collection's shade follows from the version."""
     if written.value == b"0" and key in PAINTED:
         return 0
     return shade_of(written.value if written.encoding < HASH else b"%d " % version)
@@ -52,7 +52,7 @@ class Canvas:
         self._leadership = leadership
         self._is_committed = is_committed
         self._other_keys: list[str] = []
-        """The other keys that may be shown, the most recently written one first."""
+        """The keys other than `canvas/x,y` that may be shown, the most recently written one first."""
         self._other_cells: dict[str, int] = {}
         self._written: list[Entry] = []
         self._rows: list[Row | None] = []
@@ -106,7 +106,7 @@ class Canvas:
 
     @property
     def shades(self) -> str:
-        """One digit per key."""
+        """The shades of all cells, as one digit each."""
         keys = {cell: key for key, cell in self.cells.items()}
         rows = enumerate(self._rows)
         return "".join(

@@ -41,7 +41,7 @@ log = logging.getLogger(__name__)
 
 TICK_S = 0.1
 VIEWERS = 64
-"""The limit of viewers that may change the cluster, and that of all others. So these cannot lock out those."""
+"""The limit of viewers. Admins and other viewers count separately, so that others cannot lock out the admins."""
 
 UNREAD_LIMIT_BYTES = 256 << 10
 """Buffer limit per viewer: about ten seconds of events."""
@@ -99,7 +99,8 @@ class Viewer:
             try:
                 raise self._error
             finally:
-                self._error = None  # It now refers to this viewer, and to the connection of the stream.
+                # The error's traceback now refers to this viewer, and to the connection of the stream.
+                self._error = None
 
 
 class LiveFeed:
@@ -173,7 +174,7 @@ class LiveFeed:
             viewer.send(chunk)
 
     async def _publish_ticks(self, traces: Traces) -> None:
-        """Publish ticks until this node no longer leads in the same epoch, or the members of the hello change."""
+        """Publish ticks until this node no longer leads in the same epoch, or the members change."""
         error: RetinueError | None = None
         try:
             reporter, members = Reporter(self._cluster, self._driver, traces), self._cluster.members

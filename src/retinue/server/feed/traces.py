@@ -31,7 +31,7 @@ SAMPLE = 100
 MAX_UNKNOWN = 10_000
 
 _REFUSALS = frozenset((Reason.NO_QUORUM, Reason.OVERLOADED, Reason.DISK_LOW, Reason.EXPIRED, Reason.NOT_LEADER))
-"""A failed condition is a result, not a refusal."""
+"""The reasons that count as a refusal. A failed condition is a result, so it is not among them."""
 
 
 class _Chosen(NamedTuple):
@@ -46,13 +46,13 @@ class _Traced(NamedTuple):
 
     event: WriteEvent
     sent_ms: float
-    """When it was sent, on the driver's clock."""
+    """When the write was sent, on the driver's clock."""
     to: frozenset[str]
-    """The followers that it was sent to."""
+    """The followers that the write was sent to."""
 
     @property
     def is_everywhere(self) -> bool:
-        """Whether all recipients have acknowledged it."""
+        """Whether all followers that the write was sent to have acknowledged it."""
         return self.event.acked.keys() >= self.to
 
 
@@ -111,7 +111,7 @@ class Traces:
         self.tally.refused += commands
 
     def on_replicate(self, replicate: Replicate, effects: list[Effect], sent_ms: float) -> None:
-        """Record entries that are sent to the followers. `effects` are all effects of this step of the core."""
+        """Record entries that are sent to the followers. `effects` are all effects that the core returned with them."""
         entries = replicate.message.entries
         self.canvas.wrote(entries)
         if not self._chosen:

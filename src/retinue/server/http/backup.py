@@ -55,7 +55,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
             yield chunk
     except TableReplaced:
         log.warning("A backup was aborted, because this node installed a snapshot: take it again.")
-        connection.transport.close()  # The client must not see a complete response.
+        connection.transport.close()  # Closing keeps the client from taking the response for complete.
         return
     yield encoder.trailer()
     if not connection.is_closing:
@@ -63,7 +63,7 @@ async def _chunks(request: NodeRequest, state: BackupState) -> AsyncGenerator[by
 
 
 def _parts(encoder: Encoder, state: BackupState) -> Iterator[bytes]:
-    """The records, in parts that each take one step of a task."""
+    """Yield the encoded records of a backup, in parts that each take one slice of a task."""
     rows = state.rows.drain()
     while page := next_page(_up_to_collection(rows), SLICE_ROWS):
         parts = encoder.parts(item for item in page if state.is_alive(*item))
@@ -72,7 +72,7 @@ def _parts(encoder: Encoder, state: BackupState) -> Iterator[bytes]:
 
 
 def _up_to_collection(rows: Iterator[tuple[str, Row]]) -> Iterator[tuple[str, Row]]:
-    """The next rows, up to and including the first collection: a step must not copy several."""
+    """Yield the next rows, up to and including the first collection: one slice must not copy several collections."""
     for item in rows:
         yield item
         if item[1].encoding >= HASH:
@@ -80,7 +80,7 @@ def _up_to_collection(rows: Iterator[tuple[str, Row]]) -> Iterator[tuple[str, Ro
 
 
 def _next_chunk(parts: Iterator[bytes]) -> Generator[None, None, bytes]:
-    """The task that encodes the next chunk; an empty one after the last row."""
+    """A task that returns the next chunk of the backup, or an empty one after the last row."""
     taken, size_bytes = [], 0
     while size_bytes < CHUNK_BYTES and (part := next(parts, None)) is not None:
         taken.append(part)

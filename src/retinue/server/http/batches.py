@@ -40,7 +40,7 @@ async def batch(request: NodeRequest) -> Response:
     for item in body.writes:
         change = changes[item.key] = _change(request, item, query.get("ttl"))
         if change.encoding == Encoding.JSON and len(change.value) > LARGE_BODY_BYTES:
-            await asyncio.sleep(0)  # Encoding it took a while.
+            await asyncio.sleep(0)  # Encoding this value took a while, so let other requests run.
     conditions = {key: _condition(request, key, version, changes) for key, version in body.if_versions.items()}
     options: dict[str, Any] = {"batch": True, "conditions": conditions, "attempt": request.attempt()}
     if any(change.expires_ms for change in changes.values()):

@@ -28,7 +28,7 @@ from retinue.server.http.schemas import CollectionType
 TYPE_HEADER = "retinue-type"
 
 READ_LIMIT_ELEMENTS = 5000
-"""Of a stream, each field of each entry counts."""
+"""The most elements that one read returns. In a stream, each field of each entry counts as one."""
 
 READ_LIMIT_BYTES = 2 << 20
 
@@ -55,7 +55,7 @@ def no_bytes(key: str, row: Row) -> WrongType:
 
 
 def json_from_collection(key: str, row: CollectionRow) -> object:
-    """The elements as a JSON value. Raises `CollectionTooLarge`."""
+    """The elements of a collection as a JSON value. Raises `CollectionTooLarge`."""
     collection, type_ = row.collection, row.encoding
     if count_of(row) > READ_LIMIT_ELEMENTS or (type_ != STREAM and collection.own_bytes > READ_LIMIT_BYTES):
         raise _too_large(key, row)

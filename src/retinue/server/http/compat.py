@@ -95,7 +95,8 @@ async def _chunks(
     """Encode the rows in chunks, as they were when the response began."""
     separator = opening
     for items in pages:
-        # All at once: behind a slow client, later changes of a collection would have to be undone for its digest.
+        # Compute a page's digests at once. Behind a slow client, later changes of a collection would have to be undone
+        # for its digest.
         has_collections = any(isinstance(row, CollectionRow) for _, row in items)
         digest_of = await node.tasks.run(digests(items)) if has_collections else {}
         rows = iter(items)
@@ -118,7 +119,7 @@ def _encode_row(row: Row, summary: tuple[int, str] | None) -> RowAnswer:
 
 async def replicate(request: NodeRequest) -> Response:
     """Accept one replicated entry (compatibility route). It is provisional until the leader sends its own."""
-    request.query(Struct)  # It has no parameters, and must refuse `ttl` and `db`.
+    request.query(Struct)  # This route has no parameters, and must refuse `ttl` and `db`.
     document = await request.read_object_with_value()
     without_fraction(document, "version")
     entry = validate(document, ReplicatedEntry, BadRequest)

@@ -95,7 +95,7 @@ class UvicornConnection(HttpToolsProtocol):
     """uvicorn's protocol, changed so that a closed connection is freed without the garbage collector."""
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Drop all that refers back to the connection."""
+        """Drop the references back to this connection, so that no reference cycle remains."""
         super().connection_lost(exc)
         self._unset_keepalive_if_required()  # uvicorn leaves that timer running after a reset.
         self.app_state = {}
@@ -164,7 +164,8 @@ class HttpConnection(UvicornConnection):
     def eof_received(self) -> bool:  # type: ignore[override]
         """Handle EOF: stay open until the requests received so far have their responses."""
         self._eof = True
-        if self._awaited_bytes:  # The application gets a turn before the connection closes, to send any refusal.
+        # Let the application run once before the connection closes, so that it can send a refusal.
+        if self._awaited_bytes:
             self._stop_waiting_for_body()
             self.request_done()
         else:
@@ -408,7 +409,7 @@ class HttpConnection(UvicornConnection):
         return True
 
     def on_headers_complete(self) -> None:
-        """Decide whether the connection stays open. Older releases of uvicorn leave out this check."""
+        """Close after this request if the client asks for that. Older releases of uvicorn leave out this check."""
         super().on_headers_complete()
         if bool(self.cycle) and not self.parser.should_keep_alive():
             self.cycle.keep_alive = False

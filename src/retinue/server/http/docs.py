@@ -1,4 +1,4 @@
-"""Routes of `/docs`, the page that shows the OpenAPI document in Swagger UI. Its own files are `live/page/docs.*`."""
+"""Routes of `/docs`, the page that shows the OpenAPI document in Swagger UI. Its own files are `feed/page/docs.*`."""
 
 import asyncio
 import gzip
@@ -20,12 +20,12 @@ _SWAGGER_UI = {"swagger-ui-bundle.js": "text/javascript", "swagger-ui.css": "tex
 
 
 async def page(request: NodeRequest) -> Response:
-    """Serve the page."""
+    """Serve the page `/docs`."""
     return Response((PAGE / "docs.html").read_bytes(), headers=PAGE_HEADERS, media_type="text/html")
 
 
 async def redirect_to_page(request: NodeRequest) -> Response:
-    """Redirect from another usual address of such a page."""
+    """Redirect to `/docs` from another usual path of an API's page, such as `/redoc`."""
     return RedirectResponse("/docs")
 
 

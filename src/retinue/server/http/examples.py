@@ -8,7 +8,7 @@ from msgspec import Struct
 
 
 class Example(Struct, frozen=True):
-    """The parameters in the path and the query, the JSON body, and what a reader should know first."""
+    """An example request: its parameters in the path and the query, its JSON body, and a note for the reader."""
 
     parameters: dict[str, object] = {}
     body: dict[str, object] | None = None

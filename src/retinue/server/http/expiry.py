@@ -35,7 +35,7 @@ def stamped(changes: Iterable[Change]) -> tuple[Change, ...]:
 
 
 def fingerprint(changes: Iterable[Change], db: int = 0) -> int:
-    """CRC-32 of a request whose changes are not stamped yet."""
+    """The CRC-32 by which a retry is recognized. It covers changes whose `expires_ms` is still a TTL."""
     return zlib.crc32(b"".join(change.fingerprint().to_bytes(4) for change in changes), db)
 
 

@@ -30,7 +30,7 @@ LENGTH_DIGITS = 5
 """Maximum digits of `Content-Length`. A longer body takes so much time that the fast path gains nothing."""
 
 HEAD_BYTES = 2048
-"""A longer head is left to uvicorn: `parse_headers` caches its result, which may be thirty times as large."""
+"""The longest head on the fast path. `parse_headers` caches its result, which may be thirty times as large."""
 
 _ANY_FIRST_LINE = r"(\w+) ([!$->@-~]+)(?:\?([!$-~]*))? HTTP/1\.1\r\n"
 _NEVER = "(?!)"
@@ -76,7 +76,7 @@ def parse_headers(lines: bytes) -> FastPathHeaders | None:
 
 @lru_cache(256)
 def parse_cached(lines: bytes) -> FastPathHeaders | None:
-    """Like `parse_headers`, with all lines in the cache's key."""
+    """Parse header lines, with a cache by all of them. Returns `None` if the request must go through uvicorn."""
     collector = _HeaderCollector()
     try:
         HttpRequestParser(collector).feed_data(b"PUT / HTTP/1.1\r\n" + lines)

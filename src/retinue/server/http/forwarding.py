@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from retinue.server.http.routes import HttpRoute
 
 GRACE_S = 2.0
-"""How much longer than the write's deadline the leader may take: its own 504 tells the caller more than ours."""
+"""The time that a follower waits beyond a write's deadline, because the leader's 504 says more than its own."""
 
 CONNECTIONS_PER_READ = 16
-"""A follower has one read in flight for so many of `max_connections`. Further reads wait for their turn."""
+"""A follower may forward one read at a time per this many of `max_connections`. Further reads are queued."""
 
 SLOWEST_BYTES_PER_S = 256 << 10
-"""A large body adds the time that it takes at this rate."""
+"""The slowest expected upload rate. The time of a body at this rate is added to the timeout."""
 
 POLL_S = 0.1
 LONGEST_S = 86_400.0
@@ -46,7 +46,7 @@ LONGEST_S = 86_400.0
 _OF_ONE_HOP = frozenset(
     {"connection", "content-length", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"}
 )
-# This node has handled these. The leader has another name, so it would take the origin for a foreign one.
+# Headers that this node has handled. The leader has another name, so it would take the origin for a foreign one.
 _NOT_IN_REQUEST = _OF_ONE_HOP | {
     "expect",
     "host",
@@ -55,11 +55,11 @@ _NOT_IN_REQUEST = _OF_ONE_HOP | {
     "retinue-forward",
     "retinue-directory",
 }
-# This node adds its own.
+# Headers of the leader's response that this node replaces with its own.
 _NOT_IN_RESPONSE = _OF_ONE_HOP | {"cache-control", "date", "retinue-cluster", "x-content-type-options"}
 
 _Send = Callable[[float], Awaitable[exchange.Response]]
-"""Sends a request with this timeout."""
+"""A function that sends one request with the given timeout."""
 
 
 def _start(
@@ -172,7 +172,7 @@ class Forwarder:
         return leader
 
     def _admit_write(self) -> Upstream:
-        """The leader to send a write to now. Raises as `_leader`, and `Overloaded`."""
+        """Return the leader to send a write to now. Raises `NoLeader`, `Unreachable` and `Overloaded`."""
         node, leader = self._node, self._leader()
         # The writes of all followers together take at most half of the leader's connections.
         limit = max(node.settings.max_connections // (2 * max(len(node.members) - 1, 1)), 1)
@@ -215,8 +215,12 @@ class Forwarder:
         return response
 
     async def _outlasting_long_steps(self, send: _Send, timeout_s: float) -> exchange.Response:
-        """Send with a timeout that waits during the leader's long steps, unless the caller has chosen a short one."""
-        if timeout_s <= CONNECT_TIMEOUT_S:  # Only the pool knows whether it has sent anything by then.
+        """Send a request, and extend its timeout while the leader is in a long step.
+
+        A short timeout is not extended.
+        """
+        # Within the time for connecting, only the pool knows whether it has sent anything.
+        if timeout_s <= CONNECT_TIMEOUT_S:
             return await send(timeout_s)
         deadline_ms = (clock.node_s() + timeout_s) * 1000
         sending = asyncio.create_task(self._once_connected(send))
@@ -231,7 +235,7 @@ class Forwarder:
             sending.cancel()
 
     async def _once_connected(self, send: _Send) -> exchange.Response:
-        """Connect again while the leader is too busy for a TLS handshake."""
+        """Send a request, and connect again for as long as the leader is too busy for a TLS handshake."""
         while True:
             try:
                 return await send(LONGEST_S)

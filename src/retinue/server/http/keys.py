@@ -143,14 +143,14 @@ async def write_one(request: NodeRequest, change: Change) -> Response:
 
 
 def absent_for_put(error: KeyNotFound) -> ConditionFailed:
-    """For a put with `If-Match: *`, an absent key is a failed condition (412), not a missing resource (404)."""
+    """The error for a put with `If-Match: *` of an absent key: a failed condition (412), not a missing resource."""
     return ConditionFailed("If-Match: * failed: the key does not exist.", current=0, **error.fields)
 
 
 async def delete_one(request: NodeRequest, key: str, status: Literal["success", "deleted"]) -> Response:
     """Delete one key and return its receipt, with this `status` field."""
     if request.is_json():
-        await request.read_object_with_value(may_be_empty=True)  # It may name a quorum.
+        await request.read_object_with_value(may_be_empty=True)  # The body may name a quorum.
     conditions, changes = {key: _condition_on_existing(request, "delete")}, (Change(Kind.DELETE, key),)
     query = request.query(WriteQuery)
     receipt = await submit(request, query, changes, conditions=conditions, attempt=request.attempt())
@@ -169,7 +169,7 @@ def _condition_on_existing(request: NodeRequest, operation: str) -> Condition:
 
 
 def default_level(request: NodeRequest) -> str | None:
-    """The level of a read that names none. A node that forwards never falls back on its own copy."""
+    """The level of a read that names none. A node that forwards reads never falls back on its own replica."""
     return "committed" if request.may_be_forwarded else None
 
 

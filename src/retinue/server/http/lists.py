@@ -42,7 +42,7 @@ async def list_keys(request: NodeRequest) -> Response:
 
 
 async def join_session(request: NodeRequest, query: dict[str, Any]) -> str | None:
-    """Wait until the trusted state has the session of a read of several keys, and return the read's level."""
+    """Wait until this node's trusted prefix includes the `min_version` of a read of keys, and return its level."""
     node, level = request.node, query.get("read") or default_level(request)
     if "min_version" in query:
         if level in ("committed", "strong"):
@@ -66,7 +66,7 @@ def item_of(key: str, row: Row) -> ItemAnswer:
 
 
 async def _page_of_stream(request: NodeRequest, query: dict[str, Any]) -> PageAnswer | _ForwardedPage:
-    """A page of this node, or of the leader if this node forwards."""
+    """Read one page of a streamed listing: from this node, or from the leader if this node forwards."""
     if (forwarder := request.app.forwarder) is None or not forwarder.takes_read(request):
         return await _page(request, query)
     received = await forwarder.read(request, "GET", query)

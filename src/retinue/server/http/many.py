@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 _LISTED_KEYS = PAGE_LIMIT + 1
-"""With one key more than a delete takes, one listing shows whether further keys follow."""
+"""The size of a page of keys: one more than a delete takes, so that one page shows whether further keys follow."""
 
 
 async def get_many(request: NodeRequest) -> Response:

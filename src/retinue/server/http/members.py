@@ -103,7 +103,7 @@ async def add_response(node: Node, body: NewMember) -> Response:
 
 
 def _not_applied(node: Node, name: str | None, label: str, write_quorum: WriteQuorum | None = None) -> str:
-    """Further sentences on what a request has asked for in vain, because an earlier one has made the change."""
+    """The sentences to append to a response if its label or quorum was ignored, as the change was made before."""
     text = ""
     if name is not None and label and node.cluster.label_of(name) != label:
         text += f". It was not renamed to {label}: only a new machine gets a new name"
@@ -123,7 +123,7 @@ async def replace_member(request: NodeRequest) -> Response:
 async def remove_member(request: NodeRequest) -> Response:
     """Remove a member. After a 200 its machine may be switched off."""
     node = request.node
-    member = node.naming.name(request.tail)  # Its label goes with it.
+    member = node.naming.name(request.tail)  # Look the name up first, because the removal drops the member's label.
     name = await node.member_requests.remove(request.tail, request.query(RemovalQuery).get("write_quorum"))
     done = f"{member} was removed, and may be switched off"
     if node.settings.peer_secret_file is not None:

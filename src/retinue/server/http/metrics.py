@@ -37,7 +37,8 @@ _FLAGS = {
 _NODE = descriptions(Status, _NUMBERS) | _FLAGS
 _FOLLOWER = descriptions(FollowerStatus, ("contiguous", "lag_versions"))
 _LEADER_CHANGES = descriptions(Status, ("leader_changes",))["leader_changes"]
-# Prometheus convention is base units. These give fields in milliseconds under the name and help text given here.
+# Prometheus uses base units. So each of these fields in milliseconds is exported in seconds, with this name and help
+# text.
 _FOLLOWER_SECONDS = {
     "lag_ms": ("lag_seconds", "Replication lag of a follower in seconds"),
     "ack_ms": ("ack_seconds", "Running mean of a follower's acknowledgement time in seconds"),
@@ -127,10 +128,13 @@ class NodeGauges(Collector):
 
 
 class DamageOnly(Collector):
-    """What a node exposes if its damaged store cannot check a token. Its refusal of that token shows as much."""
+    """The collector of a node whose store is too damaged to check a token. It exposes only `retinue_damaged`.
+
+    That reveals no more than the node's refusal of the token would.
+    """
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the one gauge."""
+        """Yield the gauge `retinue_damaged`."""
         yield _damaged_gauge(is_damaged=True)
 
 
@@ -210,7 +214,7 @@ class ConnectionGauges(Collector):
         self._limits = limits
 
     def collect(self) -> Iterator[Metric]:
-        """Yield both gauges."""
+        """Yield the gauges of the open connections and of their limit."""
         limits = self._limits
         yield GaugeMetricFamily("retinue_http_connections", "HTTP connections that are open", len(limits.open))
         yield GaugeMetricFamily("retinue_max_connections", "The limit for each protocol", limits.max_connections)

@@ -148,7 +148,7 @@ def _add_limits(components: Document, peers: tuple[str, ...] | None, batch_limit
 
 
 def _require_status_fields(components: Document) -> None:
-    """This release sends all fields of its status: their defaults are only for reading earlier ones."""
+    """Mark all fields of the status as required. This release sends them all; defaults are for reading older ones."""
     for name in components.keys() & vars(status_schemas).keys():
         schema = components[name]
         schema["required"] = list(schema["properties"])

@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 RESPONSE_BYTES = 16_384
-"""A longer response leaves at once, so that the limit on unread responses counts it before the next one is built."""
+"""The longest response that waits in the outbox.
+
+A longer one is sent at once, so that the limit on unread responses counts it before the next one is built.
+"""
 
 
 class Outbox:
@@ -22,7 +25,9 @@ class Outbox:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._waiting: list[tuple[HttpConnection, bytes]] = []
-        self._last_id = 0  # A reference would keep a closed connection in memory, and a reused id does no harm.
+        # The `id` of the connection of the last response. A reference would keep a closed connection in memory, and a
+        # reused id does no harm.
+        self._last_id = 0
 
     def send(self, connection: HttpConnection, response: bytes) -> None:
         """Send an encoded response: at once, if waiting would gain nothing or put it behind a commit.

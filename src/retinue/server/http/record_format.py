@@ -41,18 +41,18 @@ from retinue.server.http.values import (
 )
 
 ELEMENT_LIMIT = 50_000
-"""The elements of all records in one request. A node converts them in one step, while other requests wait."""
+"""The most elements in all records of one request. A node converts them at once, while other requests wait."""
 
 COLLECTION_BYTES = 4 * MIB
-"""The length of all fields and values in the collection of a record."""
+"""The largest total length of the fields and values in the collection of one record."""
 
 TOO_LARGE = f"has more than {ELEMENT_LIMIT:,} elements or {COLLECTION_BYTES // MIB} MiB"
 
 _FRAME_BYTES = 32
-"""What JSON adds to an element: quotes, brackets, a score, or the word base64."""
+"""The most bytes that JSON adds to an element: quotes, brackets, a score, or the word base64."""
 
 _EARLIEST_MS = 10**11
-"""An expiry before this day in 1973 is meant as a duration, or is in seconds."""
+"""The earliest valid `expires_ms`, a day in 1973. A smaller number is meant as a duration, or is in seconds."""
 
 _TYPES = {name: type_ for type_, name in COLLECTION_NAMES.items()}
 
@@ -105,7 +105,7 @@ def record_of(key: str, row: Row) -> Record | None:
 
 
 def element_count(record: Record) -> int:
-    """The elements of a record's collection, which need not be valid. Of a stream, each field of each entry counts."""
+    """Count the elements of a record's collection, valid or not. In a stream, each field of each entry counts."""
     elements = record.value
     if record.type is None or not isinstance(elements, list | dict):
         return 0

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from retinue.server.http.requests import NodeRequest
 
 NAMED_KEYS = 10
-"""The last page names so many of the keys that are not text keys."""
+"""The most keys that the last page names among those which it leaves out because they are not text keys."""
 
 
 class RecordsQuery(DatabaseQuery):
@@ -88,7 +88,7 @@ async def list_records(request: NodeRequest) -> Response:
 
 
 async def _extend(page: RecordPage, node: Node, prefix: str, db: int, room_bytes: int) -> int:
-    """Add the keys of one scan to a page, as far as it has room. Returns their size."""
+    """Add the records of one scan to a page, until `room_bytes` are used. Returns their size."""
     scanned, size_bytes = await node.scan(prefix, page.next or None, PAGE_LIMIT, "committed", db), 0
     for key, row in scanned.items:
         size_bytes += ROW_BYTES + len(key) + row.size_bytes
@@ -104,7 +104,7 @@ async def _extend(page: RecordPage, node: Node, prefix: str, db: int, room_bytes
 
 
 def _keys_without_text(node: Node, prefix: str, db: int) -> list[str]:
-    """Sentences on the keys with a prefix that only the Redis protocol can name."""
+    """The sentences for `left_out` that name the keys with this prefix which only Redis clients can use."""
     database = node.names.databases[db]
     ranges = [each for each in database.ranges(prefix.encode()) if each not in database.text_ranges(prefix)]
     names, after = list[str](), None
@@ -157,7 +157,7 @@ def _checked_records(documents: list[Any]) -> list[Record]:
 
 
 def _change(node: Node, record: Record, at_ms: int) -> Change:
-    """The change of a record that arrives at `at_ms`. One that has expired leaves its key absent."""
+    """The change that stores a record which arrives at `at_ms`. For an expired record it deletes the key."""
     value, encoding = stored_value(record, node.limits.value_bytes)
     if record.encoding is not None:
         encoding = node.encoding_of_bytes(value)

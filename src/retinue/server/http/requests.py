@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from retinue.server.http.schemas import BatchItem, KeyAndValue, ReplicatedEntry, ValueBody
 
 DATABASE_PATH = "/db/"
-"""The clients of release 0.26 put this before a path, and a node ignores it."""
+"""A path prefix that the clients of release 0.26 send, and that a node ignores."""
 
 LARGE_BODY_BYTES = 128 << 10
 
@@ -45,7 +45,7 @@ _QUORUM_NAMES = frozenset({"w", "quorum", "write_quorum"})
 """The names under which a write may give its quorum, in the query or in a JSON body."""
 
 _STRICT_PATHS = ("/kv/{key}", "/kv", "/batch", "/incr/{key}", "/update/{key}", "/records")
-"""A write to one of these refuses unknown parameters, which may be meant as a condition or a TTL."""
+"""The paths on which a write refuses unknown parameters, because they may be meant as a condition or a TTL."""
 
 _HINTS = {
     "ttl`": "give ttl in seconds, from 0.001 to 100 years, as in ?ttl=60. Only PATCH takes ttl=none, to remove a TTL",
@@ -82,7 +82,7 @@ class NodeRequest:
         self.path_prefix = path[: path.find("/", 1) + 1] or path
         """The path up to and including its second slash, if it has one: `/kv/` of `/kv/a%2Fb`."""
         self.tail = path[len(self.path_prefix) :]
-        """The rest of the path, not decoded: `a%2Fb`."""
+        """The path after `path_prefix`, not decoded: `a%2Fb` of `/kv/a%2Fb`."""
         self.headers: dict[bytes, bytes] = dict(scope["headers"])
         """Headers by lower-case name."""
         self.connection: HttpConnection = scope["state"]["connection"]
@@ -162,7 +162,7 @@ class NodeRequest:
         return 0 if schema is None else int(self.query(schema).get("db", 0))
 
     def name_of(self, key: str) -> str:
-        """The name of a key in that database."""
+        """The name under which a key of this request's database is stored."""
         return self.node.names.databases[self.db].name_of_text(key)
 
     async def read_body(self, limit_bytes: int) -> bytes:
@@ -294,7 +294,7 @@ class NodeRequest:
         return other if log.request(other) is not None and log.request(sent) is None else sent
 
     def attempt(self) -> Attempt:
-        """The attempt of a conditional write, as the headers describe it."""
+        """The call id and the retry flag of a conditional write, from `Retinue-Call` and `Retinue-Retry`."""
         headers = self.headers
         return Attempt(headers.get(b"retinue-call", b""), headers.get(b"retinue-retry", b"").strip().lower() == b"true")
 
@@ -357,7 +357,7 @@ def _decoded(raw: bytes, what: str) -> str:
 
 
 def _other_spelling(request_id: str) -> str:
-    """A quoted string (RFC 8941) without its quotes, and any other text as a quoted string."""
+    """The other spelling of an idempotency key: a quoted string (RFC 8941) without its quotes, or any text quoted."""
     if request_id[0] == '"' and (quoted := _QUOTED_STRING.fullmatch(request_id)):
         return re.sub(r"\\(.)", r"\1", quoted[1])
     return '"' + request_id.replace("\\", "\\\\").replace('"', '\\"') + '"'

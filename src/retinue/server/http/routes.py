@@ -63,9 +63,9 @@ class HttpRoute:
     accepted: Any = None
     """Schema of a 202 response, if the route has one."""
     probe: bool = False
-    """A load balancer probe: it handles `OPTIONS` like `GET`, and is served on reserve connections too."""
+    """Whether this is a load balancer probe, which handles `OPTIONS` like `GET` and is served on the reserve too."""
     one_key: bool = False
-    """It reads, writes or deletes one key. So it takes the fast path, and must keep the rules in `fast_path.py`."""
+    """Whether the route concerns one key. Its handler then takes the fast path, under the rules in `fast_path.py`."""
 
     @property
     def name(self) -> str:
@@ -89,7 +89,7 @@ class HttpRoute:
 
     @property
     def is_command(self) -> bool:
-        """Whether clients read or write keys with it. Monitoring, such as the live page's own, does not count."""
+        """Whether clients read or write keys with this route. Monitoring, such as the live page's, does not count."""
         return self.role is Role.WRITE or (self.role is Role.READ and self.one_key) or self.path in _LISTINGS
 
 

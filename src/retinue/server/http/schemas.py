@@ -498,7 +498,7 @@ class OpenApiResponse(msgspec.Struct):
 
 
 def _config_fields() -> list[tuple[str, Any]]:
-    """All settings as JSON, and what `Node.config` adds to them or replaces."""
+    """The fields of `ConfigResponse`: all settings with their JSON types, and those that `Node.config` adds."""
     as_json: dict[object, object] = {Path: str, Path | None: str | None}
     types = {name: as_json.get(hint, hint) for name, hint in get_type_hints(Settings).items()}
     fields = {each.name: (types[each.name], each.help) for each in DEFINITIONS if each.name != "distances_ms"}

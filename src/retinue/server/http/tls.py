@@ -38,6 +38,6 @@ class CertificateGauge(Collector):
         self._credentials = credentials
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the gauge."""
+        """Yield the gauge of the certificate's remaining time."""
         left_s = self._credentials.expiry_s - time.time()
         yield GaugeMetricFamily("retinue_certificate_expiry_seconds", "Time until the certificate expires", left_s)

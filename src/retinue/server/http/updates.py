@@ -34,7 +34,7 @@ async def increment(request: NodeRequest) -> Response:
     command = Increment(key, name, query.get("by", 1), ttl_ms, request.request_id(), db)
     body = receipt_body(await request.node.execute(command, key), "Increment")
     body.key, body.value = key, command.number
-    return JsonResponse(body)  # It has no `ETag`, because later increments may share its version.
+    return JsonResponse(body)  # The response has no `ETag`, because later increments may share its version.
 
 
 async def update(request: NodeRequest) -> Response:

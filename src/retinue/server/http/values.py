@@ -168,7 +168,10 @@ def json_from_stored(value: bytes, encoding: int) -> tuple[Any, Literal["base64"
 
 
 def sparing_collections(condition: Condition, change: Change) -> Condition:
-    """The condition of a change. A read-modify-write that ignores `type` must not replace a collection by its JSON."""
+    """Extend the condition of a change, so that a compare-and-set cannot replace a collection by a JSON container.
+
+    That protects against a read-modify-write that ignores the field `type`.
+    """
     if condition.versions and change.encoding == _JSON and change.value[:1] in (b"{", b"["):
         return msgspec.structs.replace(condition, no_collection=True)
     return condition
