@@ -37,41 +37,41 @@ _READS = frames.Reads()
 
 
 class CircuitHost(Protocol):
-    """The surroundings of a circuit."""
+    """The I/O and the clock that a circuit needs. `Relay` provides them, and so does the simulator."""
 
     cursor: int
     """The newest committed version that the proxy knows of. The circuit raises it."""
 
     @property
     def now_ms(self) -> float:
-        """A monotonic clock."""
+        """The time on a monotonic clock."""
 
     def send_to_client(self, *chunks: bytes) -> None:
-        """Pass on replies and messages."""
+        """Send replies and pub/sub messages to the client."""
 
     def send_to_leader(self, data: bytes) -> None:
-        """Send on the current link."""
+        """Send data to the leader, on the current link."""
 
     def close(self, reason: str) -> None:
         """Close the client's connection, and `abandon` or `leave` the circuit. An ordinary end has no reason."""
 
 
 class Circuit:
-    """The requests and the state of one client."""
+    """One client's session with the cluster: its requests, and the state with which a new link resumes it."""
 
     rounds_class = Rounds
 
-    def __init__(self, id_: bytes, ports: CircuitHost) -> None:
-        self.id, self._ports = id_, ports
+    def __init__(self, id_: bytes, host: CircuitHost) -> None:
+        self.id, self._host = id_, host
         self.waiting = self.rounds_class()
         self.round: list[RedisRequest] = []
         """The requests of the current round that have no reply."""
         self.answered = 0
-        """The position of the first of those."""
+        """The position of the first request without a reply. Positions count the requests of the circuit."""
         self.pending_reads = 0
         """How many reads without a position have no reply."""
         self.is_ready = False
-        """Whether it has a link on which rounds can be sent."""
+        """Whether the circuit has a link on which rounds can be sent."""
         self.has_begun = False
         """Whether a leader may have got a request."""
         self.is_authenticated = False
@@ -79,35 +79,35 @@ class Circuit:
         self.has_popped = False
         """Whether the cluster may have a pop receipt for a reply that the proxy has got."""
         self.is_stopping = False
-        """The proxy has ended the client's input, so a blocking command that gives up has not timed out."""
+        """Whether the proxy has ended the client's input. A blocking command that then gives up has not timed out."""
         self.subscriptions: dict[bytes, None] = {}
         self._transaction: list[bytes] = []
         self._reads = b""
-        """The input that ends with the pending reads."""
+        """The client's last input that was sent without positions. It ends with the pending reads."""
         self._takes_reads = False
-        """See `Replies.takes_reads`."""
+        """Whether the leader accepts reads without positions now, as its last `Replies` frame has reported."""
         self._state, self._cursor, self._links = b"", 0, 0
         self._sent_ms = 0.0
         self._since = 0
         self._outages = 0
         self._delivered: int | None = None
-        """Set once the client has left: it has got the replies before this position."""
+        """Once the client has left, the position before which it has got the replies; until then `None`."""
         self._awaits_horizons = True
-        """Whether an empty round has to precede the next write or subscription."""
+        """Whether an empty round must precede the next write or subscription, so that the leader sets its horizons."""
         self._was_cut = self._has_left = self._has_ended_input = False
         self._reader = frames.ProxyFrameReader(frames.TO_PROXY)
         self._chunks: list[bytes] = []
 
     @property
     def buffered_bytes(self) -> int:
-        """The memory that it holds, about."""
+        """An estimate of the memory that the circuit holds."""
         parts = [*self._transaction, *self.subscriptions, *self._chunks, *(each.encoded for each in self.round)]
         return self.waiting.size_bytes + len(self._reads) + sum(map(len, parts)) + REQUEST_OVERHEAD_BYTES * len(parts)
 
     @property
     def arrival(self) -> Arrival:
-        """That of a request which reaches the proxy now."""
-        return Arrival(self._ports.cursor, self._outages)
+        """The `Arrival` of a request that reaches the proxy now."""
+        return Arrival(self._host.cursor, self._outages)
 
     @property
     def has_requests(self) -> bool:
@@ -120,7 +120,7 @@ class Circuit:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it has no request in flight, no open transaction and no subscription."""
+        """Whether the circuit has no request in flight, no open transaction and no subscription."""
         return not (self.round or self.pending_reads or self._transaction or self.subscriptions)
 
     @property
@@ -131,7 +131,7 @@ class Circuit:
 
     @property
     def is_urgent(self) -> bool:
-        """Whether it needs a link soon: for a reply, for messages, or to claim the pop receipt of its last job."""
+        """Whether the circuit needs a link soon: for a reply, for messages, or to claim its last job's pop receipt."""
         return self.has_requests or bool(self.subscriptions) or self.has_popped
 
     @property
@@ -151,7 +151,7 @@ class Circuit:
         if not (count := count_reads(data)):
             return False
         self._reads, self.pending_reads = data, count
-        self._ports.send_to_leader(frame(_READS, data))
+        self._host.send_to_leader(frame(_READS, data))
         return True
 
     def advance(self, *, continues: bool = False) -> None:
@@ -162,17 +162,20 @@ class Circuit:
                 self.round = [RedisRequest(b"", name, RequestKind.ALONE, bool(self._transaction), self.arrival)]
             else:
                 self.round = self.waiting.take()
-            self._since, self._sent_ms, self.has_begun = self._ports.cursor, self._ports.now_ms, True
+            self._since, self._sent_ms, self.has_begun = self._host.cursor, self._host.now_ms, True
             self._send_round(continues, 0.0)
 
     def end_input(self) -> None:
-        """The client has ended its input, so it may be gone. As on a direct connection, its commands block no more."""
+        """Report to the leader that the client has ended its input, so that its commands no longer block.
+
+        The client may be gone. A direct connection behaves in the same way.
+        """
         if self.is_ready and not self._has_ended_input:
             self._has_ended_input = True
-            self._ports.send_to_leader(frame(frames.EndOfInput()))
+            self._host.send_to_leader(frame(frames.EndOfInput()))
 
     def lose_client(self) -> None:
-        """The client gets no further reply. Its requests still run."""
+        """Record that the client gets no further reply. Its requests still run."""
         if self._delivered is None:
             self._delivered = self.answered
 
@@ -190,7 +193,7 @@ class Circuit:
         self._has_left = True
         if self.is_ready:
             self.is_ready = False
-            self._ports.send_to_leader(frame(End(self.answered)))
+            self._host.send_to_leader(frame(End(self.answered)))
 
     def _send_round(self, continues: bool, waited_ms: float) -> None:
         arrival = self.round[0].arrival
@@ -198,7 +201,7 @@ class Circuit:
         header = Round(self.answered, continues, waited_ms, held_since, self._is_round_empty)
         if self._is_settling:
             header.delivered = self._delivered
-        self._ports.send_to_leader(frame(header, *[each.encoded for each in self.round]))
+        self._host.send_to_leader(frame(header, *[each.encoded for each in self.round]))
 
     # --- links ---
 
@@ -213,19 +216,19 @@ class Circuit:
         self._cursor, self._awaits_horizons, self.has_popped = 0, True, False
 
     def opened(self) -> None:
-        """The leader has accepted the new link."""
+        """Continue on a new link that the leader has accepted: resume the circuit there, if it had begun."""
         self._reader, self._chunks = frames.ProxyFrameReader(frames.TO_PROXY), []
         if not self.has_begun:
             self._go_on()
         elif self.round and RequestKind.UNRECORDED in self.round[0].kind:
-            self._ports.close(f"its {self.round[0].name.decode().upper()} has no reply, and cannot be sent twice")
+            self._host.close(f"its {self.round[0].name.decode().upper()} has no reply, and cannot be sent twice")
         else:
             may_have_written = any(RequestKind.WRITES in each.kind for each in self.round)
             header = Resume(self.answered, self._since if may_have_written else None, self._cursor, self._state)
-            self._ports.send_to_leader(frame(header, *self.subscriptions, *self._transaction))
+            self._host.send_to_leader(frame(header, *self.subscriptions, *self._transaction))
 
     def lose_link(self) -> None:
-        """The link is gone, or there is no leader for one."""
+        """Record that the link is gone, or that there is no leader. Pending reads become the current round."""
         self.is_ready, self._was_cut, self._chunks = False, True, []
         if self.pending_reads:
             self.round = [
@@ -245,7 +248,7 @@ class Circuit:
         self.is_ready, self._has_ended_input = True, False
         self._outages += self._was_cut
         if self.round:
-            self._send_round(False, self._ports.now_ms - self._sent_ms)
+            self._send_round(False, self._host.now_ms - self._sent_ms)
         else:
             self.advance()
 
@@ -259,40 +262,40 @@ class Circuit:
                 continue
             chunks, self._chunks = self._chunks, []
             if isinstance(header, ReadReplies):
-                self._ports.send_to_client(*chunks)
+                self._host.send_to_client(*chunks)
                 self._note_reads(header)
             elif isinstance(header, Replies):
                 if self.is_stopping and self.is_blocking and b"".join(chunks) in NO_LIST.values():
                     # The command has not timed out. Its client is closed without a reply, as by a node that stops.
                     self.waiting = self.rounds_class()
                     self._note(header)
-                    self._ports.close("")
+                    self._host.close("")
                     return
-                self._ports.send_to_client(*chunks)
+                self._host.send_to_client(*chunks)
                 if self._has_left:
                     return
                 self._note(header)
             elif isinstance(header, Closed):
                 self.is_ready = False
-                self._ports.send_to_client(*chunks)
-                self._ports.close(header.reason)
+                self._host.send_to_client(*chunks)
+                self._host.close(header.reason)
                 return
             elif self.round or self.pending_reads:
-                self._ports.send_to_client(*chunks)
+                self._host.send_to_client(*chunks)
 
     def _note_reads(self, replies: ReadReplies) -> None:
         if not 0 <= replies.count <= self.pending_reads:
             raise ValueError("it answers more reads than were sent")
         self.pending_reads -= replies.count
-        if replies.trusted > self._ports.cursor:
-            self._ports.cursor = replies.trusted
+        if replies.trusted > self._host.cursor:
+            self._host.cursor = replies.trusted
         if not self.pending_reads:
             self._reads = b""
             self.advance()
 
     def _note(self, replies: Replies) -> None:
         self._cursor, self.is_authenticated = replies.cursor, replies.is_authenticated
-        self._ports.cursor = max(self._ports.cursor, replies.cursor, replies.trusted)
+        self._host.cursor = max(self._host.cursor, replies.cursor, replies.trusted)
         self._takes_reads = replies.takes_reads
         # The empty round of a client without a token is answered without horizons.
         is_awaited = replies.answered > self.answered and self._is_round_empty and not self._is_settling
@@ -315,14 +318,14 @@ class Circuit:
             self._note_answered(count)
             self.advance(continues=True)
             if replies.needs_acknowledgement and not self.round:
-                self._ports.send_to_leader(frame(Acknowledge(self.answered)))
+                self._host.send_to_leader(frame(Acknowledge(self.answered)))
         elif self.round:
             if replies.is_unwritten:
                 self._since = replies.cursor
             if replies.retry_as is not None:
                 self.round[0] = msgspec.structs.replace(self.round[0], encoded=request(*replies.retry_as))
         if replies.is_paused:
-            self._ports.send_to_leader(frame(Acknowledge(self.answered)))
+            self._host.send_to_leader(frame(Acknowledge(self.answered)))
 
     def _note_answered(self, count: int) -> None:
         for each in self.round[:count]:

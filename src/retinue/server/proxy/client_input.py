@@ -12,7 +12,7 @@ _LINE_BYTES = 256
 
 
 class ClientInput:
-    """Keeps each chunk with its arrival, because it may be parsed much later."""
+    """The unparsed input of one client. Each chunk keeps its `Arrival`, because it may be parsed much later."""
 
     def __init__(self) -> None:
         self.parser = RequestParser(BULK_MAX, sys.maxsize)
@@ -21,7 +21,7 @@ class ClientInput:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the next chunk begins the next request."""
+        """Whether no input is buffered, so that the next chunk begins a request."""
         return not (self._chunks or self.parser.buffered_bytes or self.parser.error)
 
     def add(self, data: bytes, arrival: Arrival) -> None:

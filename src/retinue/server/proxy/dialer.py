@@ -12,14 +12,17 @@ PROBE_S = 0.02
 
 
 class Caller(Protocol):
-    """A relay."""
+    """What the pacer needs of a relay that waits to open a link."""
 
     def dial(self) -> None:
         """Begin a link."""
 
 
 class LinkPacer:
-    """Lets `OPENING_LINKS` open at a time. After one has failed, only one tries, until the leader accepts it."""
+    """The queue of relays that wait to open a link. Up to `OPENING_LINKS` may be opening at a time.
+
+    After a link has failed, only one is tried at a time, until the leader accepts it.
+    """
 
     def __init__(self) -> None:
         self.is_probing = False
@@ -29,7 +32,7 @@ class LinkPacer:
         self._timer: asyncio.Handle | None = None
 
     def enqueue(self, caller: Caller, *, is_urgent: bool) -> None:
-        """Call `dial` in turn. A caller whose client waits is urgent."""
+        """Queue a caller, whose `dial` is called when its turn comes. Urgent callers, whose clients wait, go first."""
         (self._urgent if is_urgent else self._idle)[caller] = None
         self._schedule()
 
@@ -39,7 +42,7 @@ class LinkPacer:
             self._urgent[caller] = self._idle.pop(caller)
 
     def release(self, caller: Caller, *, has_failed: bool | None = None) -> None:
-        """The link of a caller has opened or failed; with `None`, it is no longer wanted."""
+        """Free a caller's place, because its link has opened or failed, or (`has_failed=None`) is no longer wanted."""
         self._urgent.pop(caller, None)
         self._idle.pop(caller, None)
         if caller in self._opening:

@@ -1,6 +1,7 @@
 """Finding the leader: the node that serves in the highest epoch, by `GET /status` of all members.
 
-So the proxy leaves a leader that has become silent as soon as it has a successor. Its own token is used only here.
+So the proxy leaves a leader that has become silent as soon as it has a successor. The proxy's own token is used only
+here.
 """
 
 import asyncio
@@ -33,15 +34,15 @@ SILENT_S, SEARCH_S = 0.75, 1.0
 TIMEOUT_S = 2.0
 
 LOCATE_S = 1.0
-"""While links fail, the leader's port and the trusted certificates are read again this often."""
+"""The interval at which the leader's port and the trusted certificates are read again while links fail."""
 
 
 class Access(Protocol):
-    """How to reach a cluster."""
+    """The addresses and credentials with which the proxy reaches a cluster."""
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """Some of its nodes."""
+        """The URLs of some of the cluster's nodes."""
 
     @property
     def token(self) -> str:
@@ -49,12 +50,12 @@ class Access(Protocol):
 
     @property
     def ca(self) -> str | None:
-        """See `Trust`."""
+        """The CA that verifies the nodes, in any form that `Trust` accepts."""
 
 
 @dataclass(frozen=True)
 class Leader:
-    """A leadership, and where it serves the Redis protocol."""
+    """The leader of one epoch, and the address at which it serves the Redis protocol."""
 
     cluster_id: str
     epoch: int
@@ -71,12 +72,12 @@ class _Node:
     task: asyncio.Task[None]
     wakeup: asyncio.Event = field(default_factory=asyncio.Event)
     cluster_id: str = ""
-    """Empty while it does not respond."""
+    """The id of the node's cluster; empty while the node does not respond."""
     logged: set[tuple[int, type]] = field(default_factory=set)
     """The level and the type of each error that was logged since its last response."""
     failing_since_s: float = math.inf
     name: str = ""
-    """The member that it was last known as."""
+    """The member name that the node was last known by."""
     is_polled: bool = False
     """Whether a poll has ended since the last new address was learned."""
 
@@ -90,12 +91,12 @@ class Discovery:
 
     def __init__(self, find_access: Callable[[], Access], on_leader: Callable[[], None], *, needs_tokens: bool) -> None:
         self.leader: Leader | None = None
-        """The last one that was found."""
+        """The last leader that was found."""
         self.cursor = 0
         """The newest version that is known to be committed."""
         self.has_clients = False
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Gets the error with which the proxy has to end."""
+        """A future that gets the error with which the proxy has to end."""
         self._find_access, self._on_leader, self._needs_tokens = find_access, on_leader, needs_tokens
         self._access = find_access()
         self._given = [parse_address(url).url for url in self._access.urls]
@@ -105,12 +106,12 @@ class Discovery:
         """Why the last link to `leader` could not be opened, until that leader is located again."""
         self._logged_link_problems: set[str] = set()
         self._pinned: dict[str | None, Trust] = {}
-        """A CA that is given by its hash cannot change, so a failover need not wait for another download."""
+        """The `Trust` of each CA that is given by its hash. It cannot change, so a failover needs no new download."""
         self._watch(self._given)
 
     @property
     def is_leader_responding(self) -> bool:
-        """Whether `leader` has just said that it serves."""
+        """Whether `leader` has reported within `SILENT_S` that it serves."""
         return clock.node_s() < self._heard_s + SILENT_S
 
     def search(self) -> None:
@@ -120,11 +121,14 @@ class Discovery:
             node.wakeup.set()
 
     def note_failed_link(self, problem: str) -> None:
-        """A link could not be opened. If the leader still serves, log each reason once, and locate the leader anew."""
+        """Record why a link could not be opened.
+
+        If the leader still serves, the next poll logs that and locates it anew.
+        """
         self._link_problem = problem
 
     def note_open_link(self) -> None:
-        """A link is open, so the next failure is news."""
+        """Record that a link is open, so that the next failure is logged again."""
         self._logged_link_problems.clear()
 
     def tick(self) -> None:
@@ -135,7 +139,7 @@ class Discovery:
                 resolver.refresh(self.leader.host)
 
     def stop(self) -> None:
-        """Poll no more."""
+        """Stop polling all nodes."""
         self._watch([])
 
     def _watch(self, urls: list[str]) -> None:
@@ -165,7 +169,10 @@ class Discovery:
             await self._pause(url, node)
 
     async def _keep_polling(self, url: str, node: _Node, client: AsyncClient, access: Access) -> None:
-        """Poll until a new client is needed, which reads a CA that may have changed. A pinned one is fetched once."""
+        """Poll a node until an error requires a new client, which reads the CA again in case it has changed.
+
+        A client whose CA is given by its hash is kept while the node is unreachable, so the CA is fetched only once.
+        """
         while True:
             try:
                 await self._poll(url, node, client)
@@ -208,7 +215,7 @@ class Discovery:
                 self._access = self._find_access()
 
     def _log_failure(self, url: str, node: _Node, error: RetinueError | NotSent) -> None:
-        """A node that may still be starting is no cause for a warning, unless there are clients."""
+        """Log once that a node cannot be used. If it may still be starting and no client waits, that is no warning."""
         now_s = clock.node_s()
         node.failing_since_s = min(node.failing_since_s, now_s)
         may_be_starting = isinstance(error, Unreachable | NotSent) and now_s < node.failing_since_s + START_GRACE_S
@@ -219,7 +226,10 @@ class Discovery:
             log.log(level, "%s %s", url, problem)
 
     def _may_be_alias(self, url: str, node: _Node) -> bool:
-        """Whether a given URL may lead to the same member. A container advertises its address on the host."""
+        """Whether one of the user's URLs may lead to the same member as `url`, which the cluster has advertised.
+
+        A node in a container, for example, advertises its address on the host.
+        """
         given = (self._nodes[each] for each in self._given)
         return url not in self._given and any(each.name == node.name or not each.is_polled for each in given)
 
@@ -244,7 +254,7 @@ class Discovery:
             self._heard_s = clock.node_s() if is_serving else 0.0
             self.cursor = max(self.cursor, status["trusted"] if is_serving else 0)
             if self.has_clients and not status.get("writable", True):
-                self.search()  # It keeps its links, although it may have a successor.
+                self.search()  # A leader that cannot write keeps its links, although it may have a successor.
             if is_serving and link_problem and clock.node_s() > self._located_s + LOCATE_S:
                 await self._locate_again(leader, status, client)
 
@@ -264,7 +274,10 @@ class Discovery:
             self.leader = found
 
     def _note_members(self, status: dict[str, Any]) -> None:
-        """Only a leader's list removes a node. One that was given stays: it may lead to a restored cluster."""
+        """Poll the members that a status lists. Only a leader's list removes a node.
+
+        A URL that the user gave always stays, because it may lead to a restored cluster.
+        """
         members = {parse_address(member["url"]).url: member["name"] for member in status["members"]}
         kept = [self.leader.url] if status["serving"] and self.leader is not None else self._nodes
         self._watch([*self._given, *members, *kept])
@@ -272,7 +285,10 @@ class Discovery:
             self._nodes[url].name = members[url]
 
     def _is_new(self, url: str, status: dict[str, Any]) -> bool:
-        """Whether a node that serves has succeeded `leader`. Another cluster does only once the known one is gone."""
+        """Whether a serving node is the successor of `leader`.
+
+        One of another cluster is, once the known one is gone.
+        """
         if (leader := self.leader) is None:
             return True
         if status["cluster_id"] == leader.cluster_id:

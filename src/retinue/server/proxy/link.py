@@ -1,4 +1,4 @@
-"""The socket of one link."""
+"""`LeaderLink`: one connection from the proxy to the leader, which carries the circuit of one client."""
 
 import asyncio
 from typing import TYPE_CHECKING, cast
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class LeaderLink(asyncio.Protocol):
-    """A connection to the leader. It concerns its relay only while it is the current one."""
+    """A connection to the leader. It passes events to its relay only while it is that relay's current link."""
 
     transport: asyncio.Transport | None = None
 
@@ -40,7 +40,7 @@ class LeaderLink(asyncio.Protocol):
             self.connection_lost(failed)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Ask for a circuit."""
+        """Send `PROXY OPEN`, unless the relay has replaced this link meanwhile."""
         self.transport = cast(asyncio.Transport, transport)
         self._addresses = resolver.known_addresses(self.leader.host)
         if self._relay.link is self:
@@ -49,7 +49,7 @@ class LeaderLink(asyncio.Protocol):
             self.transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Pass on the reply to that request, and then all input."""
+        """Pass the leader's input to the relay: first the reply to `PROXY OPEN`, then everything else."""
         self.heard_s = clock.node_s()
         if self._relay.link is not self:
             return
@@ -62,22 +62,22 @@ class LeaderLink(asyncio.Protocol):
             self._reply = reply
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Have the relay go on without this link."""
+        """Report to the relay that its link is lost."""
         if self._relay.link is self:
             self._relay.lose_link(str(exc or "the node has closed the connection"))
 
     def pause_writing(self) -> None:
-        """The leader does not read."""
+        """Apply backpressure to the client, because the leader does not read."""
         self.is_full = True
         self._relay.regulate()
 
     def resume_writing(self) -> None:
-        """The leader reads again."""
+        """End the backpressure, because the leader reads again."""
         self.is_full = False
         self._relay.regulate()
 
     def write(self, data: bytes) -> None:
-        """Send, unless the connection is about to be lost."""
+        """Send data to the leader, unless the connection is closing."""
         if self.transport is not None and not self.transport.is_closing():
             self.transport.write(data)
 
@@ -87,7 +87,7 @@ class LeaderLink(asyncio.Protocol):
             self.transport.write_eof()
 
     def end(self, *, flushes: bool) -> None:
-        """Close the connection, or the attempt."""
+        """Close the connection, or cancel the attempt to connect. With `flushes`, buffered output is sent first."""
         if self.transport is None:
             self._connecting.cancel()
             del self._connecting  # A cancelled task keeps its frames, which refer back to this link.

@@ -29,33 +29,34 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 INPUT_BYTES = OUTPUT_BYTES = 256 << 10
-"""Above so much unparsed input, a client is read from only while the proxy has room.
+"""The limits above which a relay applies backpressure.
 
-Above so much unread output, its link is not read from.
+Above `INPUT_BYTES` of unparsed input, a client is read from only while the proxy has memory to spare. Above
+`OUTPUT_BYTES` of unread output, its link is not read from.
 """
 
 PIPELINE_BYTES = 64 << 20
-"""So much input is read ahead even if no reply waits: a client's timeout covers the sending of a whole pipeline."""
+"""The input that is read ahead even if no reply waits: a client's timeout covers the sending of a whole pipeline."""
 
 RETRY_S, MAX_RETRY_S = 0.02, 0.32
 SILENT_S = 5.0
-"""A link is replaced if it is silent for so long while its leader responds. That sends a frame each second."""
+"""The silence after which a link is replaced although its leader responds. A leader sends a frame each second."""
 
 MOVED_S = 1.5
-"""A link is replaced if it is silent for so long and its leader's address has changed."""
+"""The silence after which a link is replaced if its leader's address has changed."""
 
 UNLINKED_S = 1.0
-"""A client that has waited so long for a link, while no leader accepts links, is in an outage."""
+"""The wait for a link, while no leader accepts links, after which a client is in an outage."""
 
 OUTAGE_S = 120.0
-"""A client whose request has had no working link for so long is closed. So is one that is stuck in sending."""
+"""The time after which a client is closed if its request has had no working link, or if it is stuck in sending."""
 
 _TOO_MANY_CLIENTS = b"-ERR max number of clients"
 _RETRY, _FOREIGN = (f"-{code} ".encode() for code in (frames.RETRY, frames.FOREIGN))
 
 
 class Relay(asyncio.Protocol):
-    """The connection of one client, and the ports of its circuit."""
+    """The connection of one client. It is the `CircuitHost` of that client's circuit."""
 
     transport: asyncio.Transport
 
@@ -69,19 +70,22 @@ class Relay(asyncio.Protocol):
         """The largest write since the client had read everything. The transport keeps all of it until its end."""
         self._cluster_id = ""
         self._problem = ""
-        """Set during an outage."""
+        """The cause of the current outage; empty if there is none."""
         self._is_plain = self._is_output_full = self._is_paused = False
         self._has_eof = self._is_gone = False
-        """The client has ended its input, and its socket is closed."""
+        """Whether the client has ended its input, and whether its socket is closed."""
         self._is_closed = self._has_ended = False
-        """No more requests of the client are sent, and the circuit has ended. In between, the circuit settles."""
+        """Whether the client's requests are no longer sent, and whether the circuit has ended.
+
+        In between, it settles.
+        """
         self._retry: asyncio.TimerHandle | None = None
         self._retry_s = RETRY_S
         self._served_s = self._read_s = clock.node_s()
 
     @property
     def buffered_bytes(self) -> int:
-        """The memory that it holds, about."""
+        """An estimate of the memory that the relay and its circuit hold."""
         if unsent_bytes := self.transport.get_write_buffer_size():
             unsent_bytes = max(unsent_bytes, self._reply_bytes)
         if self.link is not None and self.link.transport is not None:
@@ -91,12 +95,12 @@ class Relay(asyncio.Protocol):
 
     @property
     def is_blocking(self) -> bool:
-        """Whether its client waits in a command that may block."""
+        """Whether the client waits in a command that may block."""
         return self._circuit.is_blocking
 
     @property
     def is_worker(self) -> bool:
-        """Whether its client has taken a job with a blocking pop, or may be about to."""
+        """Whether the client has taken a job with a blocking pop, or may be about to."""
         return self._circuit.has_popped or self.is_blocking
 
     @property
@@ -107,7 +111,7 @@ class Relay(asyncio.Protocol):
     def _has_input_ended(self) -> bool:
         return self._has_eof or self._circuit.is_stopping
 
-    # --- the ports of the circuit ---
+    # --- CircuitHost ---
 
     @property
     def cursor(self) -> int:
@@ -120,11 +124,11 @@ class Relay(asyncio.Protocol):
 
     @property
     def now_ms(self) -> float:
-        """A monotonic clock."""
+        """The time on a monotonic clock."""
         return clock.node_s() * 1000
 
     def send_to_client(self, *chunks: bytes) -> None:
-        """Pass on replies and messages. If that fails, the client has left without them."""
+        """Send replies and pub/sub messages to the client. If that fails, the client has left without them."""
         if not self.transport.is_closing():
             kept_bytes = self._reply_bytes if self.transport.get_write_buffer_size() else 0
             self._reply_bytes = max(kept_bytes, sum(map(len, chunks)))
@@ -133,7 +137,7 @@ class Relay(asyncio.Protocol):
             self._lose_client()
 
     def send_to_leader(self, data: bytes) -> None:
-        """Send on the current link."""
+        """Send data to the leader, on the current link."""
         if self.link is not None:
             self.link.heard_s = clock.node_s()
             self.link.write(data)
@@ -169,7 +173,7 @@ class Relay(asyncio.Protocol):
     # --- the client ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin the first link."""
+        """Admit the client and begin its first link, or refuse it if the proxy has too many clients."""
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(OUTPUT_BYTES)
         if self._server.admit(self):
@@ -179,7 +183,7 @@ class Relay(asyncio.Protocol):
             self.close("the proxy has no file descriptors for more clients: raise its limit on open files")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Run what the client has sent."""
+        """Handle the loss of the client. The requests that it has sent still run."""
         self._is_gone = True
         if self._has_ended:
             self._server.forget(self)
@@ -198,7 +202,7 @@ class Relay(asyncio.Protocol):
         self.regulate()
 
     def data_received(self, data: bytes) -> None:
-        """Add input. A proxy that stops discards it."""
+        """Handle input from the client. A proxy that is stopping discards it."""
         if self._circuit.is_stopping:
             return
         if not (self._input.is_empty and self._circuit.try_reads(data)):
@@ -209,7 +213,7 @@ class Relay(asyncio.Protocol):
         self._server.track(len(data))
 
     def eof_received(self) -> bool:
-        """Reply to what the client has sent, as far as that needs no waiting: it may be gone."""
+        """Reply to the requests received so far, without letting any of them block: the client may be gone."""
         self._has_eof = True
         self._advance()
         return True
@@ -220,12 +224,12 @@ class Relay(asyncio.Protocol):
         self._advance()
 
     def pause_writing(self) -> None:
-        """The client does not read."""
+        """Stop reading from the link, because the client does not read."""
         self._is_output_full = True
         self.regulate()
 
     def resume_writing(self) -> None:
-        """The client reads again."""
+        """Read from the link again, because the client reads again."""
         self._is_output_full = False
         if self.link is not None:
             self.link.heard_s = clock.node_s()
@@ -272,7 +276,10 @@ class Relay(asyncio.Protocol):
             self.close("")
 
     def regulate(self) -> None:
-        """Apply backpressure. Most libraries send a whole pipeline before they read, so those are read ahead."""
+        """Pause or resume reading from the client and from the link (backpressure).
+
+        Most libraries send a whole pipeline before they read a reply, so their input is read ahead.
+        """
         link = self.link
         if link is not None and link.is_open and link.transport is not None and not link.transport.is_closing():
             (link.transport.pause_reading if self._is_output_full else link.transport.resume_reading)()
@@ -305,7 +312,7 @@ class Relay(asyncio.Protocol):
         self._server.dialer.enqueue(self, is_urgent=self._circuit.is_urgent or self._is_waiting)
 
     def dial(self) -> None:
-        """It is the turn of this link."""
+        """Open a link to the leader. The `LinkPacer` calls this when it is this relay's turn."""
         assert self._discovery.leader is not None
         self.link = LeaderLink(self, self._discovery.leader)
 
@@ -321,7 +328,7 @@ class Relay(asyncio.Protocol):
         return self._circuit.opening(self._cluster_id, leader.epoch)
 
     def opened(self, reply: bytes) -> None:
-        """Handle the reply to that request."""
+        """Handle the leader's reply to `PROXY OPEN`: continue, retry, close, or pass bytes on without a circuit."""
         text, has_begun = reply.decode(errors="replace")[1:].strip(), self._circuit.has_begun
         must_retry = reply.startswith((_RETRY, _TOO_MANY_CLIENTS) if has_begun else _RETRY)
         must_retry |= reply.startswith(_FOREIGN) and self._may_change_cluster
@@ -365,7 +372,7 @@ class Relay(asyncio.Protocol):
         self._server.track(len(data))
 
     def lose_link(self, problem: str) -> None:
-        """Try again soon."""
+        """Drop the current link because of `problem`, search for the leader, and connect again after a backoff."""
         self._discovery.search()
         if self.link is not None and not self.link.is_open:
             self._discovery.note_failed_link(problem)
@@ -377,7 +384,7 @@ class Relay(asyncio.Protocol):
         self._begin_outage(problem)
 
     def _begin_outage(self, problem: str) -> None:
-        """Bytes that were passed on unchanged cannot be sent again."""
+        """Record an outage. A client without a circuit is closed, because its bytes cannot be sent again."""
         self._problem = problem
         if self._is_plain:
             self.close("")
@@ -416,7 +423,10 @@ class Relay(asyncio.Protocol):
             self._begin_outage("none responds")
 
     def _close_if_stuck(self, now_s: float) -> None:
-        """A client that reads only after a pipeline which exceeds the read-ahead would wait, and hold that, forever."""
+        """Close a client that neither reads its replies nor can send more, after `OUTAGE_S`.
+
+        A client that reads only after sending a pipeline beyond the read-ahead would wait, and hold memory, for ever.
+        """
         unread_bytes = self.transport.get_write_buffer_size() if self._is_paused and self._is_output_full else 0
         if not unread_bytes or unread_bytes != self._unread_bytes:
             self._unread_bytes, self._read_s = unread_bytes, now_s

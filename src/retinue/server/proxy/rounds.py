@@ -17,25 +17,25 @@ from retinue.tokens import Role
 ROUND_REQUESTS = 1000
 REQUEST_OVERHEAD_BYTES = 200
 READS_BYTES = 64 << 10
-"""More input at once takes positions, even if it only reads."""
+"""The most input that is sent as reads without positions. More input at once goes in rounds, even if it only reads."""
 
 _NAME_END = 32
-"""The name of a read ends within so many bytes of its request."""
+"""The number of bytes at the start of a request within which the name of any read command ends."""
 
 
 class RequestKind(Flag):
-    """How a request may share a round."""
+    """The properties of a request that decide whether it may share a round, and whether it may be sent again."""
 
     NEUTRAL = 0
-    """Its reply depends on no data, and it changes none."""
+    """The request changes no data, and its reply depends on none."""
     READS = auto()
-    """It may get another reply if it runs again."""
+    """The request may get another reply if it runs again."""
     WRITES = auto()
     ALONE = auto()
     BLOCKS = auto()
     SUBSCRIBES = auto()
     UNRECORDED = auto()
-    """It has an effect that leaves no record, so it cannot be sent again."""
+    """The request has an effect that leaves no record, so it cannot be sent again."""
 
 
 _NEUTRAL = RequestKind.NEUTRAL  # Each access to an enum member costs a lookup.
@@ -57,22 +57,22 @@ KINDS = {
 KINDS |= {name.encode(): kind for names, kind in _EXCEPTIONS.items() for name in names.split()}
 
 _UNKNOWN = _BLOCKING_POP
-"""A node of a later release may know the command."""
+"""The kind of an unknown command: the most cautious one, because a node of a later release may know the command."""
 
 _KEY_READS = {name for name, each in COMMANDS.items() if each.reads_keyspace and KINDS[name] is RequestKind.READS}
 _KEY_READS |= {name.upper() for name in _KEY_READS}
-"""They neither block nor change the client's state."""
+"""The names of the commands that only read keys. They neither block nor change the client's state."""
 
 _NOT_QUEUED = {name for name, each in COMMANDS.items() if not each.queued} - {b"multi"}
 
 
 class Arrival(msgspec.Struct, frozen=True):
-    """When a request has reached the proxy."""
+    """The state of the proxy at the time when a request reached it."""
 
     cursor: int
-    """The newest committed version that was known."""
+    """The newest committed version that the proxy knew of."""
     outages: int
-    """How many outages its circuit had behind it."""
+    """The number of outages that the request's circuit had gone through."""
 
 
 class RedisRequest(msgspec.Struct, frozen=True):
@@ -82,7 +82,7 @@ class RedisRequest(msgspec.Struct, frozen=True):
     name: bytes
     kind: RequestKind
     is_in_transaction: bool
-    """Whether `MULTI` is open after it."""
+    """Whether `MULTI` is open after this request."""
     arrival: Arrival
 
 
@@ -108,12 +108,15 @@ class Rounds:
 
     @property
     def is_full(self) -> bool:
-        """Whether more requests would not join the next round."""
+        """Whether enough requests wait to fill the next round."""
         return len(self.requests) >= ROUND_REQUESTS or self.size_bytes >= ROUND_BYTES
 
     @property
     def needs_horizons(self) -> bool:
-        """Whether one of the requests could not be resumed without the horizons (`node/writes/circuits.py`)."""
+        """Whether a waiting request writes or subscribes.
+
+        Resuming it needs the horizons (`node/writes/circuits.py`).
+        """
         return any(each.kind & (RequestKind.WRITES | RequestKind.SUBSCRIBES) for each in self.requests)
 
     def add(self, arguments: list[bytes], encoded: bytes, arrival: Arrival) -> None:
@@ -136,7 +139,7 @@ class Rounds:
         return KINDS.get(name, _UNKNOWN)
 
     def take(self) -> list[RedisRequest]:
-        """Remove the next round."""
+        """Remove and return the requests of the next round."""
         requests, left_bytes = self.requests, self.size_bytes - ROUND_BYTES
         if len(requests) == 1:  # Most clients wait for each reply, and the loop below would take just this request.
             self.size_bytes = 0

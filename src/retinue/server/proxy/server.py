@@ -34,16 +34,19 @@ STOP_GRACE_S, STOP_POLL_S = 4.0, 0.01
 """How long a proxy that stops waits for the replies to the requests that have arrived. That covers a failover."""
 
 UNBLOCK_S = 2.5
-"""How much of that time it may spend on blocking commands, before it ends the input of the other clients."""
+"""The part of `STOP_GRACE_S` that is spent on blocking commands, before the input of the other clients is ended."""
 
 _CANNOT_WAIT = "the proxy stops, and cannot wait for its replies"
 
 USER_TIMEOUT_MS = int(OUTAGE_S + 30) * 1000
-"""The relay must be the first to give up on a client that is stuck in sending: TCP would do so silently."""
+"""The TCP user timeout of clients.
+
+It exceeds `OUTAGE_S`, so that the relay gives up on a stuck client first: TCP would do so silently.
+"""
 
 MAX_CLIENTS, RESERVED_FILES = 10_000, 128
 MEMORY_SHARE = 4
-"""The buffers of all clients take at most the usable memory divided by this. Half of that may be read ahead."""
+"""The divisor of the usable memory that gives the limit for all clients' buffers. Read-ahead may take half of that."""
 
 
 class ProxyServer:
@@ -58,7 +61,7 @@ class ProxyServer:
         self.dialer = LinkPacer()
         self.memory_bytes = usable_bytes(1) // MEMORY_SHARE
         self.request_bytes = self.memory_bytes // 2
-        """The limit of one request. For a moment, it takes four times its size."""
+        """The size limit of one request, which briefly takes four times its size in memory."""
         self.relays: dict[Relay, None] = {}
         self.lingering = LingeringSockets(lambda: self._max_clients - len(self.relays))
         self.is_stopping = False
@@ -149,7 +152,7 @@ class ProxyServer:
         """Account for bytes that have arrived. Above the limit, close the clients that hold the most."""
         self._unchecked_bytes += size_bytes
         if 32 * self._unchecked_bytes > self.memory_bytes:
-            self._check_memory()  # At once: one turn of the loop may read megabytes from every client.
+            self._check_memory()  # Check at once, because one loop iteration may read megabytes from every client.
 
     def _check_memory(self) -> None:
         buffered = {relay: relay.buffered_bytes for relay in self.relays}
@@ -166,7 +169,7 @@ class ProxyServer:
         self._trimmer.tick(self._buffered_bytes, clock.node_s())
 
     def note_plain_forwarding(self, reason: str) -> None:
-        """Say once for each leader that its clients get no circuit."""
+        """Log once for each leader that its clients get no circuit."""
         if not self._has_noted_plain_forwarding:
             self._has_noted_plain_forwarding = True
             log.warning("the leader opens no circuits (%s): a failover will close the clients that connect now", reason)
@@ -180,7 +183,10 @@ class ProxyServer:
         self.dialer.is_probing = False
 
     def _tick(self) -> None:
-        """Runs while there are clients, and until the memory of their buffers is returned."""
+        """Do the periodic checks of the discovery and of all relays.
+
+        This repeats while there are clients, and until the memory of their buffers is returned to the system.
+        """
         if self._ticker is not None:
             self._ticker.cancel()
         self._return_memory()

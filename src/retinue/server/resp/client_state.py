@@ -73,11 +73,11 @@ class ClientState(ABC):
     connected_at_s: float
     """When the connection was accepted, by `clock.node_s`."""
     reset_at_s: float
-    """When it was accepted or last `RESET`. The timeout for authentication counts from then."""
+    """When the connection was accepted or last `RESET`. The timeout for authentication counts from then."""
     name: str
-    """Set by `CLIENT SETNAME` or `HELLO`."""
+    """The client's name, set by `CLIENT SETNAME` or `HELLO`."""
     library: dict[str, str]
-    """Set by `CLIENT SETINFO`."""
+    """The name and version of the client's library, set by `CLIENT SETINFO`."""
     last_command: str
     """The name of the last command, for `CLIENT LIST`."""
     protocol: int
@@ -93,20 +93,20 @@ class ClientState(ABC):
     subscriptions: Subscriptions
     """The client's channels and patterns; only `pubsub.py` changes them."""
     has_failed_write: bool
-    """A write has failed since the client last had all its replies, so the rest of its pipeline must not publish."""
+    """Whether a write has failed since the client last had all its replies. Its pipeline must then publish no more."""
     written_version: int
     """The highest version among the client's completed writes; `WAIT` waits for it."""
 
     # --- PSYNC ---
 
     psync_replica: PsyncReplica | None
-    """Set if the client is a Redis or Valkey server that replicates from this node."""
+    """The replication stream, if the client is a Redis or Valkey server that replicates from this node."""
     supports_eof: bool
-    """`REPLCONF CAPA EOF`: it accepts an RDB file that ends with a marker instead of starting with a length."""
+    """Whether the replica accepts an RDB file that ends with a marker and has no length (`REPLCONF CAPA EOF`)."""
     rdb_only: bool
-    """`REPLCONF RDB-ONLY`: it wants the RDB file and no command stream."""
+    """Whether the replica wants the RDB file and no command stream (`REPLCONF RDB-ONLY`)."""
     rdb_without_keys: bool
-    """`REPLCONF RDB-FILTER-ONLY` with an empty filter: it wants an RDB file without keys."""
+    """Whether the replica wants an RDB file without keys (`REPLCONF RDB-FILTER-ONLY` with an empty filter)."""
 
     def __init__(self, server: RespServer, client_id: int) -> None:
         self.server = server

@@ -37,13 +37,13 @@ if TYPE_CHECKING:
     from retinue.node.node import Node
 
 ReplyTask = Generator[Pause, None, bytes]
-"""A long-running command: yields where other clients may run, and returns the reply."""
+"""The task of a long-running command: it yields where other clients may run, and returns the reply."""
 
 
 KEYS_PER_SLICE = 1000
 SCAN_LIMIT_BYTES = 1 << 20
 RANDOM_AMONG, RANDOM_PAGES = 16, 100
-"""`RANDOMKEY` chooses among so many keys, and gives up after so many pages of expired ones."""
+"""The number of keys among which `RANDOMKEY` chooses, and of pages of expired keys after which it gives up."""
 
 LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, or retry shortly"
 
@@ -51,7 +51,7 @@ LOADING_SNAPSHOT = "LOADING this node is loading a snapshot: use another node, o
 PATTERN_LIMIT_BYTES = TEXT_KEY_BYTES
 
 PASSED_KEYS = 20_000
-"""One page of a scan passes at most so many keys, most of them of other databases."""
+"""The most keys that one page of a scan passes over. Most of them may belong to other databases."""
 
 
 class View:
@@ -64,26 +64,29 @@ class View:
     def __init__(self, node: Node, database: Database) -> None:
         self.database = database
         self.name_of = database.name_of
-        """The name of a key that is only read or deleted. A `key` that is a `str` is such a name."""
+        """A function from a client's key to its *name* in the table, for a key that is only read or deleted.
+
+        In this package, a `raw_key` is what the client has sent, and a `key` that is a `str` is such a name.
+        """
         self.limits = node.limits
         self._node = node
         self._replica = node.replica
         self._exclusion = node.exclusion
 
     def key_of(self, name: str) -> bytes:
-        """The key that has this name."""
+        """The client's key that is stored under this name."""
         return self._node.names.key_of(name)
 
     def now_ns(self) -> int:
-        """The wall clock of commands."""
+        """The wall clock that commands see, in nanoseconds since 1970."""
         return time.time_ns()
 
     def now_ms(self) -> int:
-        """Like `now_ns`, in milliseconds."""
+        """The wall clock that commands see, in milliseconds since 1970."""
         return self.now_ns() // 1_000_000
 
     def select(self, database: Database) -> None:
-        """Show another database."""
+        """Switch this view to another database."""
         self.database, self.name_of = database, database.name_of
 
     def name_to_write(self, raw_key: bytes) -> str:
@@ -95,7 +98,7 @@ class View:
         return self.name_of(raw_key)
 
     def expect(self, count: int, size_bytes: int = 0) -> None:
-        """Raises `StepTooLarge` if work on so many keys or elements needs too much memory."""
+        """Raise `StepTooLarge` if work on `count` keys or elements, and `size_bytes`, needs too much memory."""
         if (count > LONG_ITEMS or size_bytes > LONG_BYTES) and count * ITEM_BYTES + size_bytes > self.limits.step_bytes:
             raise StepTooLarge(f"ERR {self.limits.memory_error}")
 
@@ -104,7 +107,7 @@ class View:
         return self.find(self.name_of(raw_key))
 
     def find(self, key: str) -> Row | None:
-        """Like `row`, for a name."""
+        """The row that is stored under a name; `None` if there is no value, or it has expired."""
         row = self._row(key)
         return row if row is None or not row.expires_ms else alive(self._replica, key, row)
 
@@ -114,7 +117,7 @@ class View:
         return [(key, row) for key in keys if (row := find(key)) is not None]
 
     def string(self, raw_key: bytes) -> Row | None:
-        """Like `row`. Raises `CommandError` for a collection."""
+        """The row of a key that holds a string; `None` without a value. Raises `CommandError` for a collection."""
         row = self.find(self.name_of(raw_key))
         if row is not None and row.encoding >= HASH:
             raise CommandError(WRONG_TYPE)
@@ -176,12 +179,12 @@ class View:
 
     @property
     def long_reads(self) -> TaskQueue:
-        """The queue of the node's long reads, each of which copies what it reads in its first step."""
+        """The queue of the node's long reads, each of which copies what it reads in its first slice."""
         return self._node.tasks.long_reads
 
     @property
     def garbage(self) -> Garbage:
-        """What the node frees in steps."""
+        """The node's queue of large objects, which it frees in slices."""
         return self._replica.log.garbage
 
     def until_durable(self) -> Iterable[Pause]:
@@ -215,7 +218,10 @@ class View:
         )
 
     def numbers_in_use(self) -> list[int]:
-        """The databases that may have keys. `count` would pass over the untrusted keys once for each of the others."""
+        """The numbers of the databases that may have keys.
+
+        This saves calling `count` for the others, which would pass over the untrusted keys each time.
+        """
         names, rows = self._node.names, self._rows
         pending = set(map(names.number_of, {name[:PREFIX_LENGTH] for name in self._replica.log.versions_of}))
         return [each.number for each in names.databases if each.number in pending or rows.count_of(each)]
@@ -225,7 +231,7 @@ class View:
         return self.database.count(self._rows.ttl_count, self._rows.prefix_ttl_counts)
 
     def index_if_small(self) -> None:
-        """Have the ordered index built if most keys are of other databases, so that a next flush need not pass them."""
+        """Start building the ordered index if most keys are in other databases, so that the next FLUSHDB skips them."""
         rows = self._replica.log.rows
         if 0 < 2 * rows.count_of(self.database) < len(rows) - PASSED_KEYS:
             self._node.start_index()
@@ -242,7 +248,10 @@ class View:
         return None
 
     def pages(self, prefix: bytes) -> Generator[list[str]]:
-        """Each key with `prefix` once, and some others, in pages. They are empty while the ordered index is built."""
+        """Yield the name of each key with `prefix` once, and some others, in pages.
+
+        The pages are empty while the ordered index is being built.
+        """
         untrusted = dict.fromkeys(filter(self._exists, self._untrusted()))
         yield list(untrusted)
         after: str | None = None
@@ -265,7 +274,10 @@ class View:
         return following, found + self._beyond_table(cursor, following or 1 << PLACE_BITS)
 
     def _trusted_page(self, cursor: int, count: int, most_passed: int) -> tuple[int, list[str]]:
-        """A small database beside a large one is found by the ordered index, once that is built."""
+        """The next cursor, and a page of this database's names in the table.
+
+        The keys of a small database beside a large one are found by the ordered index, once that is built.
+        """
         rows = self._rows
         own, total = rows.count_of(self.database), len(rows)
         if own == total:
@@ -300,7 +312,7 @@ class Pattern:
         self.matches_all = pattern == b"*"
         self.size = max(len(pattern), 1)
         self.prefix = _LITERAL_PREFIX.match(pattern)[0]  # type: ignore[index]
-        """Every matching key begins with this."""
+        """The literal prefix with which every matching key begins."""
         segments = [b""]
         for stars, any_byte, negated, listed, literal in _TOKEN.findall(pattern):
             if stars:

@@ -20,7 +20,7 @@ ERROR_CODES = (
     *("BUSYGROUP", "NOGROUP"),
     OTHER_CODE,
 )
-"""The first words of errors. A script may reply with any other."""
+"""The first words of errors that the metrics count. A script may reply with any other, which counts as `OTHER`."""
 
 
 class RespMetrics(Collector):

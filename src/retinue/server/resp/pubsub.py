@@ -29,20 +29,26 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 SUBSCRIPTIONS_LIMIT = 100_000
-"""The subscriptions of one client."""
+"""The most subscriptions that one client may have."""
 MEMORY_LIMIT_BYTES, SUBSCRIPTION_OVERHEAD_BYTES = 128 << 20, 400
-"""For the subscriptions of all clients; each counts as its name and the overhead."""
+"""The memory limit for the subscriptions of all clients, and what each one counts beside its name."""
 
 CHANNEL_LIMIT_BYTES = PATTERN_LIMIT_BYTES
 PATTERNS_LIMIT, WILDCARDS_LIMIT_BYTES = 2048, 8 << 10
-"""The different patterns of a node, and their total length from the first `*` on: that part is tried at each byte."""
+"""The limits on the number of different patterns on a node, and on their total length from the first `*` on.
+
+That part of a pattern is tried at each byte of a channel.
+"""
 
 UNREAD_LIMIT_BYTES = 32 << 20
-"""A subscriber that has not read this much, beside three of the largest messages, is closed."""
+"""The unread output, beside three of the largest messages, above which a subscriber is closed."""
 MESSAGE_OVERHEAD_BYTES = 128
 
 _SENDS_BYTES, _SEND_OVERHEAD_BYTES = 4 << 20, 4 << 10
-"""What one loop iteration may deliver. The cost comes after the slice, when the connections are flushed."""
+"""The bytes that one loop iteration may deliver, and what each send counts beside its message.
+
+Time cannot measure this: the cost comes after the slice, when the connections are flushed.
+"""
 _FEW_SUBSCRIPTIONS = 64
 
 EARLIER_WRITE_FAILED = (
@@ -60,7 +66,10 @@ class Subscriptions:
 
     def __init__(self) -> None:
         self.channels: dict[bytes, bool] = {}
-        """Whether each needs the leader: all do but those to Sentinel's events. Likewise for `patterns`."""
+        """The channels, each with whether it needs the leader, as all do but Sentinel's.
+
+        `patterns` has the same form.
+        """
         self.patterns: dict[bytes, bool] = {}
         self.needing_leader = 0
 
@@ -101,7 +110,10 @@ class PubSub:
         self.start(self._deliver(messages, then))
 
     def _deliver(self, messages: Sequence[Message], then: Callable[[], None], version: int = 0) -> Task:
-        """A circuit gets its share at once, so that its cursor is never within a version."""
+        """A task that sends messages to their subscribers, and then calls `then`.
+
+        A circuit gets all its messages in one write, so that its cursor is never in the middle of a version.
+        """
         shares: dict[RespConnection, list[bytes]] = {}
         for channel, payload in messages:
             items = [bulk(channel), bulk(payload)]
@@ -168,7 +180,7 @@ class PubSub:
         return self._undelivered[0] - 1 if self._undelivered else self._server.node.messages.cursor
 
     def follow_log(self) -> None:
-        """Messages are about to be logged: deliver them as soon as they are trusted."""
+        """Deliver logged messages as soon as they are trusted. Call this when messages are about to be logged."""
         self._server.node.add_cycle_listener(self._after_cycle)
 
     def _after_cycle(self) -> None:
@@ -189,7 +201,10 @@ class PubSub:
     def missed(
         self, client: ClientState, after: int, channels: Container[bytes], patterns: Iterable[bytes]
     ) -> Generator[Pause, None, bytes | None]:
-        """What some of a client's subscriptions would have got since a cursor; `None` if some of it was not kept."""
+        """A task that returns the messages that some of a client's subscriptions have missed since version `after`.
+
+        It returns `None` if some of them were not kept.
+        """
         found, compiled = [], {name: self._compiled[name] for name in patterns}
         for channel, payload in self._server.node.messages.between(after, self.cursor):
             heads = [[b"message"]] if channel in channels else []

@@ -43,7 +43,7 @@ BACKLOG = 511
 SWEEP_INTERVAL_S = 1.0
 STOP_GRACE_S = 2.0
 
-# The limit on unread replies and unfinished requests, across all clients; more if two steps need more.
+# The limit on unread replies and unfinished requests, across all clients. It is at least twice a step's memory limit.
 BUFFER_LIMIT_BYTES = 256 << 20
 
 # TCP keepalive idle time and user timeout, to detect a client whose machine is gone.
@@ -96,7 +96,10 @@ class RespServer:
         self.connections: dict[int, RespConnection] = {}
         self.lingering = LingeringSockets(lambda: self.settings.max_connections - len(self.connections))
         self.closed_circuits: deque[bytes] = deque(maxlen=settings.max_connections)
-        """The last circuits that were closed while their proxy did not read. It learns that if it resumes them here."""
+        """The ids of the last circuits that were closed while their proxy did not read.
+
+        It learns that if it resumes one.
+        """
         self._keepalives = Keepalives(self.connections)
         self.port = settings.resp_port
         self.commands_per_s = 0.0
@@ -138,7 +141,7 @@ class RespServer:
         self.port = self._server.sockets[0].getsockname()[1]
         self.node.advertise_resp_port(self.port)
         self.node.add_cycle_listener(self.sentinel_events.poll)
-        self.sentinel_events.poll()  # An idle core takes no step.
+        self.sentinel_events.poll()  # An idle node runs no cycle, so poll once now.
         self.node.set_access_listener(self._check_tokens)
         self.node.set_long_step_listener(self._keepalives.send)
         self._sweep()
@@ -284,7 +287,7 @@ class RespServer:
         return role
 
     def token_name(self, token: bytes) -> str:
-        """What to call a token; empty if it is not valid."""
+        """The name of a token, as `CLIENT LIST` shows it; empty if the token is not valid."""
         return self.node.tokens.name_of(token) or (self._tokens.name_of(token) if self._tokens else "")
 
     def finds_token_in(self, text: bytes) -> bool:

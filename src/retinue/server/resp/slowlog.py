@@ -26,13 +26,16 @@ Origin = tuple["CommandSpec", list[bytes], "TransactionState", float]
 """A command, its arguments, its client's transaction, and when it started."""
 
 LARGE_WRITE_BYTES = 512 << 10
-"""The work of a larger write is mostly that of its entry: encoding, sending and saving. See `ITEM_BYTES` for keys."""
+"""The size above which a write's whole time counts, since its work is mostly to encode, send and save its entry.
+
+Each key counts as `ITEM_BYTES`.
+"""
 
 UNTIL_REPLY = math.inf
-"""The `work_s` of such a write: all its time counts."""
+"""The `work_s` of a large write, which means that all time until its reply counts."""
 
 FAST_PATH_S = 0.001
-"""The fast paths read no clock, and take far less than this. A lower threshold closes them."""
+"""The threshold of the slow log below which the fast paths are closed. They read no clock, and take far less time."""
 
 SHOWN_ARGUMENTS, SHOWN_BYTES = 32, 128
 REDACTED = b"(redacted)"
@@ -46,17 +49,22 @@ class _Entry(msgspec.Struct, array_like=True):
     """The role of the client that sent the command."""
     reply: bytes
     keys_only_reply: bytes
-    """For a lower role. It may read any key, but not what was never stored, such as the arguments of a script."""
+    """The entry as a client with a lower role sees it: only the command's name and keys.
+
+    Such a client may read any key, but not what was never stored, such as the arguments of a script.
+    """
     padding: bytes = bytes(512)
-    """An entry is kept encoded, as one large object. A small one would keep one of Python's arenas of 1 MiB in memory,
-    when the data that was written beside it is deleted."""
+    """Padding that makes the encoded entry one large object.
+
+    A small one would keep one of Python's arenas of 1 MiB in memory when the data written beside it is deleted.
+    """
 
 
 _decode_entry = msgspec.msgpack.Decoder(_Entry).decode
 
 
 class SlowLog:
-    """The entries of one node, newest first."""
+    """The slow log of one node, with its newest entry first."""
 
     def __init__(self, settings: Settings) -> None:
         self.threshold_s = settings.slowlog_threshold_ms / 1000
@@ -65,7 +73,7 @@ class SlowLog:
         self.counts = Counter[str]()
         """The slow commands since the start, by name."""
         self.seconds = 0.0
-        """Their total duration."""
+        """The total duration of the slow commands since the start."""
 
     def add(self, client: ClientState, origin: Origin, work_s: float) -> None:
         """Log a command that has ended, if it was slow."""
@@ -100,7 +108,7 @@ def _outline(command: CommandSpec, arguments: list[bytes]) -> bytes:
 
 
 def _words(command: CommandSpec, arguments: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-    """The first arguments: without secrets, and with nothing but the command's name and keys."""
+    """The first words of a request in two forms: without secrets, and with only the command's name and keys."""
     words, name_length = arguments[:SHOWN_ARGUMENTS], 1 + ("|" in command.full_name)
     keys = command.keys_in(arguments)[:SHOWN_ARGUMENTS]
     public = words[:name_length] + [word if word in keys else REDACTED for word in words[name_length:]]
@@ -117,7 +125,7 @@ def _shows_token(word: bytes, client: ClientState) -> bool:
 
 
 def _shortened(words: list[bytes], count: int, has_token: list[bool]) -> bytes:
-    """The first words of `count`, cut as Valkey cuts them, and without tokens."""
+    """Encode the first words of a request that has `count`, shortened as Valkey does, and with tokens redacted."""
     shown = []
     for word, is_secret in zip(words, has_token, strict=True):
         if is_secret:

@@ -11,13 +11,13 @@ log = logging.getLogger(__name__)
 MAX_NAMES = 128
 
 _PROBE = "CLIENT MAINT_NOTIFICATIONS"
-"""redis-py tries this on every connection, and needs no success. Valkey refuses it too."""
+"""An unknown command that is not logged: redis-py tries it on every connection, and Valkey refuses it too."""
 
 _ESCAPED = re.compile(rb"[^\w.-]")
 
 
 def record_unknown(client: ClientState, words: list[bytes]) -> None:
-    """Log and keep a name, unless it was seen before. `words` are the command and its subcommand, if it has one."""
+    """Log and record an unknown command, once for each name. `words` are the command and its subcommand, if any."""
     names = client.node.unknown_commands
     if len(names) > MAX_NAMES:
         return
@@ -32,9 +32,9 @@ def record_unknown(client: ClientState, words: list[bytes]) -> None:
         log.warning("Redis clients have sent more than %d unknown commands; further names are not logged", MAX_NAMES)
 
 
-def record_refused(client: ClientState, name: str, step: str) -> None:
-    """Log and keep a command of the table that this kind of step may not have, unless it was seen there before."""
-    if (use := f"{name} in a {step}") not in client.node.refused_commands:
+def record_refused(client: ClientState, name: str, kind: str) -> None:
+    """Log and record, once, a known command that is refused in this `kind` of step: "script" or "transaction"."""
+    if (use := f"{name} in a {kind}") not in client.node.refused_commands:
         client.node.refused_commands.append(use)
         log.warning("the Redis client at %s sent %s, where it is refused; this is logged once", client.address, use)
 

@@ -1,6 +1,7 @@
 """The Redis commands, a module for each group. Importing this package fills the table.
 
-The first sentence of a module's docstring names its group in docs/reference/redis.md.
+Begin with `table.py`, which declares commands, and `strings.py` for examples. The first sentence of a module's
+docstring names its group in docs/reference/redis.md.
 
 A command is one function, whose decorator declares everything else. A subcommand is a function of its own, named as in
 Redis (`client|id`), after a call of `container` for its command.

@@ -15,7 +15,7 @@ SYNTAX_ERROR = "ERR syntax error"
 TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 _OPTION = re.compile(r"[A-Z][A-Z -]{1,30}")
-"""The form of an option. An error repeats no other word."""
+"""Matches a word that looks like an option. An error message repeats no other word of a request."""
 
 
 def printable(raw: bytes) -> str:
@@ -60,7 +60,10 @@ def options_of(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str
 
 
 def each_option(arguments: list[bytes], flags: tuple[str, ...], valued: tuple[str, ...]) -> Iterator[tuple[str, bytes]]:
-    """Like `options_of`, for a command that reports a bad value before a later syntax error."""
+    """Yield each option with its value; that of a flag is empty. Raises `CommandError` at the first wrong word.
+
+    Parsing is lazy, so that a command can report a bad value before a later syntax error, as Redis does.
+    """
     words = iter(arguments)
     for raw in words:
         word = word_of(raw)

@@ -44,7 +44,10 @@ def _blocking(
     *,
     is_move: bool = False,
 ) -> Blocking:
-    """In a transaction or script, the command replies with a null if it finds nothing."""
+    """Build a `Blocking` command from its attempt.
+
+    In a transaction or script it does not wait, but replies with a null if it finds nothing.
+    """
 
     def work(draft: Draft) -> bytes:
         taken = attempt(draft)
@@ -61,7 +64,10 @@ def _blocking_pop(client: ClientState, wanted: MultiPop, type_: int, timeout: by
 
 
 def _pop(wanted: MultiPop, type_: int, is_single: bool, draft: Draft) -> Taken | None:
-    """Raises `CommandError` if the pop receipt exceeds `batch_limit_bytes`."""
+    """Try a blocking pop once. Returns the reply and what needs a pop receipt, or `None` if all keys are empty.
+
+    Raises `CommandError` if the pop receipt exceeds `batch_limit_bytes`.
+    """
     edits = Edits(draft)
     found = lists.pop_first_list(edits, wanted) if type_ == LIST else sorted_sets.pop_first_sorted_set(edits, wanted)
     if found is None:
@@ -128,7 +134,8 @@ def blmove(client: ClientState, arguments: list[bytes]) -> Blocking:
         edits = Edits(draft)
         element = lists.move(edits, arguments[1], arguments[2], from_left=from_left, to_left=to_left)
         edits.keep()
-        return None if element is None else (bulk(element), None)  # The element stays in the store.
+        # No pop receipt is needed: the element stays in the store.
+        return None if element is None else (bulk(element), None)
 
     return _blocking(client, arguments[1:2], LIST, _timeout_s(client, arguments[-1]), attempt, is_move=True)
 
@@ -172,7 +179,7 @@ def xreadgroup(client: ClientState, arguments: list[bytes]) -> Atomic:
         edits = Edits(draft)
         reply = read_groups(edits, wanted)
         edits.keep()
-        return (reply, None) if reply else None  # The entries stay in the store.
+        return (reply, None) if reply else None  # No pop receipt is needed: the entries stay in the store.
 
     blocking = _blocking(client, wanted.keys, STREAM, (wanted.block_ms or 0) / 1000, attempt)
     if wanted.block_ms is None:

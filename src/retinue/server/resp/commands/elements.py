@@ -30,10 +30,10 @@ NOT_POSITIVE = "ERR value is out of range, must be positive"
 NO_KEYS = "ERR numkeys should be greater than 0"
 
 SLICE_BYTES = 16 << 10
-"""A task adds about so much to a reply in one step."""
+"""The approximate number of bytes that a task adds to a reply in one slice."""
 
 ENCODING_BYTES = 6
-"""What a removed element takes in the log, beside its field."""
+"""The bytes that a removed element takes in the log, beside its field."""
 
 _REMOVALS_PER_S = 50_000
 """The elements that a slow machine removes in a second."""
@@ -53,7 +53,10 @@ def run_editor(editor: Editor, arguments: list[bytes], draft: Draft) -> bytes:
 
 
 def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Callable[[Editor], Editor]:
-    """Like `command`, for a function that changes collections through `Edits`. It may be run more than once."""
+    """Register a write command whose function changes collections through `Edits`, and returns the reply.
+
+    The function may run more than once for one request. The arguments are those of `command`.
+    """
     has_one_key = keys == ONE_KEY and "movable_keys" not in fields
 
     def add(editor: Editor) -> Editor:
@@ -75,7 +78,10 @@ def editing(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
 
 
 def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Callable[[Reader], Reader]:
-    """Like `command`, for a read that may return a task. The task must look up its keys in its first step."""
+    """Register a read command whose function returns its reply, or a task that builds the reply.
+
+    The task must look up its keys in its first slice. The arguments are those of `command`.
+    """
 
     def add(reader: Reader) -> Reader:
         @wraps(reader)
@@ -90,9 +96,10 @@ def reading(names: str, arity: int, keys: Keys = ONE_KEY, **fields: Any) -> Call
 
 
 def answer(client: ClientState, task: ReplyTask, again: Callable[[], bytes | ReplyTask]) -> bytes | None:
-    """The reply of a task; or `None` if it is deferred, because the task is long and not part of atomic work.
+    """Run a read's task and return its reply; or defer the reply and return `None`, if the task is long.
 
-    While another long read has its turn, this one keeps nothing: it is begun `again`.
+    Within atomic work, the task always runs to its end. If another long read is running, the task is dropped, so that
+    it holds no memory while it waits, and `again` begins it anew.
     """
     if isinstance(view := client.view, Draft):
         return finish(view, task)
@@ -108,7 +115,7 @@ def answer(client: ClientState, task: ReplyTask, again: Callable[[], bytes | Rep
 
 
 def read_later(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
-    """Like `answer`, for a read whose reply is already deferred. Only a long one waits for its turn."""
+    """A task for a read whose reply is already deferred. Only if the read is long does it wait for other long reads."""
     task = _begun(view, begin)
     try:
         next(task)
@@ -134,12 +141,12 @@ def _begun(view: View, begin: Callable[[], bytes | ReplyTask]) -> ReplyTask:
 
 
 def removable_bytes(limits: StepLimits) -> float:
-    """The length of the fields that one step surely removes."""
+    """The total length of the fields that one step can remove without exceeding a limit."""
     return min(limits.entry_bytes / 2, limits.step_bytes / 2, limits.batch_bytes)
 
 
 def removable_elements(limits: StepLimits) -> int:
-    """The number of short elements that one step surely removes."""
+    """The number of short elements that one step can remove without exceeding a limit."""
     return min(limits.step_bytes // (3 * ITEM_BYTES), int(limits.cpu_s * _REMOVALS_PER_S))
 
 
@@ -202,7 +209,7 @@ def multi_pop_of(words: list[bytes], ends: tuple[str, str]) -> MultiPop:
 
 
 def listing(view: View, head: bytes, replies: Iterable[bytes]) -> ReplyTask:
-    """Join the parts of a reply in steps. Raises `CommandError` as soon as it gets too large."""
+    """A task that joins the parts of a reply in slices. Raises `CommandError` as soon as the reply gets too large."""
     body, pause_at = bytearray(head), SLICE_BYTES
     for reply in replies:
         body += reply
@@ -282,7 +289,10 @@ _WITHOUT_VALUES = {"NOVALUES": (Hash, "HSCAN"), "NOSCORES": (SortedSet, "ZSCAN")
 
 
 def scan_elements(client: ClientState, arguments: list[bytes], datatype: type[Keyed[Any]]) -> ReplyTask:
-    """The reply to `key cursor [MATCH pattern] [COUNT count]`. A cursor is a place, and so valid on every node."""
+    """A task that builds the reply to HSCAN, SSCAN or ZSCAN: `key cursor [MATCH pattern] [COUNT count]`.
+
+    A cursor is a position in an order that is the same on every node, so it is valid on all of them.
+    """
     view, cursor = client.view, cursor_of(arguments[2])
     collection = view.collection(arguments[1], datatype)
     count, pattern, has_values = SCAN_COUNT, None, datatype is not Set

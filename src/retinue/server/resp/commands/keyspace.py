@@ -19,13 +19,13 @@ from retinue.server.resp.protocol.replies import NULLS, OK, ONE, ZERO, CommandEr
 
 
 def is_long(client: ClientState, arguments: list[bytes]) -> bool:
-    """Whether a read has too many keys for one step. In a transaction, which has its own view, it must be one."""
+    """Whether a read has so many keys that it must run as a task. In a transaction or script it never does."""
     return len(arguments) > 2 * KEYS_PER_SLICE and not isinstance(client.view, Draft)
 
 
 def start_read(client: ClientState, task: ReplyTask) -> None:
     """Start the task of a long read."""
-    next(task)  # It takes its snapshot now if it can: the state is durable at this point.
+    next(task)  # The task takes its snapshot now if it can: the state is durable at this point.
     client.start_task(task)
 
 

@@ -59,7 +59,7 @@ def pop_first_list(edits: Edits, wanted: MultiPop) -> tuple[bytes, list[bytes]] 
 
 
 def popped_reply(draft: Draft, elements: list[bytes], raw_key: bytes | None = None) -> bytes:
-    """The reply to LPOP with a count; with a key, that to LMPOP."""
+    """The reply to LPOP with a count; or, if `raw_key` is given, the reply to LMPOP."""
     head = b"" if raw_key is None else b"*2\r\n" + bulk(raw_key)
     return finish(draft, listing(draft, head + array_head(len(elements)), map(bulk, elements)))
 

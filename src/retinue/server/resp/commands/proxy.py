@@ -1,4 +1,4 @@
-"""The command with which `retinue proxy` begins a link. `server/resp/connections/leader_end.py` has the rest."""
+"""The command with which `retinue proxy` begins a link. `server/resp/connections/leader_end.py` serves the link."""
 
 import re
 

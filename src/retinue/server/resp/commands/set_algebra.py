@@ -23,7 +23,7 @@ _AGGREGATES: dict[str, Aggregate] = {"SUM": add_scores, "MIN": min, "MAX": max}
 def _combine(
     view: View, command: bytes, operands: list[Operand], aggregate: Aggregate = add_scores
 ) -> Generator[None, None, Scores]:
-    """`algebra.combine` for the operation in the name of a command. Raises `StepTooLarge`."""
+    """A task that computes the union, intersection or difference that `command` names. Raises `StepTooLarge`."""
     operation = word_of(command)[1:].removesuffix("STORE").removesuffix("CARD")
     try:
         return (yield from algebra.combine(operation, operands, aggregate, view.limits.result_elements, view.garbage))
@@ -32,7 +32,7 @@ def _combine(
 
 
 def _count(view: View, command: bytes, operands: list[Operand], limit: int) -> ReplyTask:
-    """The size of the result; at most `limit`, unless that is 0."""
+    """A task that replies with the size of the intersection of the operands; at most `limit`, unless that is 0."""
     common = yield from _combine(view, command, operands)
     algebra.release(common, view.garbage)
     return integer(min(len(common), limit) if limit else len(common))
@@ -83,7 +83,7 @@ def _operand(view: View, raw_key: bytes) -> Operand:
 
 
 class Combination(NamedTuple):
-    """The arguments from `numkeys` on."""
+    """The parsed arguments of ZUNION and its relatives, from `numkeys` on."""
 
     operands: list[Operand]
     aggregate: Aggregate

@@ -29,7 +29,7 @@ from retinue.server.resp.protocol.floats import parse_bound
 from retinue.server.resp.protocol.replies import CommandError, integer
 
 Finder = Callable[[SortedSet], range]
-"""Finds the ranks of the members within a range."""
+"""A function that returns the ranks of a sorted set's members within a range."""
 
 
 def _by_rank(low: bytes, high: bytes) -> Finder:
@@ -64,7 +64,7 @@ class Query(NamedTuple):
     """The arguments of ZRANGE after its key."""
 
     ranks: Finder
-    """Finds the ranks in the order of the reply."""
+    """The function that returns the ranks of the wanted members, in the order of the reply."""
     has_scores: bool
 
 
@@ -146,7 +146,7 @@ def zremrange(edits: Edits, arguments: list[bytes]) -> bytes:
 
 
 def _remove_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
-    """Like `zremrange`, but leave for the next step what exceeds this one."""
+    """Remove as much of a sorted set's range as fits into one step. Sets `is_unfinished` if more is left."""
     draft, found = edits.draft, edits.sorted_set(arguments[1])
     ranks = _finder_of(arguments)(found)
     if len(ranks) < found.count:

@@ -37,14 +37,14 @@ SECOND_KEY = (2, 2, 1)
 
 AUTOCLAIM_COUNT, AUTOCLAIM_MAX = 100, INTEGER_MAX // 16
 ATTEMPTS_PER_CLAIM = 10
-"""`XAUTOCLAIM` looks at so many pending entries for each one that it may claim."""
+"""The number of pending entries that `XAUTOCLAIM` examines for each one that it may claim."""
 
 _PENDING_BYTES = 2 * (ELEMENT_BYTES[STREAM] + 70)
-"""What the two fields of a pending entry take, without the names in them."""
+"""The memory of the two fields that store a pending entry, without the names of its group and consumer."""
 
 
 def existing_group(stream: Stream, raw_key: bytes, name: bytes, suffix: str = "") -> Group:
-    """Raises `CommandError` if the stream or its group is missing."""
+    """Return a consumer group of a stream. Raises `CommandError` if the stream or the group is missing."""
     if not (group := Group(stream, name)).exists:
         raise CommandError(f"NOGROUP No such key '{printable(raw_key)}' or consumer group '{printable(name)}'{suffix}")
     return group
@@ -161,8 +161,12 @@ class _Delivery:
         limits = draft.limits
         self.group, self.consumer, self.now_ms = group, consumer, draft.now_ms()
         self.entries: list[tuple[bytes, bytes | None]] = []
-        """Their ids and stored words. An entry that was removed from the stream has none."""
-        # A read beyond a limit would be refused again and again. It takes half, because the log has it in base64.
+        """The id and the stored words of each delivered entry.
+
+        An entry that was removed from the stream has no words.
+        """
+        # A read beyond a limit would be refused again and again. So a delivery takes at most half of a limit, because
+        # the log has it in base64.
         room_bytes = min(DELIVERY_BYTES, min(limits.batch_bytes, limits.entry_bytes, limits.step_bytes) / 2)
         self._room_bytes = int(room_bytes) // streams
         self._pending_bytes = _PENDING_BYTES + 2 * len(group.name) + 3 * len(consumer)
@@ -171,11 +175,11 @@ class _Delivery:
         draft.client.server.last_seen.note(draft.name_of(raw_key), group.name, consumer, self.now_ms)
 
     def limit(self, ranks: range, most: int) -> range:
-        """The first of these ranks. There is no room for more, however small their entries are."""
+        """Cut `ranks` to at most `most`, and to the number of entries that could fit, however small they are."""
         return ranks[: min(most, self._room_bytes // self._pending_bytes + 1)]
 
     def charge(self, words: bytes | None) -> bool:
-        """Take the room for an entry; false if there is none. The first entry always fits."""
+        """Count an entry against the size limit of the delivery, and return whether it fits. The first always does."""
         self._room_bytes -= self._pending_bytes + len(words or b"")
         fits = self._room_bytes >= 0 or not self._has_charged
         self._has_charged = True

@@ -20,7 +20,7 @@ from retinue.server.resp.protocol.replies import NO_LIST, NULLS, ZERO, CommandEr
 FULL_COUNT = 10
 
 Parts = Iterable[bytes]
-"""The parts of a long reply. Its data is copied at once, and encoded while the reply is built."""
+"""The parts of a long reply. The data is copied at once, and encoded lazily while the reply is built."""
 
 
 def _id(stored: bytes) -> bytes:

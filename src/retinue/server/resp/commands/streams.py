@@ -34,7 +34,7 @@ from retinue.server.resp.keys import ReplyTask, View
 from retinue.server.resp.protocol.replies import NO_LIST, NULLS, ZERO, CommandError, StepTooLarge, bulk, integer
 
 APPROXIMATE_TRIM = 10_000
-"""With `~` and without `LIMIT`, a command removes at most so many entries, as in Valkey."""
+"""The most entries that a trim with `~` and without `LIMIT` removes, as in Valkey."""
 
 _ID = re.compile(rb"\s*\+?([0-9]+)(?:-\s*\+?([0-9]+))?")
 _ID_BYTES = 127
@@ -78,7 +78,7 @@ class Trim(NamedTuple):
     most: int
     creates: bool
     rest: list[bytes]
-    """For XADD, the id and the words."""
+    """The arguments after the options: for XADD, the id, the fields and the values."""
 
     @property
     def is_bounded(self) -> bool:
@@ -141,12 +141,15 @@ def _excess(stream: Stream, trim: Trim) -> int:
 
 
 def _removable_entries(limits: StepLimits) -> int:
-    """The number of entries that one step surely removes."""
+    """The number of stream entries that one step can remove without exceeding a limit."""
     return max(min(removable_elements(limits), int(removable_bytes(limits)) // (ID_BYTES + ENCODING_BYTES)), 1)
 
 
 def _fitting(stream: Stream, count: int, limits: StepLimits) -> int:
-    """How many of the `count` oldest entries one step removes. It removes all if it can write the rest again."""
+    """How many of the `count` oldest entries of a stream one step can remove.
+
+    It can remove all of them if the remaining entries are few enough to be written again.
+    """
     most = _removable_entries(limits)
     if count <= most:
         return count
@@ -203,7 +206,7 @@ def _trim_at_once(edits: Edits, arguments: list[bytes]) -> bytes:
 
 
 def _trim_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
-    """Like `_trim_at_once`, but leave for the next step what exceeds this one. A bounded trim has no next step."""
+    """Run as much of an XTRIM as fits into one step. Sets `is_unfinished` if more is left and there is no `LIMIT`."""
     trim = _trim_of(arguments[2:], is_add=False)
     stream = edits.stream(arguments[1])
     excess = _excess(stream, trim)
@@ -251,8 +254,8 @@ def xlen(client: ClientState, arguments: list[bytes]) -> bytes:
 @reading("xrange xrevrange", -4)
 def xrange(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
     """XRANGE key start end [COUNT count]: the entries of a stream between two ids. XREVRANGE key end start: reverse."""
-    step = 1 if word_of(arguments[0]) == "XRANGE" else -1
-    start, end = arguments[2:4][::step]
+    direction = 1 if word_of(arguments[0]) == "XRANGE" else -1
+    start, end = arguments[2:4][::direction]
     first, last, most = bound_of(start, is_start=True), bound_of(end, is_start=False), INTEGER_MAX
     for _, raw in each_option(arguments[4:], (), ("COUNT",)):
         most = integer_of(raw)
@@ -260,7 +263,7 @@ def xrange(client: ClientState, arguments: list[bytes]) -> bytes | ReplyTask:
         return EMPTY
     if most <= 0:
         return NO_LIST[client.protocol]
-    ranks = stream.ranks_of_ids(first, last)[::step][:most]
+    ranks = stream.ranks_of_ids(first, last)[::direction][:most]
     return listing(client.view, array_head(len(ranks)), entry_parts(slice_of(client.view, stream, ranks)))
 
 
@@ -291,7 +294,7 @@ class ReadOptions(NamedTuple):
 
 
 _OPTION_WORDS = {"COUNT": 2, "BLOCK": 2, "GROUP": 3, "NOACK": 1}
-"""The words of each option, with its name."""
+"""The number of words that each option of XREAD and XREADGROUP takes, including its name."""
 
 
 def stream_keys(arguments: list[bytes]) -> list[bytes]:
@@ -381,10 +384,10 @@ def read_streams(view: View, protocol: int, wanted: StreamRead) -> ReplyTask | N
 
 
 def read_reply_start(protocol: int, count: int) -> bytes:
-    """The start of a reply with the entries of so many streams."""
+    """The start of a reply to XREAD or XREADGROUP that has the entries of `count` streams."""
     return b"%%%d\r\n" % count if protocol == 3 else array_head(count)
 
 
 def key_in_read_reply(protocol: int, raw_key: bytes) -> bytes:
-    """What precedes the array of one stream's entries in such a reply."""
+    """The bytes that precede the array of one stream's entries in a reply to XREAD or XREADGROUP."""
     return (b"" if protocol == 3 else b"*2\r\n") + bulk(raw_key)

@@ -86,13 +86,13 @@ def _set_options(*words: bytes) -> tuple[Mapping[str, bytes], str]:
 
 
 _short_set_options = lru_cache(256)(_set_options)
-"""A program repeats a few forms, such as `NX PX 30000`."""
+"""The cached parser of short options of `SET`. A program repeats a few forms, such as `NX PX 30000`."""
 
 
 def _set_if(
     client: ClientState, given: Mapping[str, bytes], wanted: StoredValue, stored: StoredValue | None
 ) -> tuple[bytes, StoredValue | None]:
-    """The `Modifier` of `SET` with these options."""
+    """The `Modifier` of a `SET` with options: returns the reply, and `wanted` if the conditions in `given` hold."""
     if stored is None:
         is_allowed = "XX" not in given and "IFEQ" not in given
     else:

@@ -17,7 +17,7 @@ from retinue.tokens import Role
 
 PUBLIC, READ, WRITE = Role.PUBLIC, Role.READ, Role.WRITE
 
-# Key positions among the arguments: first, last, and step.
+# Key positions among the arguments: the first, the last, and the stride.
 NO_KEY, ONE_KEY, TWO_KEYS, ALL_KEYS, PAIRS = (0, 0, 0), (1, 1, 1), (1, 2, 1), (1, -1, 1), (1, -1, 2)
 
 Work = bytes | Changes | ReadModifyWrite | Atomic | FlushAll | TransactionState | None
@@ -42,22 +42,25 @@ class CommandSpec(msgspec.Struct, frozen=True):
     """One line of help that begins with the syntax."""
     run: Run
     in_multi: bool = True
-    """Whether a transaction, which runs without interruption, may have it. Subcommands inherit this.
+    """Whether a transaction, which runs without interruption, may have the command. Subcommands inherit this.
 
     False for a command that is slow, defers its reply or needs an entry of its own.
     """
     queued: bool = True
-    """False if it runs immediately between MULTI and EXEC."""
+    """Whether the command is queued between MULTI and EXEC. If not, it runs immediately."""
     in_scripts: bool = False
-    """Whether a script may call it. `command` assumes so if it has keys."""
+    """Whether a script may call the command. By default, it may if the command has keys."""
     reads_keyspace: bool = False
-    """Whether it reads keys (assumed if it has keys). Unless it needs `WRITE`, clients may send it to a replica."""
+    """Whether the command reads keys; by default, whether it has keys.
+
+    Unless it needs `WRITE`, clients may send such a command to a replica.
+    """
     returns_value: bool = False
-    """Whether it is a write whose reply is the value of its key; see `reply_estimates.py`."""
+    """Whether the command is a write whose reply is the value of its key; see `reply_estimates.py`."""
     movable_keys: KeyFinder | None = None
-    """Finds the keys that have no fixed position."""
+    """A function that finds the command's keys that have no fixed position."""
     may_write: bool = False
-    """Whether it runs as a write if the client and the node can write, and otherwise as a read."""
+    """Whether the command runs as a write if the client and the node can write, and otherwise as a read."""
 
     @property
     def title(self) -> str:
@@ -75,13 +78,16 @@ class CommandSpec(msgspec.Struct, frozen=True):
 
     def keys_in(self, arguments: list[bytes]) -> list[bytes]:
         """The keys among the arguments of a request."""
-        first, last, step = self.keys
-        fixed = arguments[first : last + 1 or None : step] if first else []
+        first, last, stride = self.keys
+        fixed = arguments[first : last + 1 or None : stride] if first else []
         return fixed if self.movable_keys is None else fixed + self.movable_keys(arguments)
 
 
 def counted_keys(at: int) -> KeyFinder:
-    """For a command whose argument at this index is the number of keys, which follow. An invalid number finds none."""
+    """Return the `KeyFinder` of a command whose argument at index `at` is the number of the keys that follow it.
+
+    If that number is invalid, it finds no keys.
+    """
 
     def find_keys(arguments: list[bytes]) -> list[bytes]:
         count = int(arguments[at]) if INTEGER.fullmatch(arguments[at]) else 0
@@ -93,7 +99,7 @@ def counted_keys(at: int) -> KeyFinder:
 COMMANDS: dict[bytes, CommandSpec] = {}
 SUBCOMMANDS: dict[str, dict[bytes, CommandSpec]] = {}
 FAST_COMMANDS: dict[bytes, CommandSpec] = {}
-"""For the fast path of `find`: the commands that need no second look, for a subcommand or for `may_write`."""
+"""The commands for the fast path of `find`, in both cases of their names: those without subcommands or `may_write`."""
 
 
 def command(
@@ -130,7 +136,7 @@ def help_(client: ClientState, arguments: list[bytes]) -> bytes:
 
 
 def container(name: str, alone: Run | None = None, role: Role = READ, **fields: bool) -> None:
-    """Register a command that has subcommands, and its HELP. `alone` runs it without a subcommand, if it can be."""
+    """Register a command that has subcommands, and its HELP. `alone` runs a request that names no subcommand."""
     SUBCOMMANDS[name] = {}
     command(name, -1 if alone else -2, role, NO_KEY, **fields)(alone or help_)
     command(f"{name}|help", 2, READ)(help_)

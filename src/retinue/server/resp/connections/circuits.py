@@ -1,4 +1,7 @@
-"""A connection from `retinue proxy`. Its requests take the general route, and `leader_end.py` has its rules."""
+"""`CircuitConnection`: the leader's connection from `retinue proxy`, which is one link of a client's circuit.
+
+Its requests take the general route, and `leader_end.py` has its rules.
+"""
 
 import asyncio
 import logging
@@ -58,12 +61,12 @@ class CircuitConnection(RespConnection):
         self._watch_check: asyncio.Task[None] | None = None
 
     def set_role(self, role: Role) -> None:
-        """Set the role. No fast path of writes is open to any: those write no record."""
+        """Set the client's role. The fast paths of writes stay closed, because they write no record of the circuit."""
         super().set_role(role)
         self.unchecked_bytes = 0
 
     def try_lone_put(self, change: Change) -> bool:
-        """Decline."""
+        """Decline the fast path of a lone put, because it would write no record of the circuit."""
         return False
 
     # --- requests ---
@@ -118,7 +121,7 @@ class CircuitConnection(RespConnection):
             self.add_input(payload)
 
     def go_on(self) -> None:
-        """Start the requests behind a pause."""
+        """Start the requests that have waited for the proxy's acknowledgement."""
         self.schedule_flush()
 
     def _pause_reading(self) -> None:
@@ -126,7 +129,7 @@ class CircuitConnection(RespConnection):
             super()._pause_reading()
 
     def resume_reading(self) -> None:
-        """A round that is paused is read to its end, because the acknowledgement is behind it."""
+        """Resume reading. A paused round is read to its end in any case, because the acknowledgement follows it."""
         if not self.proxied.is_paused:
             super().resume_reading()
         elif not self.transport.is_closing():
@@ -134,7 +137,7 @@ class CircuitConnection(RespConnection):
             self.transport.resume_reading()
 
     def end_input(self) -> None:
-        """The client has ended its input."""
+        """Handle the end of the client's input, which the proxy has reported: no command blocks from now on."""
         super().eof_received()
 
     def defer(self) -> Fill:
@@ -153,7 +156,7 @@ class CircuitConnection(RespConnection):
         return self.role is not PUBLIC
 
     def portable_state(self) -> PortableState:
-        """What the next link needs of it."""
+        """The client's state, in the form that the proxy keeps for the circuit's next link."""
         transaction = self.transaction
         queued = len(transaction.commands) if transaction.begun else -1
         return PortableState(
@@ -197,7 +200,7 @@ class CircuitConnection(RespConnection):
             self.proxied.fence(partial(self._resumed, slot))
 
     def _resumed(self, slot: Slot, missed: bytes) -> None:
-        """`WAIT` has to cover the writes of earlier links."""
+        """Send the missed messages of a resumed circuit, and let `WAIT` cover the writes of its earlier links."""
         slot.fill(missed, self.node.cluster.trusted)
 
     # --- messages ---
@@ -214,13 +217,13 @@ class CircuitConnection(RespConnection):
     def missed(
         self, after: int, channels: Container[bytes], patterns: Iterable[bytes]
     ) -> Generator[Pause, None, bytes | None]:
-        """What these subscriptions would have got since a cursor."""
+        """A task that returns the messages that these subscriptions have missed since version `after`."""
         return self.server.pubsub.missed(self, after, channels, patterns)
 
     # --- output ---
 
     def write(self, reply: bytes) -> None:
-        """Add to the next frame. If that is large, no further command starts before the flush."""
+        """Add a reply to the next frame. If that frame gets large, no further command starts before the flush."""
         self.out.append(reply)
         self.out_bytes += len(reply)
         if self.out_bytes > OUTPUT_LIMIT_BYTES and not self.slots:
@@ -241,7 +244,7 @@ class CircuitConnection(RespConnection):
                 self.write(b"")
 
     def flush(self) -> None:
-        """Send the replies that are ready. That of the fast path needs a frame too."""
+        """Send the replies that are ready. The reply to a `GET` on the fast path needs a frame too."""
         if self.state is LONE_GET:
             self.state = QUEUED
             self.proxied.flush()
@@ -275,7 +278,7 @@ class CircuitConnection(RespConnection):
     # --- the end ---
 
     def eof_received(self) -> bool:
-        """The proxy has given up this link, or has died."""
+        """Cut the link, because the proxy has given it up, or has died."""
         self.proxied.circuit.cut()
         return False
 
@@ -312,9 +315,9 @@ class CircuitConnection(RespConnection):
             self.server.lingering.close(self.transport)
 
     def open_circuit(self, circuit_id: bytes, number: int) -> None:
-        """Refuse."""
+        """Refuse `PROXY OPEN`: a client of a proxy cannot be a proxy itself."""
         raise CommandError("ERR a client of `retinue proxy` cannot be a proxy: connect it to the nodes")
 
     def start_psync(self, *, with_offset: bool) -> None:
-        """Refuse."""
+        """Refuse `PSYNC`: a replica cannot follow a proxy."""
         raise CommandError("ERR a replica cannot follow `retinue proxy`: connect it to a node")

@@ -3,7 +3,7 @@
 Input takes a fast path (`fast_path.py`), or waits in a `RequestBuffer` for a turn (`pipelines.py`). `dispatch.py`
 starts each request. A reply that is not ready gets a `Slot`, and `flush` sends the replies in request order.
 
-All buffers are bounded: a client whose input has to wait is not read from, but for what `Spools` takes.
+All buffers are bounded: a client whose input has to wait is not read from, except for the read-ahead of `Spools`.
 """
 
 import asyncio
@@ -36,10 +36,10 @@ if TYPE_CHECKING:
     from retinue.server.resp.server import RespServer
 
 OUTPUT_LIMIT_BYTES = 256 << 10
-"""More buffered replies are sent at once, and the client must read them before it is served further."""
+"""The size at which buffered replies are sent at once. The client must read them before it is served further."""
 
 UNPARSED_LIMIT_BYTES = 32 << 10
-"""Reading pauses above this much unparsed input. The last read may have added up to 256 kB."""
+"""The unparsed input above which reading pauses. The last read may have added up to 256 kB."""
 
 
 class RespConnection(ClientState, asyncio.Protocol):
@@ -85,21 +85,21 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.lane = Lane()
         """The connection's queue of commands in the executor."""
         self.proxied: LeaderEnd | None = None
-        """Set if the connection is a link of a proxy."""
+        """The leader's end of the circuit, if this connection is a link from a proxy."""
         self.unchecked_bytes = 0
-        """A write up to this size cannot be refused for its size or for the client's role."""
+        """The size up to which a write may take a fast path: it cannot be refused for its size or for the role."""
         self.on_set = MethodType(fast_path.finish_set, self)  # One callback serves all lone SETs.
         self.follower_wait: FollowerWait | None = None
-        """Set while the client is blocked in `WAIT` or `WAITAOF`."""
+        """The client's `WAIT` or `WAITAOF`, while it is blocked in one."""
         self.blocked: BlockedCommand | BlockedRead | None = None
-        """Set while the client is blocked in a pop, or in a read of streams."""
+        """The client's pop or read of streams, while it is blocked in one."""
         self.read_wait: ReadWait | None = None
-        """Set once a read of the backlog has had to wait for the lease."""
+        """The backlog's wait for the read lease, once one of its reads has needed that."""
 
         self.slots: deque[Slot] = deque()
         """Replies that are pending, or wait behind a pending one, in request order."""
         self.has_barrier = False
-        """No command may start until `slots` is empty; see `add_slot`."""
+        """Whether no command may start until `slots` is empty; see `add_slot`."""
         self.out: list[bytes] = []
         """The output buffer: replies to send at the next flush."""
         self.out_bytes = 0
@@ -108,20 +108,20 @@ class RespConnection(ClientState, asyncio.Protocol):
 
         self.scheduler = server.scheduler
         self.is_waiting = False
-        """The connection is in a queue of the scheduler."""
+        """Whether the connection is in a queue of the scheduler."""
         self.turns_in_flight: deque[tuple[Slot, int]] = deque()
         """For the scheduler: the last slot and the items of each turn whose writes are in the window."""
         self.read_paused_at_s: float | None = None
         """When reading was paused, or the client last consumed replies since; `None` while reading."""
         self.write_paused = False
-        """The transport's write buffer is full, so no command starts."""
+        """Whether the transport's write buffer is full, so that no command starts."""
         self.unread_bytes = 0
         """The size of the transport's write buffer at the last `note_progress`."""
 
         self.closing = False
-        """No more commands start; the connection closes after the pending replies."""
+        """Whether the connection closes after the pending replies, and starts no more commands."""
         self.input_closed = False
-        """The client has sent EOF; the connection closes after the replies to all that it sent."""
+        """Whether the client has sent EOF. The connection then closes after the replies to all that it sent."""
         self.closed = False
         self.reset()
 
@@ -133,7 +133,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.unchecked_bytes = self.limits.small_request_bytes if may_write_fast else 0
 
     def leave_fast_path(self) -> None:
-        """Enter `QUEUED`, and catch up on what the fast path has left out."""
+        """Enter the state `QUEUED`. A `SET` on the fast path gets the reply slot that it has not needed so far."""
         if self.state is LONE_SET:
             self.add_slot(Slot(self), is_barrier=True)
         self.state = QUEUED
@@ -171,7 +171,7 @@ class RespConnection(ClientState, asyncio.Protocol):
         self.server.lingering.connection_lost(self.transport)
 
     def queue_input(self, data: bytes) -> None:
-        """The general route: add `data` to the unparsed input, and ask for a turn."""
+        """Add input to the unparsed input, and request a turn. This is the general route, which takes any request."""
         if self.closing or self.closed:
             return
         self.leave_fast_path()
@@ -267,7 +267,10 @@ class RespConnection(ClientState, asyncio.Protocol):
     # --- deferred replies ---
 
     def add_slot(self, slot: Slot, *, is_barrier: bool) -> None:
-        """Reserve the place of a reply. A command is a *barrier* if the lane cannot keep later ones behind it."""
+        """Reserve the place of a reply. With `is_barrier`, no later command starts until all pending replies are ready.
+
+        A command is a barrier if the lane cannot keep later commands behind it.
+        """
         self.slots.append(slot)
         self.has_barrier = is_barrier
 
@@ -389,7 +392,10 @@ class RespConnection(ClientState, asyncio.Protocol):
                 self._close_or_idle()
 
     def _close_or_idle(self) -> None:
-        """Every request has its reply: close the connection if that is due, or open the fast paths if possible."""
+        """Close the connection if that is due, or else reopen the fast paths.
+
+        Called when every request has its reply.
+        """
         self.has_failed_write = self.requests.is_rewound = False
         if self.requests.parser.error:
             self.out.append(error(f"ERR {self.requests.parser.error}"))

@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 CHUNK_END = 16
-"""With fewer parsed requests left than this, a read assumes that the unparsed input has a write."""
+"""The number of parsed requests below which a read assumes that the unparsed input has a write."""
 
 _NEED_NO_STATE = ("ping", "echo")
-"""The replies of these commands depend on no write, so they start behind pending ones, and need no record."""
+"""The commands whose replies depend on no write. They start behind pending writes, and a circuit records nothing."""
 
 
 def start(connection: RespConnection, arguments: list[bytes]) -> bool:
@@ -131,7 +131,7 @@ def _queue(connection: RespConnection, command: CommandSpec, arguments: list[byt
 
 
 def _is_gated(connection: RespConnection, command: CommandSpec) -> bool:
-    """Whether a command may show keys without a write to vouch for them, and must wait. Raises `CommandError`."""
+    """Whether a command that shows keys without writing must wait until the node may read. Raises `CommandError`."""
     if command.name == "exec":
         shows_keys = connection.transaction.begun and not connection.transaction.writes
     else:
@@ -175,7 +175,8 @@ def _submit_read(connection: RespConnection, command: CommandSpec, arguments: li
         return False
     read = PipelinedRead(connection, command, arguments)
     if not budget.has_room_for(reply_bytes := read_estimate(connection, command, arguments, read.keys)):
-        connection.has_barrier = True  # There is no room before the last reply, so this saves further trials.
+        # The budget has no room before the last reply, so the barrier saves further trials.
+        connection.has_barrier = True
         return False
     budget.reserve(0, reply_bytes)
     budget.can_rewind = True
@@ -197,7 +198,7 @@ def _admit_write(connection: RespConnection, command: CommandSpec, arguments: li
     if not scheduler.in_turn:
         return reply_bytes < BYTES_PER_ITEM
     if connection.slots and scheduler.allowance <= 0 and (budget.can_rewind or transaction.begun):
-        return False  # No rewind undoes a refusal.
+        return False  # Wait, because a rewind could not undo a refusal.
     if transaction.begun:
         items, size_bytes = transaction.argument_count // 2 + 1, transaction.buffered_bytes
         if connection.slots:
@@ -288,6 +289,6 @@ def _unless_recorded(connection: RespConnection, proxied: LeaderEnd, work: Work)
 
 
 def _finish_flush(slot: Slot, result: Result) -> None:
-    """Reply, and save the scripts again: as in Redis, they outlast a flush."""
+    """Reply to FLUSHALL or FLUSHDB, and save the scripts again: as in Redis, they outlast a flush."""
     slot.resolve(result)
     slot.connection.server.scripts.replicate()

@@ -202,7 +202,7 @@ def try_lone_put(connection: RespConnection, change: Change) -> bool:
 _INCREMENT_ARITIES = {b"INCR": 2, b"incr": 2, b"INCRBY": 3, b"incrby": 3}
 _ZERO = ord("0")
 _DIGITS = 18
-"""The sum of two numbers of this length fits into 64 bits."""
+"""The most digits of a small number: the sum of two such numbers fits into 64 bits."""
 
 
 def _is_small(digits: bytes) -> bool:
@@ -210,7 +210,10 @@ def _is_small(digits: bytes) -> bool:
 
 
 class FastIncrement(ReadModifyWriteCommand):
-    """An `Update` of the executor. Where `update` does not apply, it runs as the ordinary command."""
+    """An `INCR` or `INCRBY` on the fast path, as an `Update` of the executor.
+
+    If `update` declines the current value, it runs as the ordinary command.
+    """
 
     __slots__ = ("_amount", "_arguments", "key")
 
@@ -224,7 +227,7 @@ class FastIncrement(ReadModifyWriteCommand):
         self._amount = amount
 
     def update(self, value: bytes | None) -> str | None:
-        """The next value of the counter."""
+        """Return the next value of the counter, or `None` if the current one is not a small number."""
         if value is not None and not _is_small(value):
             return None
         number = f"{int(value or 0) + self._amount}"
@@ -302,7 +305,7 @@ def lone_set(data: bytes) -> tuple[str, str | RichValue] | None:
 
 
 def only_sets(data: bytes) -> list[SizedPut]:
-    """Key, value and bytes of each request, if `data` is a pipeline of such `SET`s and nothing else; else empty."""
+    """The key, value and size of each request, if `data` has only `SET`s that `lone_set` accepts; else empty."""
     start, sets = data[:SET_START_BYTES], []
     if start not in SET_STARTS or data.find(start, 1, SHORT_INPUT_BYTES) < 0:
         return []
@@ -316,7 +319,10 @@ def only_sets(data: bytes) -> list[SizedPut]:
 
 
 def leading_sets(data: bytes, limit: int) -> list[SizedPut]:
-    """Like `only_sets`, for at most the first `limit` requests, and without a last one that is incomplete."""
+    """The key, value and size of each of the first `limit` requests in `data`, if all are plain `SET`s; else empty.
+
+    A last request that is incomplete is left out.
+    """
     start = data[:SET_START_BYTES]
     if len(data) > limit * SET_START_BYTES and data.count(start) > limit:
         return only_sets(data[: -len(start + data.split(start, limit + 1)[-1])])

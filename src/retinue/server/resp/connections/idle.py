@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class IdleConnection:
-    """A socket between two servers, and what its client has set up."""
+    """The socket of an idle client, with its state, on the way from a server that stops to the next one."""
 
     socket: socket.socket
     tls: TlsLayer | None
@@ -30,7 +30,7 @@ class IdleConnection:
     library: dict[str, str]
 
     async def attach(self, server: RespServer) -> None:
-        """Let another server serve it. That closes it if it does not know the token."""
+        """Let another server serve this connection. If that server does not know the token, the socket is closed."""
         connection = server.new_connection()
         if self.tls is not None:
             self.tls.set_protocol(connection)
@@ -46,7 +46,7 @@ class IdleConnection:
 
 
 def detach_idle(server: RespServer) -> list[IdleConnection]:
-    """Take the connections from a server that have no request, and nothing that depends on its data."""
+    """Detach from a server, and return, the connections that have no request and no state that depends on its data."""
     return [_detach(connection) for connection in list(server.connections.values()) if _is_idle(connection)]
 
 

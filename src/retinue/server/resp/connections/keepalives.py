@@ -21,15 +21,20 @@ if TYPE_CHECKING:
 INTERVAL_S = 0.5
 
 FIRST_AFTER_S = 1.1
-"""A shorter wait needs no keepalive, and a client that has chosen a shorter timeout wants none."""
+"""The wait before the first keepalive. A client that has chosen a shorter timeout wants none."""
 
 _KEEPALIVE = b">2\r\n$10\r\ninvalidate\r\n*0\r\n"
-"""The invalidation of no key. A client whose first `SUBSCRIBE` waits would take any other push for a message."""
+"""The usual keepalive: a push that invalidates no key.
+
+A client whose first `SUBSCRIBE` waits would take any other push for a message.
+"""
 
 _END_OF_MAINTENANCE = b">2\r\n$8\r\nMIGRATED\r\n:0\r\n"
-"""The asyncio client restarts its timeout only for a maintenance notification. That also undoes a timeout that was set
-after the pool was made, as RQ's workers do. Both clients introduce themselves alike. So without the setting
-`asyncio_keepalives`, only transactions of scripts get it, which BullMQ sends and RQ does not.
+"""The keepalive for redis-py's asyncio client, which restarts its timeout only for a maintenance notification.
+
+That notification also undoes a timeout that was set after the pool was made, as RQ's workers do. The blocking and the
+asyncio client introduce themselves alike. So without the setting `asyncio_keepalives`, only transactions of scripts get
+it, which BullMQ sends and RQ does not.
 """
 
 _LIBRARY = re.compile(r"redis-py\S* ([89]|\d\d+)\.")
@@ -42,10 +47,10 @@ class Keepalives:
         self._connections = connections
         self._due_s = 0.0
         self._waiting_since_s: dict[int, float] = {}
-        """By id, the clients that expected a reply in the last round."""
+        """Since when each client has waited for a reply, by client id, as of the last check."""
 
     def send(self, late_s: float) -> None:
-        """Send a round of keepalives, if one is due. This may be called in the middle of a step.
+        """Send keepalives to the clients that have waited long enough. This may be called in the middle of a step.
 
         A request that is found now may have waited unseen for `late_s`.
         """
@@ -68,7 +73,7 @@ def _skips_pushes(connection: RespConnection) -> bool:
 
 
 def _expects_reply(connection: RespConnection, now_s: float) -> bool:
-    """Whether the client would have its reply by now, but for the step."""
+    """Whether the client would have its reply by now if the node were not in a long step."""
     if connection.transport.is_closing() or connection.write_paused:
         return False
     if connection.follower_wait is not None:

@@ -6,11 +6,14 @@ from retinue.server.resp.protocol.parser import ARGUMENT_OVERHEAD_BYTES, Oversiz
 from retinue.server.resp.protocol.replies import CommandError
 
 _PUSHES = frozenset((b"lpush", b"rpush", b"lpushx", b"rpushx", b"zadd", b"sadd", b"xadd", b"publish"))
-"""Outside a transaction, these come from producers, who get no room for an envelope (`StepLimits.returnable_bytes`)."""
+"""The commands that add jobs or messages. Outside a transaction, their arguments are held to `value_limit_bytes`.
+
+They come from producers, who get no allowance for a worker's envelope (`StepLimits.returnable_bytes`).
+"""
 
 
 def check_request(client: ClientState, arguments: list[bytes]) -> None:
-    """Raises `CommandError` if a request exceeds a limit."""
+    """Check the size of a request and of its arguments. Raises `CommandError` if one exceeds a limit."""
     limits = client.limits
     if isinstance(arguments, Oversized) and arguments.is_too_long:
         raise CommandError(

@@ -11,8 +11,8 @@ proxy has acknowledged that reply. This costs no commit, because such a request 
 The reads of an idle circuit take no position (`server/proxy/circuit.py`). They run like the requests of a round, but
 change nothing that the next link needs, so their frames only count the replies.
 
-A link that resumes takes four steps: it restores the state, runs the requests of the `Resume` frame, commits the fence,
-and sends the messages that it has missed. `node/writes/circuits.py` has the rules of its writes.
+A link resumes in four phases: it restores the state, runs the requests of the `Resume` frame, commits the fence, and
+sends the messages that it has missed. `node/writes/circuits.py` has the rules of its writes.
 """
 
 import weakref
@@ -48,11 +48,14 @@ MESSAGES_ARE_GONE = "it may have missed messages that are not kept"
 ENDED = "the node has ended it"
 
 Fill = Callable[[bytes], None]
-"""Sets a deferred reply."""
+"""A function that sets a deferred reply."""
 
 
 class PortableState(msgspec.Struct, array_like=True):
-    """What a client has set up. `subscriptions`, `queued` and `is_failed` show whether `Resume` has restored it."""
+    """A client's state, which the proxy keeps so that the next link can restore it.
+
+    `subscriptions`, `queued` and `is_failed` serve to check that the requests of `Resume` have restored the rest.
+    """
 
     token: bytes
     protocol: int
@@ -99,7 +102,7 @@ class RequestRunner(CircuitLink, Protocol):
         """The version up to which the node has delivered all logged messages."""
 
     def portable_state(self) -> PortableState:
-        """The client's state now."""
+        """Return the client's current state."""
 
     def restore(self, state: PortableState) -> None:
         """Set the state that the client had on another link. Raises `ValueError`."""
@@ -108,10 +111,10 @@ class RequestRunner(CircuitLink, Protocol):
         """Run these requests. Once all have their replies, a link that resumes must call `LeaderEnd.fence`."""
 
     def add_reads(self, payload: bytes) -> None:
-        """Like `add_input`, for the whole payload of `Reads`."""
+        """Run the whole payload of a `Reads` frame: reads that take no position."""
 
     def go_on(self) -> None:
-        """Start the requests behind a pause."""
+        """Start the requests that have waited for the proxy's acknowledgement."""
 
     def end_input(self) -> None:
         """Let no command block from now on."""
@@ -125,7 +128,7 @@ class RequestRunner(CircuitLink, Protocol):
     def missed(
         self, after: int, channels: Container[bytes], patterns: Iterable[bytes]
     ) -> Generator[Pause, None, bytes | None]:
-        """What these subscriptions would have got since a cursor; `None` if some of it was not kept."""
+        """A task that returns the messages that these subscriptions have missed; `None` if some were not kept."""
 
     def write(self, reply: bytes) -> None:
         """Add to the output buffer, and call `LeaderEnd.flush` soon."""
@@ -151,22 +154,22 @@ class LeaderEnd:
         self.lane = Lane(circuit=self.circuit)
         self.round = Round(0)
         self.resume: Resume | None = None
-        """Set until the circuit has resumed. Its output is dropped until then."""
+        """The `Resume` frame, until the circuit has resumed. Output is dropped until then."""
         self.is_receiving = False
         """Whether a frame has arrived in part."""
         self.retry_as: list[bytes] | None = None
         """What the proxy should send instead of the blocked request, if it has to send that again."""
         self.is_paused = self._must_report_pause = False
         self._paused_bytes = 0
-        """The input since the pause began."""
+        """The bytes of input that have arrived since the pause began."""
         self._has_unrecorded_reply = False
         self._frames = frames.ProxyFrameReader(frames.TO_LEADER, HEADER_LIMIT_BYTES)
         self._offset = 0
         """The difference between a request's position and its number on this connection."""
         self._next_read: int | None = None
-        """From `Reads` until the next round: the number of the next request to be answered, on this connection."""
+        """From a `Reads` frame until the next round: the number, on this link, of the next request to answer."""
         self._cursor = 0
-        """The version of the last message that it has got."""
+        """The version of the last pub/sub message that this link has got."""
         self._reported_state = connection.portable_state()
         self._subscription_changes: dict[bytes, bool] = {}
         self._left_at: dict[bytes, int] = {}
@@ -174,7 +177,7 @@ class LeaderEnd:
 
     @property
     def position(self) -> int:
-        """That of the next request to start."""
+        """The position of the next request to start. Positions count the requests of a circuit, across its links."""
         return self._offset + self._connection.started_requests
 
     def _go_on_from(self, position: int) -> None:
@@ -234,7 +237,8 @@ class LeaderEnd:
         if header.is_empty:
             self._run_empty_round(header, partial(self._connection.defer(), b""), is_attached=is_attached)
         elif is_attached and not self._circuits.has_horizons:
-            # Any round tries to write them, so that a client's handshake spares its first write the empty round.
+            # Any round tries to write the horizons, so that a client's handshake spares its first write the empty
+            # round.
             self._circuits.write_horizons(partial(self._connection.defer(), b""))
 
     def _run_empty_round(self, header: Round, reply: Callable[[], None], *, is_attached: bool) -> None:
@@ -248,7 +252,10 @@ class LeaderEnd:
             self.circuit.await_horizons(reply)
 
     def _attach(self) -> bool:
-        """Whether the link is that of its circuit now. It must be authenticated before it may end another."""
+        """Make this the current link of its circuit, and return whether it is.
+
+        That ends any older link, so only an authenticated client may do it.
+        """
         if not self._connection.is_authenticated:
             return False
         if not (is_newest := self._circuits.attach(self.circuit)):
@@ -256,11 +263,14 @@ class LeaderEnd:
         return is_newest
 
     def note_unrecorded(self) -> None:
-        """A request runs outside the lane."""
+        """Note that a request runs outside the lane, so that the circuit's record lacks its reply."""
         self._has_unrecorded_reply = True
 
     def pauses_write(self) -> bool:
-        """Whether the next write has to wait for the proxy. A pause also keeps a large record from growing."""
+        """Whether the next write must wait until the proxy has acknowledged the replies so far; if so, pause the round.
+
+        It must wait after a reply that is not in the record, and when the record is full.
+        """
         is_due = self._has_unrecorded_reply or (self.circuit.is_record_full and not self._connection.slots)
         if is_due and not self.is_paused:
             self.is_paused, self._must_report_pause, self._paused_bytes = True, True, 0
@@ -273,7 +283,10 @@ class LeaderEnd:
         return self.position in self.circuit.unreplayed
 
     def replay(self) -> bytes | None:
-        """Begin a command: its recorded reply, or `None` if it has to run. `UNKNOWN_REPLY` has closed the circuit."""
+        """Return the recorded reply of the next command, or `None` if the command has to run.
+
+        If the reply was too large to record, this closes the circuit, and returns `UNKNOWN_REPLY`.
+        """
         if (reply := self.circuit.replay(self.position)) == UNKNOWN_REPLY:
             self.close(f"its {self._connection.last_command.upper()} may have run, but its reply was too large to keep")
         return reply
@@ -285,7 +298,7 @@ class LeaderEnd:
     # --- subscriptions ---
 
     def takes_messages(self, version: int) -> bool:
-        """Whether it gets the messages of this version now. While it resumes, it gets them from the log instead."""
+        """Whether this link gets the messages of a version now. While it resumes, it gets them from the log instead."""
         if self.resume is None:
             self._cursor = version or self._cursor
         return self.resume is None
@@ -311,7 +324,10 @@ class LeaderEnd:
     # --- resuming ---
 
     def fence(self, fill: Fill) -> None:
-        """The requests of `Resume` have run. Go on if they have restored the state, and `fill` in missed messages."""
+        """Commit the fence of a link that resumes, and then pass the missed messages to `fill`.
+
+        Call this once the requests of `Resume` have run. If they have not restored the state, it closes the circuit.
+        """
         connection, reported, resume = self._connection, self._reported_state, self.resume
         assert resume is not None
         if not self.circuit.is_live:
@@ -340,7 +356,8 @@ class LeaderEnd:
             missed = found
         self.resume, self._subscription_changes = None, {}
         self._go_on_from(resume.answered)
-        self.circuit.has_written = True  # Until the next round: no frame may say otherwise of the unanswered one.
+        # Until the next round, no frame may claim that the unanswered round has written nothing.
+        self.circuit.has_written = True
         fill(missed)
 
     # --- output ---
@@ -356,7 +373,7 @@ class LeaderEnd:
             connection.send_frame(frame(header, *connection.take_output()))
         elif (is_blocked := connection.is_blocked) or not connection.slots:
             answered = self.position - is_blocked
-            circuit.positions.clear()  # Its commands have finished, and may hold large values.
+            circuit.positions.clear()  # The circuit's commands have finished, and may hold large values.
             if circuit.has_unreplayed_before(answered):
                 self.close("this leader has refused a write that an earlier one has run")
             elif connection.closing:
@@ -393,9 +410,9 @@ class LeaderEnd:
         self._connection.send_last_frame(frame(Closed(reason), *replies), has_replies=bool(replies))
 
     def connection_lost(self) -> None:
-        """The circuit may come back on another link."""
+        """Cut this link after the loss of its socket. The circuit may resume on another link."""
         self.circuit.cut()
-        self.circuit.positions.clear()  # Its commands refer to the connection, which makes a cycle.
+        self.circuit.positions.clear()  # The circuit's commands refer to the connection, which makes a reference cycle.
 
 
 def _subscription(name: bytes, is_pattern: bool) -> bytes:

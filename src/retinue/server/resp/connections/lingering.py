@@ -19,14 +19,17 @@ from retinue.plumbing import clock
 LINGER_S = 30.0
 
 QUIET_S = 1.0
-"""A stop does not wait for a socket on which no data has moved for so long. Without input, nothing is reset."""
+"""The silence after which a stopping server no longer waits for a socket. Without input, no reset can happen."""
 
 _MIN_POLL_S, _MAX_POLL_S = 0.01, 0.5
 _READ_BYTES = 1 << 20
 
 
 class LingeringSockets:
-    """Closes the connections of one server. Its sockets use the file descriptors of `count_unused()` connections."""
+    """Closes the connections of one server, and keeps their sockets until the output is delivered.
+
+    It keeps at most `count_unused()` sockets, the number of file descriptors that connections do not use.
+    """
 
     def __init__(self, count_unused: Callable[[], int]) -> None:
         self._count_unused = count_unused
@@ -95,7 +98,7 @@ class LingeringSockets:
 
 
 def _unacknowledged_bytes(raw: socket.socket) -> int:
-    """The output that the kernel holds. Only Linux reports it in this way, so no socket lingers elsewhere."""
+    """The bytes of output that the kernel still holds. Only Linux reports them so; elsewhere no socket lingers."""
     try:
         return int.from_bytes(fcntl.ioctl(raw, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     except OSError:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 QUEUE_LIMIT, INPUT_LIMIT_BYTES = 4096, 1 << 20
-"""Above this many requests or bytes in flight, no more input is parsed."""
+"""The numbers of requests and of bytes in flight above which no more input is parsed."""
 
 
 def take_turn(connection: RespConnection, ends_s: float) -> None:

@@ -20,7 +20,7 @@ class ReadWait:
 
     def __init__(self, connection: RespConnection) -> None:
         self.last_request = connection.requests.backlog[-1]
-        """The outcome applies only while the backlog ends with this request: a later one may have arrived too late."""
+        """The last request that the wait covers. A later one may have arrived too late, and needs another wait."""
         self.is_over = False
         self.refusal = ""
         self._task = asyncio.create_task(self._wait(connection))
@@ -41,7 +41,7 @@ def pass_gate(connection: RespConnection) -> bool:
     """
     node, backlog, wait = connection.node, connection.requests.backlog, connection.read_wait
     if node.exclusion.verdict or node.is_loading:
-        return True  # The read itself reports these.
+        return True  # The read itself reports that the node is shut out or loading.
     if not backlog:
         return False  # A lone request, which now goes to the backlog.
     if wait is None or wait.last_request is not backlog[-1] or (wait.is_over and _is_outdated(wait, node)):

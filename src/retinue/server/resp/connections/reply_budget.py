@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 BUDGET_BYTES = 1 << 20
 
 SMALL_REPLY_BYTES = 1024
-"""Replies up to this size are not counted: the write window bounds their number."""
+"""The size up to which a reply does not count against the budget. The write window bounds the number of such."""
 
 TOO_MANY_REPLIES = error(
     "BUSY The pending replies of this connection are too large: nothing was written. Read them, and try again."
@@ -32,10 +32,13 @@ class ReplyBudget:
         self.reset()
 
     def reset(self) -> None:
-        """No write is in flight."""
+        """Empty the budget, because no write is in flight."""
         self.held_bytes = self._expected_bytes = self.largest_write_bytes = 0
         self.can_rewind = False
-        """A read or a transaction is behind other commands. Later writes wait instead of being refused for overload."""
+        """Whether a read or a transaction waits behind other commands, so that the pipeline may be rewound.
+
+        Later writes then wait instead of being refused for overload.
+        """
 
     def has_room_for(self, reply_bytes: int) -> bool:
         """Whether replies of this size fit beside those that are expected."""

@@ -28,14 +28,14 @@ if TYPE_CHECKING:
 _GET = frozenset(map(bytes, product(b"Gg", b"Ee", b"Tt")))
 
 _NEEDS_TRIAL = ("eval_ro", "evalsha_ro", "xread", "hrandfield", "srandmember", "zrandmember")
-"""Even on a small value, these reads may take long, block, or repeat its elements any number of times."""
+"""The reads that always get a trial: even on a small value they may take long, block, or repeat its elements."""
 
 _FEW_ARGUMENTS = 32
-"""A read with more arguments than this gets a trial, because it may name one element many times."""
+"""The most arguments of a read without a trial. A read with more may name one element many times."""
 
 
 def write_estimate(connection: RespConnection, write: CommandSpec, arguments: list[bytes]) -> int:
-    """The expected size of the reply to a write. It counts only if it is the value of the key."""
+    """The expected size of the reply to a write: 0, unless the reply is the value of the key."""
     returns_value = not _GET.isdisjoint(arguments[3:]) if write.name == "set" else write.returns_value
     if not returns_value:
         return 0
@@ -63,7 +63,7 @@ def read_estimate(connection: RespConnection, read: CommandSpec, arguments: list
 
 
 def transaction_estimate(connection: RespConnection) -> int:
-    """The expected size of the reply to `EXEC`. The count ends at `BUDGET_BYTES`."""
+    """The expected size of the reply to `EXEC`. The counting stops at `BUDGET_BYTES`."""
     total_bytes, largest_write_bytes = 0, connection.reply_budget.largest_write_bytes
     for command, arguments in connection.transaction.commands:
         if command.role is WRITE:
@@ -128,7 +128,10 @@ class _Trial(Draft):
         """The names and rows that the read has used."""
         self._connection = connection
         self._begun_cpu_s = clock.cpu_s()
-        """A trial counts CPU time, because on a busy machine the wall clock would make a short read look long."""
+        """The CPU time at the start of the trial.
+
+        On a busy machine, the wall clock would make a short read look long.
+        """
 
     def reply_bytes(self, read: CommandSpec, arguments: list[bytes]) -> int:
         """The size that the reply to a read has now, or `BUDGET_BYTES` if the read must wait.
@@ -158,7 +161,10 @@ class _Trial(Draft):
         return super().page(cursor, count, most_passed)
 
     def _listing_items(self) -> int:
-        """The work of a listing that no check sees: on the lane's keys, and without the index on other databases."""
+        """Estimate the items of work in a listing of keys that no check sees.
+
+        They are the keys of the lane's commands and, while the index is not built, the keys of other databases.
+        """
         rows = self._replica.log.rows
         passed = 0 if rows.is_sorted else len(rows) - rows.count_of(self.database)
         return passed // COPIES_PER_ITEM + sum([len(command.keys) for command in self._connection.lane.commands])
@@ -168,7 +174,7 @@ class _Trial(Draft):
         return _TrialClock(self.limits, self._begun_cpu_s + SLICE_S)
 
     def find(self, key: str) -> Row | None:
-        """The newest row. For the committed one, a collection would have to undo the entry that is in flight."""
+        """The newest row of a key. For the committed row, a collection would have to undo the entry in flight."""
         if (row := self._replica.read_local(key)) is not None:
             self.found.append((key, row))
         return row

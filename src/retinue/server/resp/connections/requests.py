@@ -13,13 +13,13 @@ CHUNK_BYTES, PEEK_BYTES = 8 << 10, 256
 """How much input is parsed at once; less while writes cannot start, since parsed requests take ten times the memory."""
 
 UNTRACKED_BYTES = 256 << 10
-"""More input than this in flight makes the server check its limit on all buffers."""
+"""The input in flight above which the server checks its limit on all buffers."""
 
 NO_INPUT = memoryview(b"")
 
 
 class RequestBuffer:
-    """What one client has sent, and has not started yet."""
+    """The requests that one client has sent, parsed or not, and that have not started yet."""
 
     __slots__ = ("_client_id", "_server", "backlog", "in_flight_bytes", "is_rewound", "parser", "unparsed")
 
@@ -33,10 +33,13 @@ class RequestBuffer:
         self.in_flight_bytes = 0
         """Bytes parsed for the requests in flight; an upper bound, reset when none is left."""
         self.is_rewound = False
-        """The current pipeline was rewound (`rewind.py`). Once is enough, since the statistics count each start."""
+        """Whether the current pipeline was rewound (`rewind.py`).
+
+        It happens only once: the statistics count each start.
+        """
 
     def parse(self, size_bytes: int) -> None:
-        """Move about so much of the unparsed input to the backlog."""
+        """Parse about `size_bytes` of the unparsed input, and add its requests to the backlog."""
         parser, limits = self.parser, self._server.node.limits
         if parser.unauthenticated:  # Each request may be an `AUTH`, which changes the limits of the next one.
             chunk = first_line(self.unparsed, PEEK_BYTES, parser.missing_bytes)
@@ -67,7 +70,7 @@ class Spools(dict[int, deque[bytes]]):
     """Input that is read ahead from clients that do not read their replies yet, by client id.
 
     Most libraries send a whole pipeline before they read. If the node stopped reading too, each would wait for the
-    other. All spools share the memory of half a step.
+    other. All spools together may take half of a step's memory limit.
     """
 
     def __init__(self, limits: StepLimits) -> None:

@@ -3,7 +3,7 @@
 Two resources are shared, and a connection that lacks one waits for it in a queue, with its input unparsed:
 
 * Time. Connections run in turns, and all turns together get `BUDGET_S` of a loop iteration.
-* The write window. It bounds the writes in flight, and so the steps in which they are run, committed and applied.
+* The write window. It bounds the writes in flight, and so the batches in which they are run, committed and applied.
 
 Waiting is only useful while writes commit. After one has timed out, writes that find the window full are refused.
 
@@ -30,11 +30,11 @@ log = logging.getLogger(__name__)
 BUDGET_S = 0.005
 TURN_S = 0.002
 REFILL_BELOW_S = 0.004
-"""The time budget is refilled only below this level, because a refill costs a loop iteration."""
+"""The level below which the time budget is refilled. A refill costs a loop iteration."""
 
 SHORT_BYTES = 1024
 SHORT_TURNS = 16
-"""Connections with at most `SHORT_BYTES` of input get this many turns for each turn of the others."""
+"""The turns that connections with at most `SHORT_BYTES` of input get for each turn of the others."""
 
 _SCRIPT = re.compile(rb"(?i)eval")
 
@@ -71,7 +71,7 @@ class Scheduler:
         self.allowance = 0
         """The items that the current turn may still start. The connection subtracts what it starts."""
         self.in_turn = False
-        """Commands start in a turn, not as a lone request."""
+        """Whether a turn is running. Otherwise a command starts as a lone request."""
         self.turn_ends_s = math.inf
         """When the current turn ends; never until it has made progress, by a command or a part of a large request."""
         self.trials_left_s = 0.0
@@ -119,7 +119,7 @@ class Scheduler:
         self._for_disk[connection] = None
 
     def _on_synced(self) -> None:
-        """Serve those reads now, in the order in which they began to wait: the next transaction is about to start."""
+        """Serve the reads that have waited for the disk, in order, before the store's next transaction starts."""
         waiting, self._for_disk = self._for_disk, {}
         self.left_s = BUDGET_S
         for connection in waiting:

@@ -27,16 +27,16 @@ class Slot:
 
     __slots__ = ("connection", "origin", "reply", "request", "work_s")
     origin: Origin
-    """Set if `dispatch.start` has left the reply pending."""
+    """The command and its start time, for the slow log. It is set if `dispatch.start` has left the reply pending."""
     request: list[bytes]
-    """Set if the request was started in a turn; see `rewind.py`."""
+    """The words of the request, so that a rewind can start it again. They are set if it was started in a turn."""
     is_rewindable = False
     """Whether this is a read or a transaction in the lane."""
 
     def __init__(self, connection: RespConnection, reply: bytes | None = None) -> None:
         self.connection = connection
         self.reply = reply
-        """`None` while the reply is pending."""
+        """The encoded reply; `None` while it is pending."""
         self.work_s = 0.0
         """The time that the node has worked on the command, for the slow log."""
 
@@ -78,7 +78,7 @@ class Slot:
             self.fill(reply * count, result.version)
 
     def fill_from(self, task: ReplyTask) -> Generator[Pause]:
-        """Step a task while its client is connected, and set its reply."""
+        """Run a task slice by slice while its client is connected, and set the reply to its result."""
         try:
             while not self.connection.closed:
                 begun_s = clock.node_s()

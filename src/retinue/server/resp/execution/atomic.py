@@ -28,7 +28,7 @@ PARTLY_REMOVED = "this removal exceeds one entry, and only some of it was done: 
 READ_AGAIN = "TRYAGAIN this read is between writes whose outcome is unknown: send it again"
 
 _LOGGED: Sequence[Message] = [(b"", b"")]
-"""Stands for messages that are delivered from the log, whatever becomes of their command."""
+"""The placeholder for messages that are delivered from the log, whatever becomes of their command."""
 
 
 class AtomicCommand(Slot):
@@ -88,7 +88,7 @@ class AtomicCommand(Slot):
 
 
 class RepeatedCommand(AtomicCommand):
-    """A `Repeated` removal. Its replies are summed, and later commands must wait for it."""
+    """A `Repeated` removal, which runs in parts until it is done. Their replies are summed, and later commands wait."""
 
     __slots__ = ("_part_reply", "_replies")
 
@@ -97,7 +97,7 @@ class RepeatedCommand(AtomicCommand):
         self._replies: list[bytes] = []
 
     def run(self, state: State) -> Writes:
-        """Remove a part. Only the last one knows the reply."""
+        """Remove the next part. The reply is known only when the last part has run."""
         writes = super().run(state)
         self._part_reply = self.commit_reply
         if self._is_unfinished or self._replies:
@@ -106,7 +106,7 @@ class RepeatedCommand(AtomicCommand):
         return writes
 
     def finish(self, result: Result) -> None:
-        """Run again, or reply."""
+        """Submit the next part of the removal, or reply if it is done or has failed."""
         is_committed = result.outcome is Outcome.COMMITTED
         reply = self._part_reply if is_committed else refusal(self.connection.node, result)
         if reply[:1] == b"-":

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from retinue.server.resp.connections.connection import RespConnection
 
 Taken = tuple[bytes, Popped | None]
-"""The reply, and what needs a pop receipt."""
+"""The result of a successful attempt: the reply, and the popped elements if they need a pop receipt."""
 
 Attempt = Callable[[Draft], Taken | None]
-"""Returns `None` if there is nothing yet."""
+"""A function that tries a blocking command once. It returns `None` if there is nothing to take yet."""
 
 
 class Blocking(Atomic, frozen=True):
@@ -34,17 +34,17 @@ class Blocking(Atomic, frozen=True):
     attempt: Attempt
     type: int
     timeout_s: float
-    """A timeout of 0 never ends."""
+    """How long the command may wait; 0 means for ever."""
     read: Callable[[], ReplyTask] | None = None
-    """Makes an attempt of `XREAD` outside the executor. Its reply is empty if there is nothing yet."""
+    """For `XREAD`: a function that tries it outside the executor. The reply is empty if there is nothing yet."""
     after_id: int = 0
-    """See `Waiter.after_id`."""
+    """If not 0, a stream has nothing for this command until it has an entry with a higher id."""
     group: bytes | None = None
-    """See `Waiter.group`."""
+    """The consumer group that `XREADGROUP` reads."""
     pop_reply: Callable[[Draft, Popped], bytes] | None = None
-    """Set for a pop: makes the reply from what it has taken."""
+    """For a pop: a function that builds the reply from the elements that were taken."""
     resolved: Callable[[], list[bytes]] | None = None
-    """Makes the request of an `XREAD` with the ids that `$` and `+` stand for now."""
+    """For `XREAD`: a function that returns the request with the ids that `$` and `+` stand for now."""
 
 
 class BlockedCommand(DeferredSlot):
@@ -80,7 +80,7 @@ class BlockedCommand(DeferredSlot):
         return self.connection.input_closed or self.connection.transport.is_closing()
 
     def attempt(self, state: State) -> Found | None:
-        """See `waiters.Blocking`."""
+        """Try the command in the executor, and keep its reply. Returns `None` if it must go on waiting."""
         if self.connection.closing:
             return None
         draft = Draft(self.connection, state)
@@ -103,7 +103,7 @@ class BlockedCommand(DeferredSlot):
             self._waiter.time_out()
 
     def give_up(self) -> None:
-        """The connection ends."""
+        """Stop waiting, because the connection ends."""
         if self._waiter is not None:
             self._waiter.give_up()
 
@@ -155,7 +155,7 @@ class BlockedRead:
             self.give_up()
 
     def _follow_mark(self) -> None:
-        """The names change if the databases flag arrives during the wait."""
+        """Wait under the keys' new names, if the node has learned the cluster's mark of databases during the wait."""
         client = self._connection
         if client.blocked is self and (keys := [*map(client.view.name_of, self._raw_keys)]) != self._keys:
             client.node.key_changes.remove(self._keys, self._wake)
@@ -167,7 +167,7 @@ class BlockedRead:
             self._woken.set_result(None)
 
     def give_up(self) -> None:
-        """Wait no longer."""
+        """Stop waiting for entries, and wake the task that replies."""
         client = self._connection
         if client.blocked is self:
             client.blocked = None

@@ -43,11 +43,11 @@ if TYPE_CHECKING:
 
 
 class Aborted(Exception):
-    """The work ends with this error as its only reply, and writes nothing."""
+    """An error that ends atomic work. Its message is the only reply, and the work writes nothing."""
 
 
 class Atomic(msgspec.Struct, frozen=True):
-    """A command that works on a draft, and returns its reply. It may use more keys than these."""
+    """A command whose `work` runs on a draft and returns the reply. The work may use more keys than `keys`."""
 
     keys: list[str]
     work: Callable[[Draft], bytes]
@@ -58,7 +58,7 @@ class Repeated(Atomic, frozen=True):
 
 
 class Draft(View):
-    """The view of atomic work, for which time stands still.
+    """The keyspace as atomic work sees it: with the work's own changes, and with a clock that stands still.
 
     Without a `state` it reads what `GET` reads, and must not be changed.
     """
@@ -71,7 +71,7 @@ class Draft(View):
         self.has_listed_keys = False
         self.begun_s = self.checked_s = clock.node_s()
         self.messages: list[Message] = []
-        """What is published if the work commits."""
+        """The pub/sub messages to publish if the work commits."""
         self.message_bytes = 0
         self.internal_writes: Writes = ()
         """The scripts to save with the work."""
@@ -84,7 +84,7 @@ class Draft(View):
         self.overwritten: set[str] = set()
         """The keys that got a value, and were changed again."""
         self.is_unfinished = False
-        """See `Repeated`."""
+        """Whether a `Repeated` removal has left something, and must run again."""
         self._state = state
         self._clock: StepClock | None = None
         self._now_ns = 0
@@ -94,7 +94,7 @@ class Draft(View):
         self._new_keys: SortedKeys | None = None
         """From the first listing on: the names that the table lacks, each behind its place and a space."""
         self._listed_changes = 0
-        """So many of the changed keys were considered for `_new_keys`."""
+        """The number of changed keys that were already considered for `_new_keys`."""
 
     @property
     def clock(self) -> StepClock:
@@ -109,7 +109,7 @@ class Draft(View):
         return self._now_ns
 
     def run(self, work: Callable[[Draft], bytes]) -> tuple[bytes, Writes]:
-        """The reply of `work`, and the last write of each key."""
+        """Run `work`, and return its reply and the last write of each key. After an error there are no writes."""
         client = self.client
         view, client.view = client.view, self
         try:
@@ -127,7 +127,7 @@ class Draft(View):
         return reply, [(key, content_for(stored)) for key, stored in self._changed.items()]
 
     def check(self) -> None:
-        """Raises `CommandError` if the work is beyond a limit."""
+        """Check the time and the memory of the work so far. Raises `CommandError` if it exceeds a limit."""
         self.checked_s = clock.node_s()
         if self.checked_s > self.begun_s + LONG_S:
             if self.clock.is_over():
@@ -175,7 +175,7 @@ class Draft(View):
         return sorted(found)
 
     def _names_matching(self, pattern: Pattern) -> list[str]:
-        """The names alone show whether the keys fit into the step, so too many are refused before any is read."""
+        """The names of the keys that match a pattern. Raises `StepTooLarge` for too many, before any row is read."""
         rows = self._rows
         if pattern.matches_all:
             self.expect(rows.count_of(self.database))
@@ -202,7 +202,7 @@ class Draft(View):
         return super()._row(key) if self._state is None else self._state.stored(key)
 
     def count(self) -> int:
-        """Like `View.count`, with the changes of the work and of its batch.
+        """The number of keys in the database, with the changes of the work and of its batch.
 
         The keys that other entries are about to write become keys of the work, so that it waits for those writes.
         """
@@ -219,7 +219,9 @@ class Draft(View):
         return count + state.added_keys(database)
 
     def _beyond_table(self, start: int, end: int) -> list[str]:
-        """A script may change keys between the pages of a scan, so each page considers only the changes since the last.
+        """The names that may exist although the table lacks them, from the place `start` to before `end`.
+
+        A script may change keys between the pages of a scan, so each page considers only the changes since the last.
 
         Keys that other clients are about to create are included: if the work reads one, it waits for that write.
         """
@@ -268,7 +270,10 @@ class Draft(View):
         self.limits.allow_return(len(elements[0]) if len(elements) == 1 else max(map(len, elements)))
 
     def report_taken(self, lane: Lane) -> None:
-        """Tell the reserve what the work has taken. If it saves the ids, their list is a key of the work."""
+        """Report the taken elements to the node's tracking of jobs.
+
+        If that saves their ids, the work uses its key too.
+        """
         if self._node.workers.note_taken(lane, self.taken):
             self.used[TAKEN_JOBS_NAME] = None
 

@@ -71,11 +71,11 @@ class Edits(msgspec.Struct):
         self._edits[raw_key] = edit, self.draft.name_of(raw_key), 0
 
     def expect(self, count: int) -> None:
-        """See `View.expect`."""
+        """Raise `StepTooLarge` if work on `count` elements would need too much memory."""
         self.draft.expect(count)
 
     def cost(self, count: int, size_bytes: int) -> tuple[bool, int]:
-        """Whether writing so many elements would exceed `batch_limit_bytes`, and the memory that it takes."""
+        """Whether writing `count` elements would exceed `batch_limit_bytes`, and the memory that it takes."""
         return count > 1 and size_bytes > self.draft.limits.batch_bytes, count * ITEM_BYTES + size_bytes
 
     def keep(self) -> None:
@@ -96,7 +96,7 @@ class Edits(msgspec.Struct):
 
 
 def copy_of(draft: Draft, stored: StoredValue) -> StoredValue:
-    """A value for another key. A collection is written again whole; raises `StepTooLarge` if it is too large."""
+    """Copy a stored value for another key. A collection is written again whole, which may raise `StepTooLarge`."""
     if stored.patch is None:
         return stored
     draft.expect(stored.patch.collection.count)

@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 CACHE_BYTES = 16 << 20
 SCRIPT_OVERHEAD_BYTES = 256
 ONE_OFF_BYTES = 1 << 20
-"""One-off scripts keep this much of a full cache, because some clients load a script with `EVAL`."""
+"""The share of a full cache that one-off scripts keep, because some clients load a script with `EVAL`."""
 
 BUILT_ARGUMENT_BYTES = 4 << 20
-"""A script may build an argument of this size, even if `value_limit_bytes` is lower."""
+"""The size of an argument that a script may always build, even if `value_limit_bytes` is lower."""
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 
@@ -159,7 +159,10 @@ class Scripts:
                 draft.select(database)
 
     def _call(self, draft: Draft, is_read_only: bool, arguments: list[bytes], protocol: int) -> bytes:
-        """`redis.call`. An error that this raises, rather than returns, ends the script."""
+        """Run the command of a `redis.call`, and return its reply.
+
+        An error that is raised, not returned, ends the script.
+        """
         client = draft.client
         client.protocol = protocol
         try:

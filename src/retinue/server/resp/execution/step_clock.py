@@ -6,7 +6,7 @@ from retinue.node.limits import StepLimits
 from retinue.plumbing import clock
 
 LONG_S = 0.05
-"""The CPU time of a step counts from this time on, so a short step reads only a cheap clock."""
+"""The duration after which a step's CPU time begins to count. So a short step reads only a cheap clock."""
 
 CHECK_EVERY_S = 0.001
 
@@ -15,7 +15,10 @@ READER_LIMIT_S = 0.6
 
 
 class StepClock:
-    """Runs from `begun_s`, or from its creation. `on_progress` is called at the checks of a long step."""
+    """Measures the CPU time of one step against its limit, from `begun_s` or from its own creation.
+
+    `on_progress` is called at the checks of a long step.
+    """
 
     __slots__ = (
         "_check_at_s",
@@ -56,7 +59,7 @@ class StepClock:
 
     @property
     def error(self) -> str:
-        """The error for a step that is over."""
+        """The error message for a step that has used up its CPU time."""
         if self.is_for_reader and self._limits.cpu_s > READER_LIMIT_S:
             return (
                 f"ERR a script of a read token takes at most {READER_LIMIT_S:g} s of CPU time: shorten it, or use a "

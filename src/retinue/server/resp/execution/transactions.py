@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _WRITE = Role.WRITE  # Each access to an enum member costs a lookup.
 
 PORTABLE_KEYS, PORTABLE_LENGTH = 1000, 10_000
-"""A circuit takes so many watched keys to its next link, if their names have at most this total length."""
+"""The most watched keys that a circuit takes to its next link, and the greatest total length of their names."""
 
 
 class PortableWatch(msgspec.Struct, array_like=True):
@@ -40,22 +40,25 @@ class TransactionState:
 
     def __init__(self, node: Node) -> None:
         self.begun = False
-        """The client has sent MULTI."""
+        """Whether the client has sent MULTI."""
         self.failed = False
-        """A command could not be queued, so none will run."""
+        """Whether a command could not be queued, so that none will run."""
         self.writes = False
-        """One of the commands may write."""
+        """Whether one of the queued commands may write."""
         self.buffered_bytes = 0
         self.commands: list[tuple[CommandSpec, list[bytes]]] = []
         self.argument_count = 0
         self.concerns_client = False
-        """One of the commands, such as `SELECT`, may read or change the client's state, so later commands wait."""
+        """Whether a queued command, such as `SELECT`, may read or change the client's state.
+
+        Later commands then wait.
+        """
         self._selected: Database | None = None
         """The database at the end of the last run, if that was complete."""
         self._errors: list[bytes] = []
-        """The errors among the replies of that run."""
+        """The errors among the replies of the last run."""
         self._mark = ""
-        """The mark of the first marked name among the watched keys."""
+        """The mark (`core/keyspace/names.py`) in the names of the watched keys; empty if no name has one."""
         self._node = node
         self._watched = WatchedKeys()
 
@@ -90,7 +93,10 @@ class TransactionState:
 
     @property
     def portable_watch(self) -> PortableWatch | None:
-        """`None` if no key is watched, or too many, or one has been written. Streams are given by their versions."""
+        """The watched keys with their versions, for the next link of a circuit.
+
+        It is `None` if no key is watched, if too many are, or if one has been written.
+        """
         watched = self._watched
         versions = watched.versions | {key: stream.version for key, stream in watched.streams.items()}
         if watched.is_dirty or not 0 < len(versions) <= PORTABLE_KEYS or sum(map(len, versions)) > PORTABLE_LENGTH:
@@ -106,7 +112,7 @@ class TransactionState:
         return asyncio.create_task(self._check_absent_keys(watch))
 
     async def _check_absent_keys(self, watch: PortableWatch) -> None:
-        """Only the log tells whether a key that was absent has had a value in between."""
+        """Break the watch if the log shows that a watched key which was absent may have had a value in between."""
         absent = {key for key, version in watch.versions.items() if not version}
         if absent and await self._node.watches.may_have_written(absent, watch.since):
             self._watched.is_dirty = True
@@ -117,7 +123,7 @@ class TransactionState:
         self._watched.is_dirty = True
 
     def repeat_client_commands(self, connection: RespConnection, reply: bytes) -> None:
-        """The transaction has had this reply on another link. Do what it did to the client's state."""
+        """Repeat the transaction's changes of the client's state. It has run on another link, and got `reply` there."""
         self.unwatch()
         has_run = reply.startswith(b"*") and reply not in NO_LIST.values()
         for command, arguments in self.commands if has_run else ():
@@ -132,7 +138,7 @@ class TransactionState:
             self._node.unwatch_keys(self._watched)
 
     def note_refusal(self) -> None:
-        """The transaction was refused, which may give a popped job back."""
+        """Report that the transaction was refused, so that a popped job which it was to record is given back."""
         self._node.workers.note_failed_transaction([arguments for _, arguments in self.commands])
 
     def _hold(self, arguments: list[bytes], limit_bytes: int) -> int:
@@ -181,7 +187,7 @@ class TransactionState:
             self.unwatch()
 
     def conclude(self, connection: RespConnection) -> None:
-        """The last run was the final one: the connection keeps the database that it selected, and its errors count."""
+        """Apply the last run to the connection: keep the database that it selected, and count its errors."""
         if self._selected is not None:
             connection.view = connection.server.views[self._selected.number]
             for reply in self._errors:

@@ -31,25 +31,25 @@ class StoredValue(msgspec.Struct, frozen=True, gc=False):
     encoding: int = int(Encoding.RAW)
     expires_ms: int = 0
     patch: Patch | None = None
-    """The changes to a collection, with the collection that they give. Its `value` is empty."""
+    """For a collection: its changes, with the collection that they give. `value` is empty then."""
 
 
 Changes = tuple[Change, ...]
 
 Modifier = Callable[[StoredValue | None], tuple[bytes, StoredValue | None]]
-"""One command on one key: maps the stored value to the reply and the new stored value.
+"""The function of a read-modify-write command: it maps a key's stored value to the reply and the new value.
 
 It returns the identical object if nothing is to be written, and has no side effects.
 """
 
 
 class ReadModifyWrite(msgspec.Struct, frozen=True):
-    """A read-modify-write command: one step, applied to each key. With several keys, the integer replies are summed."""
+    """A command that applies `modify` to the value of each key. With several keys, the integer replies are summed."""
 
     keys: list[str]
     modify: Modifier
     needs_string: bool = False
-    """Whether a collection is an error."""
+    """Whether a key that holds a collection gets a `WRONGTYPE` error."""
 
 
 class FlushAll(msgspec.Struct, frozen=True):
@@ -79,12 +79,12 @@ def content_for(stored: StoredValue | None) -> Content:
 
 
 def sum_of(replies: Sequence[bytes]) -> bytes:
-    """The reply of a command, from the replies of its work."""
+    """The reply of a command from its replies for each key or part: the only one, or the sum of the integers."""
     return replies[0] if len(replies) == 1 else integer(sum([int(reply[1:]) for reply in replies]))
 
 
 def check_batch(client: ClientState, keys: int, size_bytes: int) -> None:
-    """Raise `CommandError` if an operator has limited batches to less."""
+    """Raise `CommandError` if a write of this size exceeds the operator's `batch_limit` or `batch_limit_bytes`."""
     limits, settings = client.node.limits, client.node.settings
     if keys > limits.batch_keys:
         raise CommandError(f"ERR a batch has at most {settings.batch_limit} keys (batch_limit)")
@@ -112,14 +112,14 @@ class PutCommand(Slot):
         ]
 
     def run(self, state: State) -> Writes:
-        """Return the values."""
+        """Return the writes of the command, which do not depend on `state`."""
         return self._writes
 
     finish = Slot.resolve
 
 
 class ReadModifyWriteCommand(Slot):
-    """Reads each of its keys once, and may write it."""
+    """A `ReadModifyWrite` as the executor runs it: it reads each of its keys once, and may write it."""
 
     __slots__ = ("_modify", "_needs_string", "commit_reply", "keys")
     reads = needs_confirmation = True
@@ -134,7 +134,7 @@ class ReadModifyWriteCommand(Slot):
         """The reply if the entry commits."""
 
     def run(self, state: State) -> Writes:
-        """Run the step on each key."""
+        """Apply the modifier to each key, keep the reply for the commit, and return the writes."""
         begun_s = clock.node_s()
         if len(self.keys) == 1:
             key = self.keys[0]

@@ -16,7 +16,10 @@ _INT, _SIZE, _INSTRUCTION = struct.Struct("i"), struct.Struct("N"), struct.Struc
 
 
 def without_tail_calls(dump: bytes) -> bytes:
-    """The same function. A tail call already asks for all results and is followed by a return of them."""
+    """Return the dump of a function with its tail calls replaced by ordinary calls.
+
+    Only the opcode changes: a tail call already asks for all results, and is followed by a return of them.
+    """
     walker = _Walker(dump)
     walker.function()
     assert walker.at == len(dump)

@@ -37,7 +37,7 @@ function S.string_argument(position, name, value)
   return value .. ""
 end
 
--- Truncated, and within what C's casts define.
+-- An argument as an integer: truncated, and within what C's casts define.
 function S.integer_argument(position, name, value, default)
   if value == nil and default then return default end
   local number = tonumber(value) or expected(position, name, "number", value)

@@ -179,7 +179,7 @@ local function search(items, text, at, anchored)
   end
 end
 
--- Of the last match, from `start` to before `stop`, which stands in for the first capture if there is none.
+-- One capture of the last match. Without captures, the whole match (`start` to before `stop`) stands in for the first.
 local function capture(index, start, stop)
   if index > level then
     if index ~= 1 then error("invalid capture index") end
@@ -191,7 +191,7 @@ local function capture(index, start, stop)
   return sub(subject, starts[index], starts[index] + length - 1)
 end
 
--- All of them; without `start`, nothing stands in.
+-- All captures of the last match. Without `start`, the whole match does not stand in for a missing first one.
 local function captures(start, stop)
   if level == 0 and not start then return elseif level <= 1 then return capture(1, start, stop) end
   local all = {}

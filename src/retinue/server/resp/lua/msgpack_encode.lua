@@ -7,7 +7,7 @@ local MAX_DEPTH = 16 -- a deeper table becomes nil
 local NIL, FALSE, TRUE, FLOAT, DOUBLE = "\192", "\194", "\195", "\202", "\203"
 local WIDTHS = { 1, 2, 4, 8 }
 
--- Big-endian, in two's complement.
+-- The bytes of an integer: big-endian, in two's complement.
 local function bytes_of(number, width)
   if width == 1 then return char(number % 256) end
   local half = 256 ^ (width / 2)
@@ -31,7 +31,7 @@ local function fields(number, bias, fraction_bits)
   return exponent, ldexp(2 * mantissa - 1, fraction_bits)
 end
 
--- In 32 bits if that loses nothing.
+-- Encodes a float, in 32 bits if that loses nothing.
 local function float(number)
   if number ~= number then return DOUBLE .. bytes_of(-2 ^ 51, 8) end
   local sign, size = number < 0 and 1 or 0, math.abs(number)

@@ -72,7 +72,7 @@ function S.decode_reply(reply)
   return decode(reply, 1), longest
 end
 
--- Up to the first zero byte, as C reads it, and with spaces for line ends.
+-- A text as one line: up to the first zero byte, as C reads it, and with spaces for line ends.
 local function one_line(text)
   local zero, add, finish = find(text, "\0", 1, true), S.buffer()
   S.add_converted(add, zero and sub(text, 1, zero - 1) or text, gsub, "[\r\n]", " ")

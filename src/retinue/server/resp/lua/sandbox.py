@@ -33,7 +33,10 @@ SOURCE_LIMIT_BYTES = 128 << 10
 CACHE_LIMIT_BYTES = 1 << 20  # of bytecode
 
 READER_HEAP_BYTES, READER_HEAP_VALUES = 128 << 20, 6
-"""The heap for a `read` token holds the larger of these. One instruction on a larger heap could take seconds."""
+"""The heap limit for scripts of a `read` token: this size or this many values, whichever is larger.
+
+One instruction on a larger heap could take seconds.
+"""
 
 _CACHE_ENTRY_BYTES = 512
 _INPUT_BATCH = 64
@@ -75,9 +78,9 @@ def _no_attributes(_object: object, _name: object, _setting: bool) -> NoReturn:
 
 
 class Sandbox:
-    """Runs one script at a time, on one thread at a time."""
+    """The Lua interpreter with its caps and its cache of bytecode. It runs one script at a time, on one thread."""
 
-    _clock: StepClock  # that of the script that is compiled or run
+    _clock: StepClock  # the clock of the script that is compiled or run
 
     def __init__(self, limits: StepLimits) -> None:
         self._lua = lua51.LuaRuntime(
@@ -126,7 +129,7 @@ class Sandbox:
         return "no-writes" in flags_of(source)
 
     def check(self, source: bytes, clock: StepClock) -> None:
-        """Raises `CommandError` unless the script compiles."""
+        """Compile a script without running it. Raises `CommandError` if it does not compile."""
         self._clock = clock
         with gc_paused():
             try:
@@ -197,7 +200,10 @@ class Sandbox:
         return ScriptAborted(_TOO_DEEP if cap == b"nesting" else f"ERR {self._limits.memory_error}")
 
     def _pass_inputs(self, keys: Sequence[bytes], args: Sequence[bytes]) -> None:
-        """In batches: Lua hashes only some bytes of a long string, so similar ones take quadratic time."""
+        """Pass a script's keys and arguments to Lua in batches, and check the caps between them.
+
+        Lua hashes only some bytes of a long string, so similar strings take quadratic time.
+        """
         inputs = [*keys, *args]
         for start in range(0, len(inputs), _INPUT_BATCH):
             batch = inputs[start : start + _INPUT_BATCH]
@@ -245,7 +251,10 @@ class Sandbox:
         return self._clock.is_over()
 
     def _guarded(self, function: Callable[..., bytes]) -> Callable[..., bytes | None]:
-        """Lifts the memory cap for the result. An exception is kept for `run`, and Lua gets nil, on which it aborts."""
+        """Wrap a function that Lua calls, so that it never raises and its result is not under the memory cap.
+
+        An exception is kept for `run`, and Lua gets nil, on which it aborts.
+        """
 
         def guarded(*arguments: object) -> bytes | None:
             self._lua.set_max_memory(0)

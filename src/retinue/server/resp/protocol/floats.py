@@ -21,7 +21,7 @@ _NOT_FINITE = "ERR increment would produce NaN or Infinity"
 
 
 def parse_float(raw: bytes, message: str = _NOT_A_FLOAT) -> Decimal:
-    """A number, possibly infinite. Raises `CommandError`."""
+    """Parse a decimal number, which may be infinite. Raises `CommandError`."""
     if not _FLOAT.fullmatch(raw):
         raise CommandError(message)
     try:
@@ -50,7 +50,7 @@ _INTEGER_SCORE = float(1 << 62)
 
 
 def parse_score(raw: bytes, message: str = _NOT_A_FLOAT) -> float:
-    """A double that neither overflows nor underflows. Raises `CommandError`."""
+    """Parse a score: a double that neither overflows nor underflows. Raises `CommandError`."""
     if not (raw.isdigit() or _FLOAT.fullmatch(raw)):
         raise CommandError(message)
     score = float(raw)
@@ -60,7 +60,7 @@ def parse_score(raw: bytes, message: str = _NOT_A_FLOAT) -> float:
 
 
 def parse_bound(raw: bytes) -> float:
-    """An end of a range of scores, which Redis reads more leniently. Raises `CommandError`."""
+    """Parse an end of a range of scores, which Redis reads more leniently than a score. Raises `CommandError`."""
     if raw and not _FLOAT.fullmatch(raw):
         raise CommandError("ERR min or max is not a float")
     return float(raw or 0)
@@ -84,7 +84,7 @@ def score_text(score: float) -> bytes:
 
 
 def score_reply(protocol: int, score: float | None) -> bytes:
-    """A double, which is a bulk string in RESP2; or null."""
+    """The reply with a score: a double, which is a bulk string in RESP2; or null for `None`."""
     if score is None:
         return NULLS[protocol]
     return b",%b\r\n" % score_text(score) if protocol == 3 else bulk(score_text(score))

@@ -16,7 +16,7 @@ RETRY, UNSUPPORTED, FOREIGN = "TRYAGAIN", "NOCIRCUITS", "WRONGCLUSTER"
 """The codes with which a node refuses `PROXY OPEN`."""
 
 ROUND_BYTES = 1 << 20
-"""A round of this size takes no further request, and a larger request begins a round."""
+"""The size at which a round takes no further request. A larger request begins a round of its own."""
 
 _SIZES = struct.Struct(">IQ")
 _SIZES_BYTES = _SIZES.size
@@ -25,24 +25,24 @@ _SIZES_BYTES = _SIZES.size
 
 
 class Round(msgspec.Struct, array_like=True, tag=0):
-    """The payload has whole requests. The proxy has passed on the replies to all earlier ones.
+    """The header of a round, whose payload has whole requests. The proxy has passed on all earlier replies.
 
     Writes may follow reads. The leader records such a read, or pauses until its reply is acknowledged.
     """
 
     first: int
     continues: bool = False
-    """The client has sent these requests without waiting for the previous replies."""
+    """Whether the client has sent these requests without waiting for the previous replies."""
     waited_ms: float = 0.0
     """How long ago the round was first sent; a blocking command gets the rest of its timeout."""
     held_since: int | None = None
     """If a failover has delayed the round: the cursor at its arrival, from which a new subscription gets messages."""
     is_empty: bool = False
-    """It has no request, but takes one position. It is answered once the cluster has its horizons."""
+    """Whether the round has no request. It takes one position, and is answered once the cluster has its horizons."""
     may_mix: bool = True
-    """Only a leader of release 0.26 reads this, and needs it to be true."""
+    """Always true. Only a leader of release 0.26 reads this field, and needs it."""
     delivered: int | None = None
-    """Makes an empty round a *settlement*: the client has left, with the replies before this position.
+    """If set, the client has left with the replies before this position, and this empty round is a *settlement*.
 
     It is answered once the circuit has no pop receipt.
     """
@@ -53,29 +53,29 @@ class Resume(msgspec.Struct, array_like=True, tag=1):
 
     answered: int
     since: int | None
-    """Set if the unanswered requests may have written: a version that was committed before they were first sent."""
+    """A version that was committed before the unanswered requests were first sent; `None` if none of them writes."""
     cursor: int
     state: bytes
 
 
 class Acknowledge(msgspec.Struct, array_like=True, tag=2):
-    """The proxy has passed on the replies of the round, or those before its pause."""
+    """The header that confirms that the proxy has passed on the replies of a round, or those before its pause."""
 
     answered: int
 
 
 class End(msgspec.Struct, array_like=True, tag=3):
-    """The client has left, with the replies before this position."""
+    """The header that ends a circuit: the client has left, with the replies before the position `answered`."""
 
     answered: int
 
 
 class EndOfInput(msgspec.Struct, array_like=True, tag=7):
-    """The client has ended its input. Rounds may follow, but no command blocks from now on."""
+    """The header that reports the end of the client's input. Rounds may follow, but no command blocks from now on."""
 
 
 class Reads(msgspec.Struct, array_like=True, tag=8):
-    """The payload has whole reads, which take no position. Only for a leader that has set `Replies.takes_reads`.
+    """The header of whole reads that take no position. It may be sent only after `Replies.takes_reads`.
 
     The leader checks the client's role as in a round, but trusts the proxy that these requests only read.
     """
@@ -85,47 +85,47 @@ class Reads(msgspec.Struct, array_like=True, tag=8):
 
 
 class Replies(msgspec.Struct, array_like=True, tag=4):
-    """The payload has the replies before position `answered`, and the messages up to version `cursor`."""
+    """The header of the replies before position `answered`, and of the pub/sub messages up to version `cursor`."""
 
     answered: int
     cursor: int
     needs_acknowledgement: bool = False
     is_unwritten: bool = False
-    """The unanswered requests have written nothing up to `cursor`."""
+    """Whether the unanswered requests have written nothing up to `cursor`."""
     state: bytes | None = None
-    """Set if it has changed: what `Resume` needs. Only nodes read it."""
+    """The client's encoded state, if it has changed. The proxy keeps it for `Resume`, and only nodes read it."""
     subscriptions: dict[bytes, bool] = {}
-    """Requests that `Resume` has to include from now on, or no longer."""
+    """The changes of the subscriptions: each as its request, and whether `Resume` must include it from now on."""
     retry_as: list[bytes] | None = None
     """What to send instead of the blocked request, if it has to be sent again."""
     has_horizons: bool = False
     may_mix: bool = True
-    """Only a proxy of release 0.26 reads this, and needs it to be true."""
+    """Always true. Only a proxy of release 0.26 reads this field, and needs it."""
     is_paused: bool = False
-    """The round goes on after `Acknowledge`. Only one frame says so."""
+    """Whether the round has paused, and goes on after `Acknowledge`. Only one frame reports each pause."""
     is_authenticated: bool = True
     trusted: int = 0
-    """The replies may show the writes up to this version, whose messages can still be on their way."""
+    """The version up to which the replies may show writes. The messages of those writes can still be on their way."""
     takes_reads: bool = False
     """Whether this link may carry `Reads`. It must be attached to its circuit, which only a round or `Resume` does."""
 
 
 class ReadReplies(msgspec.Struct, array_like=True, tag=9):
-    """The payload has the replies to the next `count` requests of `Reads`."""
+    """The header of the replies to the next `count` requests of a `Reads` frame."""
 
     count: int
     trusted: int
 
 
 class Notice(msgspec.Struct, array_like=True, tag=5):
-    """The link works. The payload may be a keepalive, for a client that waits."""
+    """The header that shows that the link works. The payload may be a keepalive for a client that waits."""
 
 
 class Closed(msgspec.Struct, array_like=True, tag=6):
-    """The circuit ends, after the payload."""
+    """The header with which the leader ends a circuit. The payload has the last replies."""
 
     reason: str
-    """Empty if the client has asked for it."""
+    """Why the circuit ends; empty if the client has asked for it."""
 
 
 ToLeader = Round | Resume | Acknowledge | End | EndOfInput | Reads

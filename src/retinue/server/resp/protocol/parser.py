@@ -42,7 +42,7 @@ class Oversized(list[bytes]):
     """
 
     is_too_long = False
-    """The whole request was above `request_limit`, and most of its arguments are missing here."""
+    """Whether the whole request was above `request_limit`, so that most of its arguments are missing here."""
 
 
 class RequestParser:
@@ -54,9 +54,9 @@ class RequestParser:
         self.request_limit = request_limit
         """The maximum size of a request."""
         self.unauthenticated = False
-        """The client has yet to authenticate, so lower limits apply."""
+        """Whether the client has yet to authenticate, so that lower limits apply."""
         self.error = ""
-        """Set once, on malformed input; all further input is ignored."""
+        """The error message for malformed input. Once it is set, all further input is ignored."""
         self.foreign = ""
         """The name of another protocol that the client speaks, set with `error`. It gets no reply; nothing runs."""
         self.buffered_bytes = 0
@@ -226,7 +226,7 @@ def first_chunk(data: memoryview, size_bytes: int, missing_bytes: int) -> bytes:
 
 
 def first_line(data: memoryview, size_bytes: int, missing_bytes: int) -> bytes:
-    """Like `first_chunk`, but never past the end of a request: the rest of an argument, or at most one line."""
+    """The part of `data` to parse next, never past the end of a request: the rest of an argument, or one line."""
     if missing_bytes:
         return bytes(data[:missing_bytes])
     line, end, _ = bytes(data[:size_bytes]).partition(b"\n")

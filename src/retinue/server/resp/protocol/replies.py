@@ -27,11 +27,14 @@ class CommandError(Exception):
 
 
 class StepTooLarge(CommandError):
-    """A limit of a step is exceeded. Unlike other errors, it ends a transaction or script, which writes nothing."""
+    """An error for a step that exceeds a limit.
+
+    Unlike others, it ends a transaction or script, which writes nothing.
+    """
 
 
 def error(text: str) -> bytes:
-    """An error; its text is one line."""
+    """Encode an error reply. Line breaks in its text become spaces."""
     return b"-%b\r\n" % text.translate(_ONE_LINE).encode("utf-8", "surrogateescape")
 
 

@@ -36,9 +36,9 @@ class PsyncReplica:
     def __init__(self, client: RespConnection, *, with_offset: bool) -> None:
         self._client = client
         self.has_loaded = asyncio.Event()
-        """Set when the replica has loaded the RDB file."""
+        """An event that is set when the replica has loaded the RDB file."""
         self.may_send = asyncio.Event()
-        """Cleared for backpressure, while the replica does not read."""
+        """An event that is cleared while the replica does not read (backpressure)."""
         self.may_send.set()
         replica_log = client.node.replica.log
         self._rows = (Table() if client.rdb_without_keys else replica_log.rows).snapshot()

@@ -45,10 +45,10 @@ CHUNK_BYTES = 64 << 10
 """The data in one chunk of the file. An element counts with its memory, so a chunk has at most about 650."""
 
 LISTPACK_BYTES = 16 << 10
-"""The memory of the entries that share a node of a stream: at most about 100, as in Redis."""
+"""The memory of the stream entries that share one listpack: at most about 100 entries, as in Redis."""
 
 _DISPUTED_LENGTHS = ((1 << 14) - 6, (1 << 21) - 6)
-"""Valkey 9.1 and Redis 7 lay out a listpack's strings of these lengths differently, and cannot read each other's."""
+"""The lengths of strings that Valkey 9.1 and Redis 7 lay out differently in a listpack, and so cannot exchange."""
 
 _EXPIRES_MS = b"\xfc"
 _SELECT = b"\xfe"
@@ -72,9 +72,9 @@ _ELEMENTS: dict[int, Callable[[Any, Any], bytes]] = {
 
 
 def rdb_chunks(rows: Iterable[tuple[str, Row]], names: Names, translator: Translator | None) -> Iterator[bytes]:
-    """What stands between `HEAD` and `END`, in chunks that each take a few milliseconds to make; some are empty.
+    """Yield the RDB file between `HEAD` and `END`, in chunks that each take a few milliseconds. Some are empty.
 
-    `translator` is that of the commands that will follow, if any do.
+    If commands will follow the file, `translator` is told what the replica gets.
     """
     parts: list[bytes] = []
     held = 0
@@ -123,7 +123,7 @@ def _collection(
 
 
 def _length(number: int) -> bytes:
-    """A number, in as few bytes as the format allows."""
+    """Encode a number as an RDB length, in as few bytes as the format allows."""
     if number < 1 << 6:
         return bytes((number,))
     if number < 1 << 14:
@@ -139,7 +139,10 @@ def _string(raw: bytes) -> bytes:
 
 
 def _stream(key: str, raw_key: bytes, collection: Collection, expires_ms: int, translator: Translator | None) -> _Parts:
-    """The number of nodes, which takes a pass of its own; the nodes; the length, the head, and the groups."""
+    """Yield a stream in RDB format: the number of its listpacks, the listpacks, its length, its head and its groups.
+
+    Counting the listpacks takes a separate pass over the entries.
+    """
     stream = StreamCopy(collection)
     head = stream.head
 
@@ -174,7 +177,7 @@ def _stream(key: str, raw_key: bytes, collection: Collection, expires_ms: int, t
 
 
 def _group(stream: StreamCopy, cursor: Cursor) -> _Parts:
-    """The cursor, the pending entries, and each consumer with the ids of its own."""
+    """Yield a consumer group in RDB format: its cursor, its pending entries, and each consumer with its pending ids."""
     group, last_delivered_id, entries_read = cursor
     yield _string(group) + _id(last_delivered_id) + _length(entries_read % (1 << 64)), ELEMENT_BYTES[STREAM]
     yield _length(len(ranks := stream.under(prefix_of(PENDING, group)))), 0
@@ -197,7 +200,7 @@ def _is_portable(words: bytes) -> bool:
 
 
 def _listpack(entries: Page) -> bytes:
-    """A node: a master entry without fields, and the entries with their ids relative to the first."""
+    """Encode stream entries as a listpack: a master entry without fields, then the entries, with relative ids."""
     first_ms, first_sequence = _unpack_id(entries[0][0])
     items = [_integer(len(entries)), *[_integer(0)] * 3]  # none deleted, no fields, the end of the master entry
     for id_, encoded in entries:
@@ -210,7 +213,7 @@ def _listpack(entries: Page) -> bytes:
 
 
 def _integer(number: int) -> bytes:
-    """An item of a listpack: its encoding, its content, and the length of both."""
+    """Encode an integer as an item of a listpack: its encoding, its content, and the length of both."""
     if 0 <= number < 1 << 7:
         return bytes((number, 1))
     if 0 <= number < 1 << 15:

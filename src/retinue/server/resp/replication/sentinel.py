@@ -54,13 +54,13 @@ Handler = Callable[["ClientState"], bytes]
 
 
 def address(client: ClientState) -> bytes:
-    """The address of the leader."""
+    """The reply to `SENTINEL GET-MASTER-ADDR-BY-NAME`: the address of the leader."""
     found = leader_address(client.node)
     return NO_LIST[client.protocol] if found is None else strings([found[0], str(found[1])])
 
 
 def master(client: ClientState) -> bytes:
-    """The leader, in the fields of a Sentinel."""
+    """The reply to `SENTINEL MASTER`: the leader, in the fields of a Sentinel."""
     node = client.node
     found = leader_address(node)
     more = {
@@ -73,24 +73,27 @@ def master(client: ClientState) -> bytes:
 
 
 def masters(client: ClientState) -> bytes:
-    """All masters: there is one."""
+    """The reply to `SENTINEL MASTERS`: a list that has only the leader."""
     return array([master(client)])
 
 
 def replicas(client: ClientState) -> bytes:
-    """The followers that can serve reads, in the fields of a Sentinel."""
+    """The reply to `SENTINEL REPLICAS`: the followers that can serve reads."""
     found = _replicas(client.node).values()
     return array([_describe(client, "", each, "slave", {"master-link-status": "ok"}) for each in found])
 
 
 def sentinels(client: ClientState) -> bytes:
-    """The other reachable nodes: each of them is a sentinel too."""
+    """The reply to `SENTINEL SENTINELS`: the other reachable nodes, each of which is a sentinel too."""
     found = _others(client, client.node.name)
     return array([_describe(client, "", each, "sentinel", {}) for each in found])
 
 
 def check_quorum(client: ClientState) -> bytes:
-    """Whether writes can reach their quorum. Raises `CommandError` if not; a follower knows only who leads."""
+    """The reply to `SENTINEL CKQUORUM`. Raises `CommandError` if writes cannot reach their quorum.
+
+    A follower knows only whether there is a leader.
+    """
     if why := client.node.cluster.why_no_quorum():
         raise CommandError(f"NOQUORUM {why}")
     if leader_address(client.node) is None:
@@ -111,7 +114,7 @@ ABOUT_MASTER: dict[str, Handler] = {
 
 
 def query(client: ClientState, handler: Handler) -> bytes | None:
-    """Reply immediately; while no leader is known, a query for the leader waits for one."""
+    """Return the reply to a Sentinel query; or `None` if it is about the leader, and is deferred until one is known."""
     if handler in (address, master, masters) and leader_address(client.node) is None:
         _PendingQuery(client, handler)
         return None
@@ -184,7 +187,10 @@ class SentinelEvents:
         self._down: set[str] = set()
         self._checked_ms = 0.0
         self._stranded: list[int] = []
-        """Clients with a pattern such as `*`, which got messages while this node led. They are closed later."""
+        """The ids of subscribers with a pattern such as `*`, which got messages while this node led.
+
+        They are closed once the new leader has been announced to them.
+        """
 
     @property
     def is_leading(self) -> bool:
@@ -192,7 +198,10 @@ class SentinelEvents:
         return self._has_led and self._node.cluster.leads
 
     def poll(self) -> None:
-        """Publish what has changed. Called after each step of the core, so it saves the calls of the view."""
+        """Announce a new leader, and changes of the replicas.
+
+        This runs after each cycle of the driver, so it reads the core directly, which saves the calls of the view.
+        """
         replica = self._node.replica
         if replica.leadership is not None and not replica.election.doubts_leader:
             self._has_led = True

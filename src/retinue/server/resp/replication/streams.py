@@ -31,10 +31,10 @@ from retinue.core.keyspace.stream_layout import (
 )
 
 Words = tuple[bytes, ...]
-"""A command."""
+"""The words of one command."""
 
 _Fields = Iterable[tuple[bytes, bytes | None]]
-"""Fields in their order, with their new values."""
+"""Fields of a stream in their order, each with its new value, or `None` if it is removed."""
 
 _PLACEHOLDER = b"x", b"y"
 _NO_HEAD = Head(id_field(0))
@@ -122,5 +122,5 @@ def _trim(key: bytes, last: int) -> Words:
 
 
 def _count(number: int) -> bytes:
-    """A count, up to the highest that a command takes."""
+    """Encode a count as an argument, capped at the highest number that a command takes."""
     return b"%d" % min(number, (1 << 63) - 1)

@@ -43,7 +43,7 @@ def command(*words: bytes) -> bytes:
 
 
 class Translator:
-    """Translates for one replica."""
+    """Translates committed changes into commands for one replica, and tracks what that replica has."""
 
     def __init__(self, names: Names) -> None:
         self._names = names
@@ -51,25 +51,28 @@ class Translator:
         """The database that the replica has selected."""
         self._positions: defaultdict[str, Any] = defaultdict(SortedList)
         self._marker = secrets.token_hex(20).encode()
-        """Stands in for an element within a transaction. No element has this value."""
+        """A random value that stands in for a list's element within a transaction. No real element has it."""
         self._streams: dict[str, ReplicaStream] = {}
         self._postponed: list[tuple[str, StreamCopy, int]] = []
 
     def add_positions(self, key: str, positions: list[int]) -> None:
-        """The replica's list has these positions, as the RDB file gave it."""
+        """Record that the RDB file has given the replica a list with these positions."""
         self._positions[key].update(positions)
 
     def add_stream(self, key: str, stream: StreamCopy) -> None:
-        """The replica has this stream, as the RDB file gave it."""
+        """Record that the RDB file has given the replica this stream."""
         groups = [cursor.group for cursor in stream.parts_at(stream.under(CURSORS))]
         self._streams[key] = ReplicaStream(self._names.key_of(key), stream.head, groups)
 
     def postpone(self, key: str, stream: StreamCopy, expires_ms: int) -> None:
-        """The RDB file lacks this stream."""
+        """Record a stream that the RDB file leaves out, so that commands create it afterwards."""
         self._postponed.append((key, stream, expires_ms))
 
     def postponed(self) -> Iterator[bytes]:
-        """The commands that make those streams, a part at a time. They precede all changes."""
+        """Yield the commands that create the streams which the RDB file left out, in parts.
+
+        They precede all changes.
+        """
         while self._postponed:
             key, stream, expires_ms = self._postponed.pop()
             part = bytearray(self._select(key))
@@ -81,7 +84,7 @@ class Translator:
             yield bytes(part) + _ttl(self._names.key_of(key), expires_ms)
 
     def release(self, garbage: Garbage) -> None:
-        """The replica is gone: have the positions freed in steps."""
+        """Have the node free the positions and the streams in slices, because the replica is gone."""
         garbage.add([each for each in self._positions.values() if len(each) > SMALL_ELEMENTS])
         garbage.add([self._positions, self._streams])
 
@@ -176,7 +179,7 @@ def _ttl(key: bytes, expires_ms: int) -> bytes:
 
 
 def _common_length(first: Iterable[int], second: Iterable[int]) -> int:
-    """The length of the beginning that both have."""
+    """The length of the common prefix of two sequences."""
     length = 0
     for one, other in zip(first, second, strict=False):
         if one != other:

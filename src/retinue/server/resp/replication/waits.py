@@ -25,7 +25,7 @@ class FollowerWait:
         self._needed = needed
         self._reply = reply
         self._timer = client.server.loop.call_later(timeout_ms / 1000, self.end) if timeout_ms else None
-        # Any step of the core may bring the acknowledgement that is missing.
+        # Any cycle of the driver may bring the acknowledgement that is missing.
         client.node.add_cycle_listener(self.poll)
         client.node.cluster.share_commit()
 
