@@ -15,9 +15,9 @@ import msgspec
 from retinue.core.events import Outcome, Reason, Result
 from retinue.node.work import BYTES_PER_ITEM
 from retinue.plumbing import clock
+from retinue.plumbing.settings import KEY_LIMIT_BYTES
 from retinue.server.resp.commands import WRITE_NAMES
 from retinue.server.resp.commands.table import WRITE, CommandSpec, Work, find
-from retinue.server.resp.connections.large_requests import check_request
 from retinue.server.resp.connections.read_gate import pass_gate
 from retinue.server.resp.connections.reply_estimates import read_estimate, transaction_estimate, write_estimate
 from retinue.server.resp.connections.slots import Slot
@@ -26,7 +26,7 @@ from retinue.server.resp.execution.blocking import BlockedCommand, BlockedRead, 
 from retinue.server.resp.execution.draft import Atomic, Draft, Repeated
 from retinue.server.resp.execution.transactions import ExecCommand, TransactionState
 from retinue.server.resp.execution.writes import FlushAll, PutCommand, ReadModifyWrite, ReadModifyWriteCommand
-from retinue.server.resp.protocol.parser import UNAUTHENTICATED_BULK_MAX, Oversized
+from retinue.server.resp.protocol.parser import ARGUMENT_OVERHEAD_BYTES, UNAUTHENTICATED_BULK_MAX, Oversized
 from retinue.server.resp.protocol.replies import INTERNAL_ERROR, LOADING, CommandError, error, read_only, refusal
 from retinue.server.resp.slowlog import UNTIL_REPLY
 from retinue.server.resp.unknown_commands import record_refused
@@ -42,6 +42,11 @@ CHUNK_END = 16
 
 _NEED_NO_STATE = ("ping", "echo")
 """The commands whose replies depend on no write. They start behind pending writes, and a circuit records nothing."""
+_PUSHES = frozenset((b"lpush", b"rpush", b"lpushx", b"rpushx", b"zadd", b"sadd", b"xadd", b"publish"))
+"""The commands that add jobs or messages. Outside a transaction, their arguments are held to `value_limit_bytes`.
+
+They come from producers, who get no allowance for a worker's envelope (`StepLimits.returnable_bytes`).
+"""
 
 
 def start(connection: RespConnection, arguments: list[bytes]) -> bool:
@@ -51,7 +56,7 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     transaction = connection.transaction
     try:
         if type(arguments) is Oversized or connection.requests.in_flight_bytes > connection.limits.small_request_bytes:
-            check_request(connection, arguments)
+            _check_size(connection, arguments)
         command = find(connection, arguments)
         if transaction.begun and command.queued:
             _queue(connection, command, arguments)
@@ -95,6 +100,22 @@ def start(connection: RespConnection, arguments: list[bytes]) -> bool:
     elif work_s >= connection.slowlog.threshold_s:
         connection.slowlog.add(connection, (command, arguments, transaction, begun_s), work_s)
     return True
+
+
+def _check_size(connection: RespConnection, arguments: list[bytes]) -> None:
+    """Check the size of a request and of its arguments. Raises `CommandError` if one exceeds a limit."""
+    limits = connection.limits
+    if isinstance(arguments, Oversized) and arguments.is_too_long:
+        raise CommandError(
+            f"ERR a request has at most {limits.request_bytes} bytes, and each argument counts "
+            f"{ARGUMENT_OVERHEAD_BYTES} more than its size. Nothing was written: send fewer at once, or "
+            f"raise {limits.setting_of(limits.request_bytes)} on every node."
+        )
+    limit_bytes = max(limits.value_bytes, KEY_LIMIT_BYTES)
+    is_push = not connection.transaction.begun and arguments[0].lower() in _PUSHES
+    if isinstance(arguments, Oversized) or (is_push and max(map(len, arguments)) > limit_bytes):
+        raise CommandError(f"ERR an argument has at most {limit_bytes} bytes (value_limit_bytes)")
+    connection.view.expect(len(arguments) // 2)
 
 
 def _refuse(connection: RespConnection, name: bytes, reason: str) -> None:

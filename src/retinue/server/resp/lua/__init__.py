@@ -5,7 +5,6 @@ compiles and runs, `resp.lua` converts values, `chunks.lua` handles long strings
 The patterns, `cjson` and `cmsgpack` are written in Lua, so that the node can interrupt them.
 """
 
-from retinue.server.resp.lua.sandbox import Sandbox, ScriptAborted
-from retinue.server.resp.lua.shebang import flags_of
+from retinue.server.resp.lua.sandbox import Sandbox, ScriptAborted, flags_of
 
 __all__ = ["Sandbox", "ScriptAborted", "flags_of"]

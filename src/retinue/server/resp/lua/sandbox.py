@@ -23,7 +23,6 @@ from retinue.server.resp.execution.step_clock import StepClock
 from retinue.server.resp.info import REDIS_VERSION
 from retinue.server.resp.lua.bytecode import without_tail_calls
 from retinue.server.resp.lua.collector import gc_paused
-from retinue.server.resp.lua.shebang import body_of, flags_of
 from retinue.server.resp.protocol.replies import CommandError
 
 log = logging.getLogger(__name__)
@@ -65,6 +64,9 @@ _TOO_DEEP = (
     f"ERR The script returned tables nested more than {NESTING_LIMIT} deep and was stopped. Nothing was written: "
     "return a flatter table, without cycles."
 )
+
+_SHEBANG_FLAGS = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
+_SHEBANG_LIMIT_BYTES = 1024
 
 Call = Callable[[list[bytes], int], bytes]
 
@@ -235,7 +237,7 @@ class Sandbox:
             raise CommandError(
                 f"ERR The script has {len(source)} bytes; the limit is {SOURCE_LIMIT_BYTES}: pass data as arguments."
             )
-        code, problem = self._dump(body_of(source))
+        code, problem = self._dump(_body_of(source))
         if code is not None:
             return bytes(code)
         if problem == b"time":
@@ -291,3 +293,31 @@ class Sandbox:
             self._log_lines_left -= 1
             log.log(_LOG_LEVELS[level], "script: %r", message[:_LOG_LINE_BYTES].decode("utf-8", "replace"))
         return b""
+
+
+def flags_of(source: bytes) -> frozenset[str]:
+    """The flags that a script declares in a first line such as `#!lua flags=no-writes`. Raises `CommandError`."""
+    if not source.startswith(b"#!"):
+        return frozenset()
+    end = source.find(b"\n", 0, _SHEBANG_LIMIT_BYTES)
+    if end < 0:
+        raise CommandError("ERR Invalid script shebang")
+    engine, *options = (word.decode("utf-8", "surrogateescape") for word in source[:end].split())
+    if engine != "#!lua":
+        raise CommandError(f"ERR Unexpected engine in script shebang: {engine}")
+    flags: list[str] = []
+    for option in options:
+        if not option.startswith("flags="):
+            raise CommandError(f"ERR Unknown lua shebang option: {option}")
+        if names := option.removeprefix("flags="):
+            flags += names.split(",")
+    for flag in flags:
+        if flag not in _SHEBANG_FLAGS:
+            raise CommandError(f"ERR Unexpected flag in script shebang: {flag}")
+    return frozenset(flags)
+
+
+def _body_of(source: bytes) -> bytes:
+    """The Lua text of a script, with its line numbers unchanged; `CommandError` if its shebang is wrong."""
+    flags_of(source)
+    return source[source.index(b"\n") :] if source.startswith(b"#!") else source
