@@ -8,7 +8,7 @@ from retinue.cluster.local import state
 # Whenever the first thread resolves an annotation, a second one reads the file.
 TWO_READERS = """
 import pathlib, sys, threading
-from retinue.cluster import state
+from retinue.cluster.local import state
 
 def read():
     sys.stdout.write(f"{state.read(pathlib.Path(sys.argv[1])).nodes[0].port} ")  # The two writes of print could mix.

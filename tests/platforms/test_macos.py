@@ -91,7 +91,7 @@ def test_without_timerfd_items_fire_in_order_and_never_early(macos: System) -> N
 
 KEEPER = """
 import os, pathlib
-from retinue.cluster import processes
+from retinue.plumbing import processes
 
 folder = pathlib.Path("data")
 folder.mkdir()

@@ -175,7 +175,7 @@ if sys.argv[1] == "late":
 import gevent, gevent.monkey
 gevent.monkey.patch_all(thread=sys.argv[1] != "sockets")
 import threading
-from retinue import resolver
+from retinue.plumbing import resolver
 
 class NameServer:
     lookups = 0
@@ -198,7 +198,7 @@ print({caller.get()[0].text for caller in callers}, server.lookups, slow.ready()
 
 AT_EXIT = """
 import atexit
-from retinue import resolver
+from retinue.plumbing import resolver
 atexit.register(lambda: print(bool(resolver.addresses("localhost", 30))))
 """
 
