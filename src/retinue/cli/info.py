@@ -28,8 +28,8 @@ If two variables give one setting different values, the node does not start. An 
 
 The variables of the settings for tokens, TLS and the peer secret all work without the prefix too, as `REQUIRE_TOKEN`
 does. A [home](deployment.md), a `LocalCluster` and the temporary cluster of `retinue dashboard` take no setting from
-the environment. If their nodes lack a protection that such a variable requests, they warn of it. Without the prefix,
-these variables never make a subcommand choose the local cluster in place of a home.
+the environment. Without the prefix, these variables never make a subcommand choose the local cluster in place of a
+home.
 
 ## Values
 
@@ -52,8 +52,7 @@ _CLUSTER = """\
 ## A local cluster
 
 `./run.sh start`, `retinue start` and `retinue up` run several nodes on one machine. You can give these commands any
-setting that is the same on all nodes. The commands choose the settings that differ from node to node. Three variables
-describe the cluster:
+setting that is the same on all nodes. Three variables describe the cluster:
 
 - `PORT` is the leader's port. The followers use the next ports.
 - `DATA_DIR` gets a subdirectory for each node. The default is `.retinue`.
@@ -61,9 +60,9 @@ describe the cluster:
   number with which that cluster was created.
 
 The directory keeps the port and the settings through `restart`, and through `stop` and `start`. Only the simulated
-network ends with a `stop`. `start` lists the settings that it has kept. To change one, give another value, such as
-`--no-tls`. `--unset NAME` gives a setting its default again, as in `retinue restart --unset token_file`. A start
-whose nodes exit leaves the earlier settings in place.
+network ends with a `stop`. To change a setting, give another value, such as `--no-tls`. `--unset NAME` gives a setting
+its default again, as in `retinue restart --unset token_file`. A start whose nodes exit leaves the earlier settings in
+place.
 
 The settings are in `cluster.json`. Without them, a store that has a generated `peer-secret` starts only once
 you give `require_token`, `token_file` or `tls` again, or turn one of them off.
@@ -80,17 +79,15 @@ of the machine, set `host=127.0.0.1`.
 
 - A connection that reaches 127.0.0.1 from another system, as from Windows to WSL, is admitted.
 - A proxy or dashboard to which you give the nodes' URLs passes on the requests of all users of the machine.
-- A client that closes before any reply is refused if Linux has already forgotten its user. That happens on a paused
-  node, and at once on older kernels. Let such a client wait for a reply.
+- A client that closes its connection before any reply may be refused, so let it wait for a reply.
 
 > **Warning:** macOS and WSL 1 cannot name the user of a connection. There, only `require_token` keeps the other users
 > of the machine out.
 
 ## The data directory
 
-A node keeps its data in one SQLite file, `retinue.db`. Beside it are SQLite's write-ahead log and the file `watermark`,
-with which the node detects lost commits. [Copy, move](repair.md#copies-and-rollbacks) or delete only the whole
-directory.
+A node keeps its data in one SQLite file, `retinue.db`. Beside it are SQLite's write-ahead log and the file `watermark`.
+[Copy, move](repair.md#copies-and-rollbacks) or delete only the whole directory.
 
 retinue writes a `.gitignore` that lists its own files into each directory for its data or secrets, so `git add` and
 `git clean -fd` leave those files alone. A `.gitignore` of your own in that directory is not changed.
@@ -121,13 +118,12 @@ When the disk is full or a quota is exhausted, the node keeps running, but takes
 `min_free_bytes` applies to the free space of the disk, and not to a user's quota. Any error during a sync to disk stops
 the node.
 
-The file shrinks within seconds after at least half of the data, and at least 32 MiB, is deleted. For a string, only the
-bytes of its key and value count here, without the overhead that `max_data_bytes` adds. A smaller deletion, such as that
-of 500,000 short keys, makes the file grow at first, because the log has the deletes too.
+The file shrinks within seconds after at least half of the data, and at least 32 MiB, is deleted. Only the bytes of keys
+and values count here for strings. A smaller deletion can make the file grow at first.
 
-Other deleted and overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`. To
-drop them, a node must write all its data. So above 64 MiB it waits longer in proportion: with 640 MiB of data, ten
-times `history_s`. The file does not shrink while the disk has less than `min_free_bytes` free.
+Other deleted and overwritten values leave the file when their [history](limits.md#history) ends, after `history_s`.
+Above 64 MiB of data, that takes longer in proportion: with 640 MiB, ten times `history_s`. The file does not shrink
+while the disk has less than `min_free_bytes` free.
 """
 
 
