@@ -21,7 +21,7 @@ from retinue.plumbing.platforms import require_posix
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `token`, `secrets` and `rotate`."""
     token = add_subcommand(subcommands, "token", lambda _: _token_help(token), "manage client tokens", with_json=False)
     actions = token.add_subparsers(title="subcommands", metavar="SUBCOMMAND")
     create = add_subcommand(actions, "create", _create, "create a token and print it once")
@@ -78,12 +78,15 @@ def _create(parsed: argparse.Namespace) -> int:
 
 
 def _for_same_cluster(parsed: argparse.Namespace, detail: str) -> str:
-    """Complete a node's advice to revoke a token: without this command's options, it might reach another cluster."""
+    """Add this command's `--home` or `--url` to the `token revoke` command that an error message suggests.
+
+    Without those options, the suggested command might reach another cluster.
+    """
     revoke = f"retinue token revoke {parsed.name}"
     if f"`{revoke}`" not in detail:
         return detail
     home = f" --home {shlex.quote(parsed.home)}" if parsed.home else ""
-    url = " with the same --url" if parsed.url else ""  # It may contain a token.
+    url = " with the same --url" if parsed.url else ""  # The URL is not quoted: it may contain a token.
     advice = "If an interrupted command has made it, revoke it and run this again."
     return f"{detail.replace(f'`{revoke}`', f'`{revoke}{home}`{url}')} {advice}"
 
@@ -112,11 +115,11 @@ def _operator(parsed: argparse.Namespace) -> int:
 
 
 def _own_operator_token(parsed: argparse.Namespace) -> str:
-    """The token of this machine's node or of the local cluster, which need not run."""
+    """The operator token of this machine's node or of the local cluster, neither of which needs to be running."""
     directory = option_value("DATA_DIR", str(parsed.data_dir or data_dir_from(os.environ)), path)
     cluster = (None if parsed.data_dir else running_cluster(os.environ)) or Cluster.load(directory)
     if (home := destination.chosen_home(parsed, has_local_cluster=cluster is not None)) is not None:
-        home.identity()  # Raises unless it is one.
+        home.identity()  # Raises unless the directory is a home.
         return home.operator_token()
     if cluster is None:
         raise ClusterError(f"There is no cluster in {directory}: give --data-dir, --home or --peer-secret-file.")

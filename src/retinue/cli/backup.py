@@ -43,14 +43,14 @@ if TYPE_CHECKING:
     from retinue.server.backup.restoring import Restored, Source
 
 START_KEYS_PER_S = 5000
-"""A restored cluster gets another second to start for each so many keys or elements."""
+"""The start timeout of a restored cluster grows by one second for every this many keys or elements."""
 _DATA_LIMITS = ("max_data_bytes", "value_limit_bytes")
 """These settings decide which data fits, so a new home needs them before its retinue.toml can be edited."""
 _READING = "the end of the backup"
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `backup` and `restore`."""
     backup = add_subcommand(subcommands, "backup", _backup, "save all keys to a file, and verify it")
     backup.add_argument(
         "file", metavar="FILE", help="JSON lines; compressed if the name ends in .gz; - is standard output"
@@ -89,7 +89,7 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 def _file(parsed: argparse.Namespace) -> Path:
     if not parsed.file:
         raise BadRequest("FILE is empty: give a name such as data.jsonl.gz.")
-    if re.match(r"\w{2,}:/", parsed.file):  # Any other error would quote its password.
+    if re.match(r"\w{2,}:/", parsed.file):  # Any other error message would quote the URL's password.
         raise BadRequest(
             "FILE is a URL: give a name such as data.jsonl.gz. "
             "Give a cluster as --url, and import a Redis with `retinue restore`."
@@ -179,7 +179,11 @@ def _restore(parsed: argparse.Namespace) -> int:
 
 
 def _cluster_to_restore(options: local_options.ClusterOptions) -> Cluster:
-    """An application that opens the directory later must not get the default port, on which web servers listen."""
+    """The local cluster into which to restore.
+
+    Unless a port was given, an application that opens the directory later gets ports of its own, because web servers
+    often listen on the default port.
+    """
     cluster = options.cluster_after(Cluster.load(options.data_dir))
     if options.port is None and cluster.new_application is None:
         cluster.new_application = Application(ports={})
@@ -202,7 +206,8 @@ def _import(
     url = parse_url(parsed.file, {name: os.environ.pop(name, "") for name in PASSWORD_VARIABLES})
     if url.names_database:
         output.note("The URL names a database, but all databases are imported, each under its number.")
-    reminders = nullcontext() if sys.stderr.isatty() else waiting_for(f"the keys of {url}")  # A terminal has the bar.
+    # A terminal shows the progress bar instead.
+    reminders = nullcontext() if sys.stderr.isatty() else waiting_for(f"the keys of {url}")
     with key_progress() as stage, interruptible(), reminders, connect(url) as connection:
         source = RedisSource(
             connection,
@@ -278,7 +283,7 @@ def _restore_home(parsed: argparse.Namespace) -> int:
                     "choose another --home."
                 )
             if file == reading.STDIN:
-                reader.verify()  # The other end of the pipe must not fail.
+                reader.verify()  # Read all input, so that the program that writes to the pipe does not fail.
         output.note("This backup was restored here before. The data stays as it is now, and so does retinue.toml.")
         return home.start(parsed, target, lambda: home.initialized(target))
     identity = new_identity(parsed.name, parsed.address, parsed.port)

@@ -61,7 +61,7 @@ class _Grid:
         return min(WARM_UP_S, self.duration_s)
 
     def cases(self) -> Iterator[Case]:
-        """Only the Redis protocol has pipelines, and only writes have a quorum."""
+        """Yield the cases to measure. Only the Redis protocol has pipelines, and only writes have a quorum."""
         from retinue.lab.experiments.throughput import Case
 
         values = self.values
@@ -231,7 +231,7 @@ def _run_quick(arguments: argparse.Namespace, grid: _Grid) -> None:
 
 
 def _run_grid(arguments: argparse.Namespace, grid: _Grid) -> None:
-    """Save each point as it is measured. On an error or Ctrl-C, print the points so far, then re-raise."""
+    """Measure all cases, and save each result at once. On an error or Ctrl-C, print the results so far and re-raise."""
     from retinue.lab.reports import folder as folders
     from retinue.lab.reports.text import print_lines
 

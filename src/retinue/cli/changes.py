@@ -1,4 +1,7 @@
-"""Sending a change of the cluster to its leader. No wait is silent or endless, and a failure says how to go on."""
+"""Administrative changes: requests to the leader, and starting and stopping a home's node.
+
+Every wait has a time limit and prints what it waits for, and an error says what to do next.
+"""
 
 import threading
 import time
@@ -20,14 +23,14 @@ BLOCKED_S = 30.0
 """How long a new node may wait for its admission."""
 
 STALLED_S = 600.0
-"""How long a copy may show no progress: a snapshot shows none until it is complete."""
+"""How long a new node's catch-up may show no progress. A snapshot shows none until it is complete."""
 
 _RETRY_S = 0.1
 
 
 @contextmanager
 def waiting_for(what: str) -> Iterator[None]:
-    """If the block takes long, print what it waits for."""
+    """While the block runs, print "Waiting for `what`": first after `SILENCE_S`, then every `REMINDER_S`."""
     done = threading.Event()
 
     def remind() -> None:
@@ -44,7 +47,7 @@ def waiting_for(what: str) -> Iterator[None]:
 
 
 def start_node(home: Home, *, background: bool = False, as_unit: bool = False) -> str:
-    """As `process.start` and `process.await_healing`, but not in silence."""
+    """Start a home's node, and wait while it heals damaged files. Returns a sentence on how the node runs."""
     limit, logs = f"at most {process.START_TIMEOUT_S:g} s unless it is busy", process.command_for(home, "logs")
     with waiting_for(f"{home.identity().name} to load its data and listen, {limit}; `{logs}` shows how far it is"):
         how = process.start(home, background=background, as_unit=as_unit)
@@ -53,13 +56,16 @@ def start_node(home: Home, *, background: bool = False, as_unit: bool = False) -
 
 
 def stop_node(home: Home) -> bool:
-    """As `process.stop`, but not in silence."""
+    """Stop a home's node, with a note if that takes long. Returns whether the node was running."""
     with waiting_for(f"the node in {home.path} to stop; it is killed if it does not"):
         return process.stop(home)
 
 
 def ask_leader(client: Client, method: str, path: str, body: object = None, *, if_gone: str = "") -> dict[str, Any]:
-    """Send a change. `if_gone` is the message of a removal whose retry finds that the first attempt has worked."""
+    """Send an administrative request to the leader, and return the JSON response.
+
+    For a removal, `if_gone` is the success message to return if a retry finds that the first attempt has worked.
+    """
     try:
         with waiting_for("a leader, and its write quorum"):
             return client.request(method, path, body, timeout_s=REQUEST_TIMEOUT_S, at_leader=True)
@@ -83,9 +89,9 @@ def _advised(error: RetinueError) -> str:
 
 
 def await_change(client: Client, method: str, path: str, body: object, *, queues: bool = False) -> dict[str, Any]:
-    """Repeat an addition or replacement until the new node is a member, and show its progress.
+    """Repeat a request to add or replace a member until the new node is a member, and print its progress.
 
-    With `queues`, it also waits for another change of the members.
+    With `queues`, wait for another membership change that is in progress, instead of raising `Conflict`.
     """
     shown, changed_s, shown_s = "", 0.0, 0.0
     while True:

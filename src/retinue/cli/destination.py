@@ -1,4 +1,4 @@
-"""Which cluster a subcommand means: one at a URL, that of a home, or the local cluster."""
+"""Choosing the cluster that a subcommand addresses: the one at a URL, a home's cluster, or the local cluster."""
 
 import argparse
 import os
@@ -40,21 +40,21 @@ _MEASURING = ("lab", "bench", "check")
 _IGNORING_ENVIRONMENT = (*_MEASURING, "dashboard")
 """Subcommands that do not read `RETINUE_URL`."""
 _FOR_ANY_MEMBER = ("put", "get", "delete", "scan", "watch", "export", "load", "verify")
-"""Subcommands for which another member may stand in for the node at the default address."""
+"""Subcommands that may go to another member if the node at the default address does not respond."""
 _READING_VARIABLES = (*_IGNORING_ENVIRONMENT, "verify")
 """Subcommands whose code, outside this package, takes its token and CA from the environment."""
 
 
 @dataclass(frozen=True)
 class ChosenCluster:
-    """The nodes that a subcommand asks, and how."""
+    """The nodes to which a subcommand sends its requests, with the token and CA to use."""
 
     urls: tuple[str, ...]
     token: str = field(default="", repr=False)
     ca: str | None = None
-    """`None` leaves it to `RETINUE_CA`."""
+    """The CA that verifies the nodes. With `None`, the client reads `RETINUE_CA`."""
     home: Home | None = None
-    """The home that gave the CA."""
+    """The home from which the CA was taken, if any."""
 
     def client(
         self, urls: Sequence[str] = (), *, retry: bool = True, db: int = 0, timeout_s: float = DEFAULT_TIMEOUT_S
@@ -64,7 +64,9 @@ class ChosenCluster:
 
 
 def resolve(parsed: argparse.Namespace) -> ChosenCluster:
-    """The cluster of `--url`, else of `--home`, `RETINUE_URL`, `chosen_home`, the local cluster, or `DEFAULT_URL`.
+    """Choose the cluster that a subcommand addresses.
+
+    The first of these decides: `--url`, `--home`, `RETINUE_URL`, `chosen_home`, the local cluster, `DEFAULT_URL`.
 
     A home's token and CA also serve a URL that names only its members. Raises `SettingsError` and `Unreachable`.
     """
@@ -96,17 +98,17 @@ def resolve(parsed: argparse.Namespace) -> ChosenCluster:
 
 
 def private_directory(parsed: argparse.Namespace) -> str:
-    """The directory of the local cluster, if that is private and the subcommand means it; otherwise empty."""
+    """The local cluster's directory, if that cluster is private and the subcommand addresses it; otherwise empty."""
     means_home = parsed.home or (named_home() and not names_local_cluster(parsed))
     cluster = None if means_home or _given_url(parsed) else running_cluster(os.environ)
     return cluster.private_directory if cluster else ""
 
 
 def _home_for(directory: Path, other: Home | None) -> Home | None:
-    """The home to which a named directory belongs.
+    """The home that is `directory` or has it as its data directory; otherwise `other` or `None`.
 
-    The `other` home stands in only for a directory without a store, such as that of the image. The default home does
-    not stand in for a missing one, whose name may be mistyped.
+    `other` is returned only if `directory` holds no store, as with the container image's `DATA_DIR`. If `other` is the
+    default home, the directory must also be readable, because the name of a missing directory may be mistyped.
     """
     with suppress(OSError):
         real = Path(os.path.realpath(directory))
@@ -129,10 +131,11 @@ def _given_url(parsed: argparse.Namespace) -> str:
 def of_home(home: Home, token: str = "") -> ChosenCluster:
     """The cluster of a home, by default with the operator's token.
 
-    Also routes the node's advertised address to where it listens: behind NAT, its own machine may not reach the former.
+    Connections to the node's advertised address are redirected to its listening address, because behind NAT a machine
+    may not reach its own advertised address.
     """
     urls = home.member_urls()
-    with suppress(SettingsError):  # Its settings may have been edited since it started.
+    with suppress(SettingsError):  # The node's settings may have been edited since it started.
         if process.running(home) is not None:
             advertised = parse_address(home.identity().url)
             CONNECT_TO[advertised.host, advertised.port] = parse_address(process.own_url(home)).host
@@ -141,7 +144,10 @@ def of_home(home: Home, token: str = "") -> ChosenCluster:
 
 @contextmanager
 def resolved_cluster(parsed: argparse.Namespace) -> Iterator[None]:
-    """The block of a subcommand. One that reads variables gets its destination in `--url` and in those."""
+    """Run a subcommand in this block. Afterwards, the environment and the connection overrides are reset.
+
+    For the subcommands in `_READING_VARIABLES`, the chosen cluster is first put into `--url` and the environment.
+    """
     variables = _as_variables(parsed) if parsed.subcommand in _READING_VARIABLES and hasattr(parsed, "url") else {}
     before = {name: os.environ.get(name) for name in variables}
     os.environ.update(variables)
@@ -169,9 +175,10 @@ def _as_variables(parsed: argparse.Namespace) -> dict[str, str]:
 
 
 def _measured_url(parsed: argparse.Namespace, to: ChosenCluster) -> str:
-    """The address of the current leader. Without one, another address, for which the subcommand reports the error.
+    """The address that `lab`, `bench` or `check` measures: that of the current leader.
 
-    Addresses in `--followers` name all nodes but the first, so with them the first address stays.
+    Without a leader, another address is returned, for which the subcommand reports the error. If `--followers` lists
+    addresses, it names all nodes but the first, so the first address is returned.
     """
     followers = getattr(parsed, "followers", None)
     if len(to.urls) == 1 or (followers and not followers.isdecimal()):
@@ -182,10 +189,10 @@ def _measured_url(parsed: argparse.Namespace, to: ChosenCluster) -> str:
 
 
 def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home | None:
-    """The home that `--home` names; else, unless the local cluster is meant, that of `RETINUE_HOME` or the default.
+    """The home that a subcommand addresses; `None` if it addresses the local cluster, or there is no home.
 
-    The local cluster is meant by its directory, which `run.sh` always gives. Without that it can precede only the
-    default home.
+    `--home` comes first. Next is a local cluster that is named by its directory, as `run.sh` always does, and then
+    `RETINUE_HOME`. Between the default home and a local cluster that is not named, `precedence.py` decides.
     """
     if given := getattr(parsed, "home", None):
         return named_home(given)
@@ -208,13 +215,13 @@ def chosen_home(parsed: argparse.Namespace, *, has_local_cluster: bool) -> Home 
 
 
 def note_passed_over(reason: str) -> None:
-    """If this machine has a node, say that the subcommand is not about it."""
+    """If this machine has a home, print a note that the subcommand addresses the local cluster instead, and why."""
     if not IS_WINDOWS and (home := named_home() or default_home()).exists():
         output.note(f"This is about the local cluster, because {reason}. For the node, give --home {home.path}.")
 
 
 def check_no_hidden_home() -> None:
-    """Raise `Unreachable` if a subcommand would try the default URL in vain, on a machine with root's node."""
+    """Raise `Unreachable` with advice if root has a home that this user cannot read, and the default URL is down."""
     if IS_WINDOWS or not os.path.isdir(ROOT_HOME) or os.access(ROOT_HOME, os.X_OK):  # noqa: PTH112 - never raises
         return
     try:

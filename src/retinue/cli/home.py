@@ -36,7 +36,7 @@ Report = tuple[dict[str, object], list[str]]
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `init`, `join` and `invite`."""
     init = add_subcommand(subcommands, "init", _init, "make this machine the first node of a new cluster")
     join = add_subcommand(subcommands, "join", _join, "make this machine a node of the cluster that issued a ticket")
     join.add_argument(
@@ -65,7 +65,10 @@ def add_node_options(parser: argparse.ArgumentParser) -> None:
 
 
 def home_of(parsed: argparse.Namespace) -> Home:
-    """The home to create or start. Raises `SettingsError` if it exists with other options than the given ones."""
+    """The home to create or start.
+
+    Raises `SettingsError` if the home exists with another name, address or port than the options give.
+    """
     home = named_home(parsed.home) or default_home()
     if home.exists():
         identity = home.identity()
@@ -90,7 +93,10 @@ def _init(parsed: argparse.Namespace) -> int:
 
 
 def initialized(home: Home) -> Report:
-    """As `started`. An interrupted `init` or `restore` may not have printed its ticket."""
+    """The report of `init` or `restore` on a home that already exists, after its node has started.
+
+    If the node is the only member, a note says how to get a ticket: an interrupted run may not have printed one.
+    """
     fields, lines = started(home)
     if len(home.member_urls()) == 1:
         output.note(f"It has no other members yet: `{process.command_for(home, 'invite')}` prints a ticket for one.")
@@ -111,7 +117,7 @@ def _join(parsed: argparse.Namespace) -> int:
 
 
 def _joined(home: Home) -> Report:
-    """As `started`, but the home of a former member is an error: it never joins again."""
+    """The report of `join` after the node has started. Raises `ClusterError` for the home of a former member."""
     if not home.identity().is_joining and process.own_status(home).get("shut_out"):
         raise ClusterError(
             f"The node in {home.path} is no member any more, and has not joined: run "
@@ -122,7 +128,7 @@ def _joined(home: Home) -> Report:
 
 def warn_of_ignored_protections(home: Home, flags: Mapping[str, object]) -> None:
     """Warn of each variable that requests a protection which the home's node lacks."""
-    with suppress(SettingsError):  # The start reports that.
+    with suppress(SettingsError):  # Starting the node reports invalid settings.
         for name, variable in ignored_protections(home.settings(home.identity(), flags), os.environ).items():
             reason = "a home takes no setting from the environment"
             output.warn(f"{variable} is ignored, because {reason}: set {name} in {home.settings_file}.")
@@ -153,7 +159,7 @@ def start(parsed: argparse.Namespace, home: Home, then: Callable[[], Report]) ->
 
 
 def _serve(home: Home, then: Callable[[], None]) -> int:
-    """Run the node in this process, and `then` in a thread. If that fails, the node stops."""
+    """Run the node in this process, and call `then` in a thread. If `then` raises, the node stops."""
     from retinue.cluster.home import serving  # not at the top: Windows has no store
 
     failures: list[Exception] = []
@@ -176,13 +182,13 @@ def _client(home: Home, urls: tuple[str, ...]) -> Client:
 
 
 def first_ticket(home: Home) -> Report:
-    """Invite the second and third node of a new cluster."""
+    """Create the ticket with which the second and third node join a new cluster."""
     with _client(home, (process.own_url(home),)) as client:
         return _ticket(client, {"uses": FIRST_TICKET_USES})
 
 
 def started(home: Home) -> Report:
-    """Finish the join of a node that has started, if that is still open."""
+    """The report on a node that has started: its health, or the result of its join, which is first completed."""
     identity = home.identity()
     if not identity.is_joining:
         return _health_report(home)
@@ -205,7 +211,7 @@ def started(home: Home) -> Report:
 
 
 def started_with_summary(home: Home) -> Report:
-    """As `started`, with the cluster's summary of its state."""
+    """The report on a node that has started, followed by the cluster's summary of its state."""
     fields, lines = started(home)
     to, own_name = destination.of_home(home), process.own_status(home).get("node", "")
     status = status_after_start(to.urls, [own_name], token=to.token, ca=to.ca)
@@ -213,9 +219,9 @@ def started_with_summary(home: Home) -> Report:
 
 
 def _health_report(home: Home) -> Report:
-    """What is wrong with a node that has started.
+    """Report what is wrong with a node that has started, if anything.
 
-    Raises `ClusterError` if it runs in the background and could not load its store.
+    Raises `ClusterError` if the node runs in the background and could not load its store.
     """
     with waiting_for(f"{home.identity().name} to report its health"):
         health = call(process.own_url(home), "GET", "/health", ca=home.ca_file)
@@ -234,7 +240,7 @@ def _health_report(home: Home) -> Report:
 
 
 def _admit(home: Home) -> dict[str, Any]:
-    """Ask the leader to make this node a member. While another machine joins, wait for it."""
+    """Ask the leader to make this node a member. If another machine is joining, wait until it has finished."""
     identity = home.identity()
     method, path = ("PUT", f"/members/{identity.replaces}") if identity.replaces else ("POST", "/members")
     with _client(home, home.member_urls()[1:]) as client:

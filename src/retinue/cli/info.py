@@ -128,7 +128,7 @@ while the disk has less than `min_free_bytes` free.
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `settings` and `version`."""
     settings = add_subcommand(subcommands, "settings", _settings, "list every setting")
     settings.add_argument("--markdown", action="store_true", help="print the documentation page in Markdown")
     add_subcommand(subcommands, "version", _version, "print the version")

@@ -37,7 +37,7 @@ ACCEPT_LOSS = (
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands for keys, and `status`, `config` and `promote`."""
     _register_writes(subcommands)
     get = add_subcommand(subcommands, "get", _get, "print the value of a key")
     get.add_argument("key", metavar="KEY")
@@ -104,14 +104,17 @@ def add_db_option(parser: argparse.ArgumentParser) -> None:
 def _client(parsed: argparse.Namespace, *, retry: bool = False, any_node: bool = True) -> Client:
     """Create a client, by default without retries, so that the operator sees an error immediately.
 
-    Without `any_node` the request is meant for the first address, even if that is silent.
+    Without `any_node` the request goes to the first address, even if that node does not respond.
     """
     to = destination.resolve(parsed)
     return to.client(_responsive_first(to.urls, to.ca) if any_node else (), retry=retry, db=getattr(parsed, "db", 0))
 
 
 def _responsive_first(urls: tuple[str, ...], ca: str | None = None) -> tuple[str, ...]:
-    """Move leading nodes that do not respond to the end: a write sent to one would time out with an unknown outcome."""
+    """Reorder the URLs so that the first node that responds comes first.
+
+    A write that is sent to a silent node would time out with an unknown outcome.
+    """
     for index, url in enumerate(urls[:-1]):
         if _responds(url, ca):
             return urls[index:] + urls[:index]
@@ -288,7 +291,7 @@ def _config(parsed: argparse.Namespace) -> int:
 
 
 def _labelled(config: Mapping[str, Any], labels: Mapping[str, str]) -> Mapping[str, Any]:
-    """`GET /config` with the operator's names."""
+    """The response of `GET /config`, with the members' labels in place of their names."""
     if not labels:
         return config
     return {
@@ -343,7 +346,7 @@ def _content(item: KeyValue) -> bytes:
 
 
 def _format_item(item: KeyValue) -> str:
-    """The columns key and value, and a third one for a value with a TTL."""
+    """Format a key and its value as tab-separated columns. A value with a TTL gets a third column with its expiry."""
     expiry = f"\t{_format_expiry(item.expires_ms)}" if item.expires_ms else ""
     return f"{output.safe(item.key)}\t{_format_value(item)}{expiry}"
 
@@ -366,7 +369,7 @@ def _format_value(item: KeyValue) -> str:
 
 
 def _format_collection(item: KeyValue) -> str:
-    """The type of a collection, and its size unless it is from a watch's event."""
+    """Format the type of a collection, with its size if that is known. The events of a watch have no size."""
     count = item.answer.get("count")
     return f"({item.type})" if count is None else f"({item.type}, {count} element{'' if count == 1 else 's'})"
 

@@ -1,4 +1,4 @@
-"""Subcommands that set this machine's data aside: `leave` for good, `resync` to fetch it again."""
+"""Subcommands that set this machine's data aside: `leave` leaves the cluster, and `resync` fetches the data again."""
 
 import argparse
 from dataclasses import replace
@@ -23,7 +23,7 @@ _NOTE_S = 5.0
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `leave` and `resync`."""
     leave = add_subcommand(subcommands, "leave", _leave, "remove this machine from its cluster; set its files aside")
     leave.add_argument("--force", action="store_true", help="only clean up this machine, without asking the cluster")
     leave.add_argument("--write-quorum", metavar="K", help="from then on: a number, majority or all")
@@ -46,7 +46,7 @@ def _conclusive_survey(home: Home) -> MemberSurvey:
 
 
 def _leave(parsed: argparse.Namespace) -> int:
-    given_quorum(parsed.write_quorum)  # before any question or change
+    given_quorum(parsed.write_quorum)  # Validate the option before any question or change.
     home = named_home(parsed.home) or default_home()
     process.check_owner(home)
     was_removed, sentences = False, []
@@ -67,7 +67,10 @@ def _leave(parsed: argparse.Namespace) -> int:
 
 
 def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
-    """Get consent, and remove the member if this machine is it. Returns whether it did, and a sentence."""
+    """Ask for confirmation, and remove this machine's node from the cluster if it is a member.
+
+    Returns whether a member was removed, and a sentence that says so.
+    """
     clean_up = f"Stop the node, and set {home.path} aside?"
     if parsed.force:
         output.confirm(f"No member is removed. {clean_up}", yes=parsed.yes)
@@ -84,7 +87,7 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
         output.confirm(f"{name} {reason}. {clean_up}", yes=parsed.yes)
         if not standing.identity.is_joining or standing.member or not stop_node(home):
             return False, f"{name} {reason}, so no member was removed."
-        standing = _conclusive_survey(home)  # It may have been admitted just before it stopped.
+        standing = _conclusive_survey(home)  # The node may have been admitted just before it stopped.
         if not standing.member:
             return False, f"{name} {reason}, so no member was removed."
     else:
@@ -95,7 +98,7 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
 
 
 def _why_in_doubt(standing: MemberSurvey) -> str:
-    """Why the member that the leader lists may be another machine."""
+    """The reason to suspect that the member with this node's name is another machine; empty if there is none."""
     if standing.leader and not standing.is_conclusive:
         return "has no contact with the leader, while another machine responds as that member"
     if standing.leader and addresses.is_address_gone(standing.identity):
@@ -108,7 +111,7 @@ def _why_in_doubt(standing: MemberSurvey) -> str:
 
 def _check_may_leave(standing: MemberSurvey) -> None:
     name = standing.identity.name
-    own = {} if blocking_damage(standing.own) else standing.own  # It may have forgotten the members.
+    own = {} if blocking_damage(standing.own) else standing.own  # A damaged node may have forgotten the members.
     if len((standing.leader or own).get("members") or standing.urls) == 1:
         raise Conflict(
             f"{name} is the last member, so the cluster would end. Take a backup, then run `retinue leave --force`."
@@ -126,7 +129,7 @@ def _remove(parsed: argparse.Namespace, home: Home, standing: MemberSurvey) -> N
     try:
         output.note(members.remove_member(removal, replace(destination.of_home(home), urls=urls))["message"])
     except NotFound:
-        pass  # Another command was faster.
+        pass  # Another command has removed the member already.
     except RetinueError as error:
         raise type(error)(f"{error.detail} This machine is unchanged: run this again.", **error.fields) from None
 
@@ -140,7 +143,7 @@ def _resync(parsed: argparse.Namespace) -> int:
     is_ours = process.supervisor(home) != "other"
     stop_node(home)
     try:
-        _check_may_resync(_conclusive_survey(home))  # The question may have been open for long.
+        _check_may_resync(_conclusive_survey(home))  # The cluster may have changed while the prompt waited.
         with process.kept_stopped(home):
             place = home.set_data_aside()
         if place is not None:

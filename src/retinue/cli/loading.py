@@ -1,4 +1,4 @@
-"""The two passes of `retinue load`: check all lines, then send them in batches, of which several are in flight."""
+"""The two phases of `retinue load`: check all lines, then send them in batches, of which several are in flight."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -11,14 +11,14 @@ from retinue.client.records import EMPTY_BODY_BYTES, Loaded, RecordsClient
 from retinue.server.backup.reading import OnProgress
 
 BATCH_BYTES = 64 << 10
-"""A batch of several records is no larger, so that it delays other clients little, and a slow link can carry it.
+"""The size limit of a batch of several records, so that it delays other clients little, and fits a slow link.
 
-It cannot have more elements than a request may, because each takes several bytes.
+Such a batch also stays within a request's limit on elements, because each element takes several bytes.
 """
 
 BATCHES_IN_FLIGHT = 16
 BYTES_IN_FLIGHT = BATCHES_IN_FLIGHT * BATCH_BYTES // 2
-"""No batch is sent while those in flight have more bytes."""
+"""No further batch is sent while the batches in flight have more than this many bytes."""
 
 
 @dataclass
@@ -42,14 +42,14 @@ def count_checked(file: RecordFile, limits: Loaded, progress: OnProgress | None)
 
 
 class Loader:
-    """One load. After a failure, its attributes show how far it got."""
+    """Sends the records of one `retinue load` in batches. After a failure, its attributes show how far it got."""
 
     def __init__(self, client: RecordsClient) -> None:
         self.records = self.expired = 0
         self.loaded_line = 0
-        """All lines up to this one are committed."""
+        """All lines up to this line number are committed."""
         self.sent_line = 0
-        """No line after this one was sent."""
+        """The number of the last line that was sent."""
         self._client = client
         self._in_flight: deque[tuple[_Batch, Future[Loaded]]] = deque()
 

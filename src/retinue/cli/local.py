@@ -62,7 +62,7 @@ _FOLLOW_POLL_S = 0.2
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `serve`, `start`, `restart`, `stop`, `nodes`, `logs` and `proxy-url`."""
     serve = add_subcommand(subcommands, "serve", _serve, "run one node in the foreground", with_json=False)
     serve.add_argument("--config", metavar="FILE", type=Path, help="a TOML or env file with settings")
     add_home_option(serve)
@@ -140,12 +140,12 @@ def _home(parsed: argparse.Namespace) -> Home | None:
         return None
     has_local_cluster = (checked_directory(data_dir_from(os.environ)) / STATE_FILE).exists()
     if (home := chosen_home(parsed, has_local_cluster=has_local_cluster)) is not None:
-        home.identity()  # Raises unless it is one.
+        home.identity()  # Raises unless the directory is a home.
     return home
 
 
 def _node_called(parsed: argparse.Namespace) -> str | None:
-    """The name of the local node that `NODE` means; `None` if it is the operator's name for this machine's node."""
+    """The member name of the local cluster's node that the argument `NODE` names; `None` if it names a home's node."""
     given: str = parsed.node
     if not parsed.home and (cluster := _existing(parsed)) is not None:
         return next((name for name in cluster.names if cluster.display_name(name) == given), given)
@@ -168,14 +168,14 @@ def _start(parsed: argparse.Namespace) -> int:
         cluster = before
     else:
         cluster = new_cluster(options, before)
-        PROXY.stop(options.data_dir)  # It may not have noticed the stop yet, and the nodes' ports may change.
+        PROXY.stop(options.data_dir)  # The proxy may not have noticed the stop yet, and the nodes' ports may change.
     with spinner(f"starting {parsed.node or f'{len(cluster.names)} nodes'}"):
         started = _start_nodes(parsed, cluster, options)
     return show_started(parsed, cluster, started)
 
 
 def _is_in_use(cluster: Cluster) -> bool:
-    """The programs that hold a stopped store open still expect its ports and settings."""
+    """Whether the cluster runs, or programs hold its stopped store open and so still expect its ports and settings."""
     return not cluster.stopped or holders.is_held(cluster.data_dir)
 
 
@@ -382,7 +382,7 @@ def _new_lines(file: Path, read_bytes: int, first_lines: int) -> tuple[list[str]
 
 
 def _chosen(parsed: argparse.Namespace) -> list[str] | None:
-    """The named node, or `None` for all."""
+    """A list with the node that the argument `NODE` names, or `None` for all nodes."""
     return [parsed.node] if parsed.node else None
 
 
@@ -399,7 +399,7 @@ def _start_sidecars(cluster: Cluster) -> Sidecars:
 
 
 def _or_warn[T](start: Callable[[], T]) -> T | None:
-    """The nodes run without a sidecar, so its failure is only reported."""
+    """Call `start` to start the dashboard or the proxy. A failure is only a warning, because the nodes need neither."""
     try:
         return start()
     except RetinueError as error:
@@ -410,6 +410,9 @@ def _or_warn[T](start: Callable[[], T]) -> T | None:
 def show_started(
     parsed: argparse.Namespace, cluster: Cluster, started: list[str], fields: Mapping[str, object] | None = None
 ) -> int:
-    """Start the sidecars, print the cluster, and return the exit code. `fields` are added to JSON output."""
+    """Start the dashboard and the proxy, print the cluster, and return the exit code.
+
+    `fields` are added to the JSON output.
+    """
     sidecars = _start_sidecars(cluster) if parsed.node is None else Sidecars()
     return show_start_result(parsed, cluster, started, sidecars, fields or {})

@@ -62,7 +62,7 @@ class ClusterOptions:
     names: dict[str, str]
     """The flag or variable that each setting came from, for error messages."""
     unset: frozenset[str] = frozenset()
-    """The settings that do not keep their earlier values."""
+    """The settings that return to their defaults, instead of keeping the values of the last start."""
 
     def cluster(self, before: Cluster | None = None) -> Cluster:
         """The cluster to start. Options that were not given keep their values from `before`. Raises `SettingsError`."""
@@ -84,8 +84,8 @@ class ClusterOptions:
     def cluster_after(self, before: Cluster | None) -> Cluster:
         """The cluster to start after `before` was stopped. It keeps all settings but those of the simulated network.
 
-        An application's store moves to the default ports, unless programs hold it, and gets its own ports and settings
-        back later.
+        A store that an application has created with `LocalCluster` moves to the default ports, unless programs hold it
+        open. Its own ports and settings are saved for the application's next start.
         """
         state = cluster_state.read(self.data_dir)
         if state is None or before is None:

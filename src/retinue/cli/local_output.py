@@ -21,7 +21,7 @@ from retinue.errors import EXIT_DONE, EXIT_FAILED, RetinueError
 
 
 class Sidecars(NamedTuple):
-    """The sidecars that are running."""
+    """The dashboard and the proxy of a local cluster; each is `None` unless it is running."""
 
     page: dashboard.DashboardRecord | None = None
     proxy: ProxyRecord | None = None
@@ -78,7 +78,7 @@ def _show_examples(cluster: Cluster, nodes: list[NodeStatus], proxy: ProxyRecord
 
 
 def show_nodes(parsed: argparse.Namespace, cluster: Cluster | None, port: int) -> int:
-    """Print the local cluster. If none of its nodes runs, also print any other cluster that has this port."""
+    """Print the local cluster. If none of its nodes runs, also print any other cluster that listens on `port`."""
     nodes = cluster.status() if cluster else []
     status = _status_of(cluster) if cluster else {}
     sidecars = Sidecars(dashboard.running(cluster.data_dir), PROXY.running(cluster.data_dir)) if cluster else Sidecars()
@@ -86,7 +86,8 @@ def show_nodes(parsed: argparse.Namespace, cluster: Cluster | None, port: int) -
 
     def show() -> None:
         if cluster is not None:
-            if not (other and port in cluster.ports):  # Else the table would call the other nodes' URLs unhealthy.
+            # Otherwise the table would show URLs that the other cluster serves as unhealthy.
+            if not (other and port in cluster.ports):
                 output.show_rows([_node_fields(node) | {"name": cluster.display_name(node.name)} for node in nodes])
             stopped = f"The cluster in {cluster.data_dir} is stopped."
             output.print_line("\n".join(summary_lines(status)) if any(node.pid for node in nodes) else stopped)
@@ -148,7 +149,7 @@ def _document(nodes: list[NodeStatus], sidecars: Sidecars, status: StatusBody) -
 
 
 def json_role(node: NodeStatus) -> str:
-    """The role in JSON output. A follower that is stopped or silent keeps its role, but no such node is a leader."""
+    """The role of a node in JSON output. A follower that is stopped or silent is still reported as a follower."""
     is_absent_follower = node.role in ("none", "unknown") and node.name != "leader"
     return "follower" if is_absent_follower else node.role
 

@@ -41,7 +41,10 @@ def _run(data_dir: Path, port: int | None = None) -> None:
 
 
 def _access(cluster: Cluster) -> ChosenCluster:
-    """Read anew for each call, because `retinue rotate` changes the token."""
+    """The URLs, admin token and CA of a local cluster.
+
+    They are read anew, because `retinue rotate` changes the token.
+    """
     return ChosenCluster(tuple(map(cluster.url, cluster.names)), cluster.admin_token, str(cluster.ca_file or ""))
 
 

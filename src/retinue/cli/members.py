@@ -74,7 +74,7 @@ def _add(parsed: argparse.Namespace) -> int:
 
 
 def _local_cluster(to: ChosenCluster) -> Cluster | None:
-    """The cluster of `retinue start`, if the subcommand is addressed to it."""
+    """The cluster of `retinue start`, if the subcommand addresses it; otherwise `None`."""
     cluster = running_cluster(os.environ)
     if cluster is None or {*to.urls}.isdisjoint(map(cluster.url, cluster.names)):
         return None
@@ -93,12 +93,15 @@ def _remove(parsed: argparse.Namespace) -> int:
     try:
         return _report(parsed, to, remove_member(parsed, to))
     except NotFound:
-        _stop_removed(to)  # An interrupted removal has left its process running.
+        _stop_removed(to)  # An interrupted removal may have left the member's process running.
         raise
 
 
 def remove_member(parsed: argparse.Namespace, to: ChosenCluster | None = None) -> dict[str, Any]:
-    """Remove `member`, with `write_quorum` from then on. A leader first hands its role to another."""
+    """Remove the member `parsed.member`, and set the write quorum to `parsed.write_quorum` if that is given.
+
+    If the member leads, another member is promoted first.
+    """
     to = to or destination.resolve(parsed)
     path = _path(parsed) + query_of({"write_quorum": given_quorum(parsed.write_quorum)})
     removed = f"{parsed.member} was removed, and may be switched off."
@@ -116,7 +119,7 @@ def remove_member(parsed: argparse.Namespace, to: ChosenCluster | None = None) -
 
 
 def _promote_another(to: ChosenCluster, status: Mapping[str, Any]) -> str:
-    """Transfer the leadership to the follower that lacks least, and return its URL."""
+    """Transfer the leadership to the live voter with the smallest lag, and return its URL."""
     called = {each["name"]: each.get("label") or each["name"] for each in status["members"]}
     leader = called[status["node"]]
     able = [each for each in status["followers"] if each["state"] == "live" and each["voter"]]

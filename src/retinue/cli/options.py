@@ -22,7 +22,7 @@ _SYNONYMS = {
     "export": ("dump",),
     "load": ("import",),
 }
-"""What other programs call our subcommands."""
+"""The names that other programs use for our subcommands. They are used to suggest the right one after a mistake."""
 
 
 class Parser(RedactingParser):
@@ -86,7 +86,7 @@ def add_url_option(parser: argparse.ArgumentParser) -> None:
 
 
 def add_home_option(parser: argparse.ArgumentParser, *, may_be_bare: bool = False) -> None:
-    """Add `--home`. A bare one is the empty string."""
+    """Add `--home`. With `may_be_bare`, the option may have no value, which is parsed as the empty string."""
     parser.add_argument(
         "--home",
         metavar="DIR",

@@ -86,7 +86,7 @@ def warn(message: str) -> None:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Ask the operator, unless `--yes` was given. Raises without consent, or without a terminal to ask at."""
+    """Ask the operator for confirmation, unless `--yes` was given. Raises if they decline, or there is no terminal."""
     if yes:
         return
     if not sys.stdin.isatty():

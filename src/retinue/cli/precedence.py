@@ -1,4 +1,4 @@
-"""Whether the local cluster or the default home is meant, if a machine has both and neither is named."""
+"""Whether a subcommand addresses the local cluster or the default home, if both exist and it names neither."""
 
 import argparse
 from contextlib import suppress
@@ -11,11 +11,14 @@ from retinue.plumbing.files import delete_file, replace_file
 from retinue.server.backup.reading import open_backup
 
 _MARKER = "precedes-home"
-"""An empty file in a local cluster that a plain `stop` has stopped, so that a plain `start` starts it again."""
+"""The name of an empty file that marks a local cluster which `stop` has chosen over the default home.
+
+While the file exists, `start` without options also chooses the local cluster.
+"""
 
 
 def local_cluster_precedes(parsed: argparse.Namespace, running: Cluster | None) -> bool:
-    """Whether a subcommand is about the local cluster, which is `running` unless it is stopped."""
+    """Whether a subcommand addresses the local cluster, not the default home. `running` is `None` if it is stopped."""
     if running is None:
         return precedes_while_stopped()
     # A cluster that someone tries out on this machine must not take the place of the real one in scheduled backups.
@@ -28,7 +31,7 @@ def precedes_while_stopped() -> bool:
 
 
 def record_stop(cluster: Cluster, *, has_preceded: bool) -> None:
-    """Record whether `stop` has chosen this cluster by its precedence."""
+    """Record whether `stop` has chosen this cluster over the default home, so that the next `start` does the same."""
     with suppress(OSError):
         if has_preceded:
             replace_file(cluster.data_dir / _MARKER, b"", mode=None)

@@ -21,7 +21,7 @@ def spinner(label: str) -> Iterator[None]:
 
 @contextmanager
 def key_progress(*, is_shown: bool = True) -> Iterator[Callable[[str], OnProgress | None]]:
-    """Show a bar that counts keys. The value makes the callback of each stage from its label."""
+    """Show a progress bar that counts keys. Yields a function that takes a stage's label and returns its callback."""
     if not (is_shown and sys.stderr.isatty()):
         yield lambda _label: None
         return

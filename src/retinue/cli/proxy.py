@@ -13,7 +13,7 @@ from retinue.plumbing.settings import PORT_MAX
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add this subcommand."""
+    """Add the subcommand `proxy`."""
     parser = add_subcommand(
         subcommands,
         "proxy",

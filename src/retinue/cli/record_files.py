@@ -25,7 +25,7 @@ PARTIAL_EXPORT = (
 
 
 def error_line(reason: str) -> bytes:
-    """The last line of an export that lacks keys. A load refuses it with this reason."""
+    """The line that ends an incomplete export. `retinue load` refuses a file with this line, and prints `reason`."""
     return msgspec.json.encode({"error": reason}) + b"\n"
 
 
@@ -43,16 +43,19 @@ class RecordFile:
     def __init__(self, name: str, raw: IO[bytes]) -> None:
         self._name, self._raw, self._start = name, raw, raw.tell()
         self._size_bytes = os.fstat(raw.fileno()).st_size
-        # With these errors, the check of a line finds invalid bytes, and can report its number.
+        # With `surrogateescape`, invalid bytes are found by the check of their line, which can report its number.
         self._text = io.TextIOWrapper(raw, encoding="utf-8", errors="surrogateescape")
 
     @property
     def fraction(self) -> float:
-        """How much of the file has been read."""
+        """The fraction of the file that has been read."""
         return self._raw.tell() / max(self._size_bytes, 1)
 
     def lines(self, value_limit_bytes: int) -> Iterator[Line]:
-        """The lines from the start, without blank ones. Raises `BadRequest` for one that a node would refuse."""
+        """Yield the file's lines from the start, except blank ones.
+
+        Raises `BadRequest` for a line that a node refuses.
+        """
         self._text.seek(self._start)
         limit_bytes, number = record_limit_bytes(value_limit_bytes), 0
         while read := self._text.readline(limit_bytes + 1):
@@ -92,7 +95,7 @@ def _checked_key_of(text: bytes, value_limit_bytes: int) -> str:
 
 
 def _check_origin(document: dict[str, object]) -> None:
-    """Refuse a line that retinue has written, and that is no record."""
+    """Raise `BadRequest` for the header of a backup, and for the line that ends an incomplete export."""
     if document.get("format") == FORMAT:
         raise BadRequest("This is a backup, not an export: start a cluster from it with `retinue restore`.")
     if (reason := document.get("error")) in (FAILED_EXPORT, PARTIAL_EXPORT):
@@ -114,7 +117,7 @@ def open_records(file: str) -> Iterator[RecordFile]:
 
 
 def _spooled(pipe: IO[bytes], stack: ExitStack) -> IO[bytes]:
-    """All that a pipe brings, in a file that has no name and ends with `stack`."""
+    """Copy all input from a pipe to an unnamed temporary file, and return that file. `stack` closes it."""
     try:
         with tempfile.TemporaryFile() as spool:
             shutil.copyfileobj(pipe, spool)

@@ -20,7 +20,7 @@ from retinue.server.backup.reading import OnProgress
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add these subcommands."""
+    """Add the subcommands `export` and `load`."""
     export = add_subcommand(
         subcommands, "export", _export, "print keys with their values and TTLs as JSON Lines", with_json=False
     )
@@ -58,14 +58,17 @@ def _export(parsed: argparse.Namespace) -> int:
 
 
 def _mark_incomplete(sink: IO[bytes], reason: str) -> None:
-    """End an export with a line that keeps a load from taking the lines before it for all the keys."""
+    """End an export with an error line, so that `retinue load` does not mistake the export for a complete one."""
     if not sink.isatty():
         with suppress(OSError):
             sink.write(error_line(reason))
 
 
 def _print_pages(client: RecordsClient, prefix: str, sink: IO[bytes], progress: OnProgress | None) -> bool:
-    """Print all records with a prefix, and warn of the keys that are left out. Returns whether there are none."""
+    """Print all records with a prefix, and warn of each key that is left out.
+
+    Returns whether the export is complete.
+    """
     page, count, is_whole = RecordsResponse([], [], ""), 0, True
     while page.next is not None:
         page = client.page(prefix, page.next)
@@ -84,7 +87,7 @@ def _print_pages(client: RecordsClient, prefix: str, sink: IO[bytes], progress: 
 
 
 def _load(parsed: argparse.Namespace) -> int:
-    # The bar begins after a pipe has ended, because an export before it shows one too.
+    # The progress bar appears only after a pipe has been read, because an export that feeds the pipe shows a bar too.
     with interruptible(), open_records(parsed.file) as file, _records_client(parsed) as client:
         loader = Loader(client)
         try:
@@ -105,7 +108,10 @@ def _load(parsed: argparse.Namespace) -> int:
 
 
 def _stopped(error: RetinueError, loader: Loader) -> RetinueError:
-    """The error of a load. That of one batch may claim that nothing was written, so it passes only before the first."""
+    """The error to raise for a failed load, with a description of how far the load got.
+
+    The error of one batch may claim that nothing was written, so its type is kept only if no batch was sent.
+    """
     if not loader.sent_line:
         return type(error)(f"{error.detail} {_extent(loader)}", **error.fields)
     return RetinueError(f"A batch has failed. {error.detail} {_extent(loader)}", loaded_line=loader.loaded_line)

@@ -21,7 +21,7 @@ _POLL_S = 0.2
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add this subcommand."""
+    """Add the subcommand `recover`."""
     summary = "continue as a one-node cluster after most machines are lost for good"
     parser = add_subcommand(subcommands, "recover", _recover, summary)
     parser.set_defaults(needs_posix=True)
@@ -37,7 +37,7 @@ def _recover(parsed: argparse.Namespace) -> int:
     name = home.identity().name
     process.check_startable(home)
     output.note("Looking for the other members.")
-    start_node(home)  # Its report is compared with theirs.
+    start_node(home)  # This node's report is compared with those of the other members.
     survey, own = _checked(home, force=parsed.force)
     if _is_alone(own):
         output.note(f"{name} is the only member already, so nothing was changed.")
@@ -47,7 +47,7 @@ def _recover(parsed: argparse.Namespace) -> int:
         output.note(line)
     output.confirm(f"Make {name} a cluster of one?", yes=parsed.yes)
     if not parsed.yes:
-        _checked(home, force=parsed.force)  # The question may have been open for long.
+        _checked(home, force=parsed.force)  # The cluster may have changed while the prompt waited.
     is_ours = process.supervisor(home) != "other"
     stop_node(home)
     try:
@@ -76,7 +76,7 @@ def _is_alone(own: NodeReport) -> bool:
 
 
 def _checked(home: Home, *, force: bool) -> tuple[Survey, NodeReport]:
-    """Ask all members, and return this node's report too. Raises unless a recovery here is the best repair."""
+    """Survey all members, and return the survey and this node's report. Raises unless `recover` is the best repair."""
     for _ in Polls(_POLL_S, LEADER_TIMEOUT_S):
         if not _silent_leader(survey := survey_home(home)):
             break
@@ -94,7 +94,7 @@ def _checked(home: Home, *, force: bool) -> tuple[Survey, NodeReport]:
 
 
 def _silent_leader(survey: Survey) -> str:
-    """A leader that a member hears, and that gives no report."""
+    """The label of a leader that a member still follows, but that gave no report; empty if there is none."""
     leaders = (report.status.leader for report in survey.nodes.values())
     return next((survey.label(leader) for leader in leaders if leader and leader not in survey.nodes), "")
 

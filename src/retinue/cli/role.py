@@ -14,7 +14,10 @@ from retinue.plumbing.settings import DATA_PARENT, Settings, collect
 
 
 def load_with_role(flags: Mapping[str, object], environ: Mapping[str, str], toml_path: Path | None = None) -> Settings:
-    """Like `settings.load`, but a `follower_id` without a role and without followers makes a follower."""
+    """Load a node's settings. A node with a `follower_id`, and neither a role nor followers, becomes a follower.
+
+    The exception is a node whose data is that of a leader. It stays a leader, with a warning.
+    """
     values, sources = collect(flags, environ, toml_path)
     if "role" in values or values.get("followers") or values.get("follower_id", "") in ("", "leader"):
         return Settings(**values, sources=sources)
@@ -29,7 +32,7 @@ def load_with_role(flags: Mapping[str, object], environ: Mapping[str, str], toml
 
 
 def _has_led(values: Mapping[str, Any]) -> bool:
-    """Whether there is data that a leader without the setting `followers` can start from."""
+    """Whether the data directory holds a leader's data, from which a node can start without the setting `followers`."""
     if values.get("memory") or ("data_dir" not in values and (DATA_PARENT / values["follower_id"]).exists()):
         return False
     data_dir = values.get("data_dir", DATA_PARENT / "leader")

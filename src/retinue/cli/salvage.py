@@ -1,4 +1,4 @@
-"""Subcommand `salvage`: which store it means, its report, and the steps from its backup to a running node."""
+"""`retinue salvage`: find the damaged store, report what was saved, and print the steps to a running node."""
 
 import argparse
 import itertools
@@ -30,7 +30,7 @@ _STORE_FILES = "retinue.db*"
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add this subcommand."""
+    """Add the subcommand `salvage`."""
     parser = add_subcommand(subcommands, "salvage", _salvage, "save what can be read of a damaged store as a backup")
     parser.set_defaults(needs_posix=True)
     parser.add_argument("file", metavar="FILE", help="a new file; compressed if the name ends in .gz")
@@ -70,7 +70,7 @@ def _salvage(parsed: argparse.Namespace) -> int:
 
 
 def _store(parsed: argparse.Namespace) -> Path:
-    """The directory that is meant, or its only subdirectory with a store."""
+    """The directory of the store to salvage: the given directory, or its only subdirectory that has a store."""
     from retinue.server.backup.restoring import has_data  # not at the top: Windows has no store
 
     home = None if parsed.data_dir else destination.chosen_home(parsed, has_local_cluster=False)
@@ -92,7 +92,7 @@ def _store(parsed: argparse.Namespace) -> Path:
 
 
 def _is_copy(store: Path) -> bool:
-    """Whether a node has set these files aside within its data directory."""
+    """Whether `store` is the subdirectory of a data directory in which a node has set damaged files aside."""
     from retinue.node.storage.directory import COPY_NAME, LOCK_NAME  # not at the top: Windows has no store
 
     return store.name == COPY_NAME and (store.parent / LOCK_NAME).exists()
@@ -144,14 +144,15 @@ def _alternatives(report: Salvaged, store: Path, *, has_guessed: bool) -> Iterat
 
 
 def _next_steps(store: Path, file: Path) -> tuple[Path, list[str]]:
-    """The directory of the home, local cluster or node that a store belongs to, and the steps that replace it."""
+    """Return the directory of the home, local cluster or node that has this store, and the steps to replace it."""
     for directory in store.parents[:2]:  # The store may be a copy within a data directory.
         with suppress(RetinueError):
             identity = Home(directory).identity()
             options = "--name", identity.name, "--address", identity.address, "--port", identity.port
             stop = f"Stop the node and set its home aside: {_command('leave', '--force', '--home', directory)}"
             start = f"Start the new node: {_command('restore', file, '--home', directory, *options)}"
-            if ".aside-" in directory.name:  # A node there would pass for a leftover that may be deleted.
+            # A new node in a home that was set aside could be mistaken for a leftover, and deleted.
+            if ".aside-" in directory.name:
                 stop = "This home was set aside. If a new one has taken its place, back that up and let it leave."
                 start = f"Start the new node, adding your --home if any: {_command('restore', file, *options)}"
             return directory, [

@@ -15,7 +15,7 @@ TIMEOUT_S = 5.0
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add this subcommand."""
+    """Add the subcommand `ca`."""
     ca = add_subcommand(subcommands, "ca", _ca, "print the cluster's CA certificate, for curl and other clients")
     ca.add_argument("--hash", action="store_true", help="print its SHA-256 hash, for ?ca= in a cluster URL")
     ca.add_argument("--unverified", action="store_true", help="do not verify the node: safe only on its own machine")

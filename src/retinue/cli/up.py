@@ -28,7 +28,7 @@ COLUMNS = ("", "node", "role", "state", "T", "lag", "url", "pid")
 
 
 def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
-    """Add this subcommand."""
+    """Add the subcommand `up`."""
     parser = add_subcommand(subcommands, "up", _up, "run a local cluster until Ctrl-C and watch it")
     add_cluster_options(parser)
 

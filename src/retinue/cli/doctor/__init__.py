@@ -1,4 +1,8 @@
-"""`retinue doctor`: the command and its output. `gathering.py` asks the nodes, `diagnosis.py` judges their reports."""
+"""`retinue doctor`, which names each problem of a cluster with its cure. This module has the command and its output.
+
+Begin with `gathering.py`, which collects the nodes' reports in a `Survey`. `diagnosis.py` runs the checks on that
+survey, and `cures.py` defines the findings that they return.
+"""
 
 import argparse
 import os
@@ -81,7 +85,7 @@ def _doctor(parsed: argparse.Namespace) -> int:
 
 
 def _survey(parsed: argparse.Namespace, to: destination.ChosenCluster) -> Survey:
-    """Ask the cluster that the command means, and note what this machine knows of it."""
+    """Survey the cluster that the command addresses, and add what this machine knows of its home or local cluster."""
     cluster = running_cluster(os.environ)
     if cluster is not None and {*to.urls} <= {*map(cluster.url, cluster.names)}:
         return msgspec.structs.replace(survey_cluster(to.urls, to.token, to.ca), local_dir=str(cluster.data_dir))

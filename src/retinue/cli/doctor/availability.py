@@ -19,7 +19,7 @@ MAX_LAG_VERSIONS = 10_000
 
 
 def check_availability(survey: Survey) -> list[Finding]:
-    """The findings in the order in which to cure them."""
+    """Check the members, the leader, the links and the replicas. Returns the findings in the order to cure them."""
     own = list(_own_machine(survey))
     findings = [*own, *_moved_members(survey), *_absent_members(survey, bool(own)), *_non_members(survey, bool(own))]
     findings += check_damage(survey)
@@ -31,7 +31,7 @@ def check_availability(survey: Survey) -> list[Finding]:
 
 
 def _lost_data(survey: Survey) -> Iterator[Finding]:
-    """Nodes respond, and none of them as a member."""
+    """The finding for a cluster in which some nodes respond, but none of them is a member with data."""
     all_respond = all(isinstance(each, NodeReport) for each in survey.others.values())
     if all_respond or not survey.members:
         restore = Step(HERE, action="run `retinue leave --force` everywhere, then `retinue restore FILE --home`")
@@ -46,7 +46,7 @@ def _followers(survey: Survey) -> dict[str, FollowerStatus]:
 
 
 def _own_machine(survey: Survey) -> Iterator[Finding]:
-    """What only this machine can tell of its node."""
+    """The finding on this machine's node, from what only this machine knows: its home, process and address."""
     if (own := survey.machine) is None:
         return
     member = next((each.name for each in survey.members if each.label == own.label), None)
@@ -55,7 +55,7 @@ def _own_machine(survey: Survey) -> Iterator[Finding]:
 
 
 def _own_process(survey: Survey, own: Machine, member: str | None) -> tuple[str, list[Cure]] | None:
-    """Why this machine's node does not run or serve."""
+    """The problem and its cures if this machine's node does not run or does not serve; otherwise `None`."""
     steps, status = Steps(survey), survey.own and survey.own.status
     start, leave = Cure([steps.run(HERE, "start")]), [steps.leave(HERE)]
     if own.lost_address and member in survey.nodes:
@@ -69,7 +69,7 @@ def _own_process(survey: Survey, own: Machine, member: str | None) -> tuple[str,
         return f"{own.label} has not finished joining.", [start, Cure(leave, "still_wrong")]
     if not own.is_running:
         last_resort = leave if member is None else steps.resync(member)
-        if not survey.nodes:  # Nobody can tell whether another copy of its data exists.
+        if not survey.nodes:  # No member responds, so this node may have the only replica of the data.
             last_resort = [steps.run(HERE, "logs")]
         return f"The node of {own.label} is not running.", [start, Cure(last_resort, "still_wrong")]
     if isinstance(failure := survey.others.get(own.url), Failure) and not failure.cure:
@@ -81,7 +81,7 @@ def _own_process(survey: Survey, own: Machine, member: str | None) -> tuple[str,
 
 
 def _own_membership(survey: Survey, own: Machine, member: str | None) -> tuple[str, list[Cure]] | None:
-    """Why this machine's running node may not be the member that the others look for."""
+    """The problem and its cures if this machine's node may not be the member that the others expect; else `None`."""
     status, leave = survey.own and survey.own.status, [Steps(survey).leave(HERE)]
     if_stale, others = Cure(leave, "machine_stale"), survey.nodes.keys() - {status and status.node}
     if member is not None and survey.url(member) != own.listed_url and member not in others:
@@ -115,13 +115,13 @@ def _reference_url(survey: Survey) -> str:
 
 
 def _move(survey: Survey, name: str) -> list[Step]:
-    """Let a member take its machine's address, and announce it to the nodes that respond."""
+    """The `retinue move` command that gives a member its machine's address, and sends that to the responding nodes."""
     others = [urlsplit(each.status.own_url).netloc for other, each in survey.nodes.items() if other != name]
     return [Steps(survey).run(survey.label(name), shlex.join(["move", *others]))]
 
 
 def _moved_members(survey: Survey) -> Iterator[Finding]:
-    """Members that others list under an earlier address."""
+    """A finding for each member that other members list under an earlier address."""
     for name, report in survey.nodes.items() if survey.has_homes else ():
         listed = {each.url for other in survey.nodes.values() for each in other.status.members if each.name == name}
         if old := sorted(listed - {report.status.own_url}):
@@ -166,12 +166,15 @@ def _if_blocked(survey: Survey, name: str) -> Cure:
 
 
 def _if_moved(survey: Survey, name: str) -> list[Cure]:
-    """A move needs the network, so that comes first."""
+    """The cures for a member whose address may have changed.
+
+    The network comes first, because `retinue move` needs it.
+    """
     return [_if_blocked(survey, name), Cure(_move(survey, name), "address_changed")] if survey.has_homes else []
 
 
 def _if_lost(survey: Survey, name: str) -> list[Cure]:
-    """The replacement of a member, if that can work. Otherwise the finding `majority` has the cure."""
+    """The cure that replaces a lost member, if that loses no data. Otherwise the finding `majority` has the cure."""
     if not survivors.has_safe_repair(survey):
         return []
     steps = Steps(survey)
@@ -186,7 +189,7 @@ def _start_over(survey: Survey, name: str) -> list[Step]:
 
 
 def _wrong_node(survey: Survey, member: MemberStatus, found: NodeReport) -> tuple[str, list[Cure]]:
-    """The node at a member's address is not that member."""
+    """The problem and its cures if the node at a member's address is not that member."""
     steps, status, name = Steps(survey), found.status, member.name
     what = _misplaced(survey, status)
     if not status.cluster_id:
@@ -202,7 +205,7 @@ def _wrong_node(survey: Survey, member: MemberStatus, found: NodeReport) -> tupl
 
 
 def _misplaced(survey: Survey, status: Status) -> str:
-    """What a node is that is not the member expected."""
+    """Describe a node that is not the expected member, as the rest of a sentence that begins with the node's name."""
     assert survey.reference is not None
     if not status.cluster_id:
         return "has no data yet: a leader must list it, and have a link to it."
@@ -216,7 +219,7 @@ def _misplaced(survey: Survey, status: Status) -> str:
 
 
 def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
-    """Given addresses that are not those of members."""
+    """A finding for each given address that is not the address of a member."""
     listed = {member.url for member in survey.members}
     if survey.machine is not None and (is_own_reported or survey.machine.listed_url in listed):
         listed |= {survey.machine.url, survey.machine.listed_url}
@@ -224,10 +227,11 @@ def _non_members(survey: Survey, is_own_reported: bool) -> Iterator[Finding]:
     steps, correct = Steps(survey), Step(HERE, action="correct --url or RETINUE_URL")
     for url, found in survey.others.items():
         machine = urlsplit(url).hostname or url
-        if url in listed or (survey.machine is not None and survey.nodes):  # The node rewrites a home's list.
+        # A home's node corrects its own list of addresses.
+        if url in listed or (survey.machine is not None and survey.nodes):
             continue
         if isinstance(found, NodeReport):
-            if survey.has_homes and not survey.members:  # See `_lost_data`.
+            if survey.has_homes and not survey.members:  # `_lost_data` reports this case.
                 continue
             cures = [Cure([steps.leave(machine), correct] if found.status.is_shut_out else [correct])]
             yield Finding(level, Check.ADDRESS, None, f"The node at {url} {_misplaced(survey, found.status)}", cures)
@@ -284,7 +288,11 @@ def _lost_majority(survey: Survey) -> Finding:
 
 
 def _accept_loss(survey: Survey, survivor: str) -> list[Step]:
-    """Homes become a new cluster, unless all of them run and damage has taken their votes."""
+    """The command that continues with one survivor, and accepts the loss of writes.
+
+    For homes it is `retinue recover`, unless all of them run and damage has taken their votes. Otherwise it is a
+    promotion with `--accept-loss`.
+    """
     steps = Steps(survey)
     is_damage = any(each.status.damage and not each.status.voter for each in survey.reports.values())
     if survey.has_homes and (survivors.absent(survey) or not is_damage):
@@ -295,7 +303,10 @@ def _accept_loss(survey: Survey, survivor: str) -> list[Step]:
 
 
 def _links(survey: Survey) -> Iterator[Finding]:
-    """Links between nodes that respond. Those to a node that is down follow from that."""
+    """A finding for each broken link between running nodes.
+
+    A link to a node that is down needs no finding of its own.
+    """
     steps = Steps(survey)
     running = survivors.running(survey) - survey.waiting.keys()
     for name, report in survey.nodes.items():
@@ -319,20 +330,23 @@ def _links(survey: Survey) -> Iterator[Finding]:
 
 
 def _late_follower(survey: Survey, leader: str, name: str) -> Finding:
-    """A follower that reports, has a link and accepts new connections is not behind a closed port."""
+    """The finding for a follower that does not respond to the leader in time, although their link is open.
+
+    Such a follower also accepts new connections, so a closed port is not the cause.
+    """
     steps, status = Steps(survey), survey.nodes[name].status
     problem = f"{survey.label(name)} does not respond to {survey.label(leader)} in time, though their link is open."
     if status.has_slow_disk:
         problem += f" Its disk is slow: a sync takes {status.sync_ms:.0f} ms."
         cures = [Cure([steps.relieve_disk(name), *steps.wait()])]
-    else:  # It takes several commits to measure a disk.
+    else:  # The disk may still be the cause: it takes several commits to measure it.
         problem += " Its disk or its machine may be overloaded, or the link may lose packets."
         cures = [Cure(steps.wait()), Cure(steps.restart(name), "still_wrong")]
     return Finding("wrong", Check.LINK, leader, problem, cures)
 
 
 def _replicas(survey: Survey) -> Iterator[Finding]:
-    """The gravest problem of each node's copy of the data."""
+    """A finding for the most serious problem of each node's replica."""
     steps, leader, followers = Steps(survey), survey.leader, _followers(survey)
     for name, report in survey.nodes.items():
         status, label, follower = report.status, survey.label(name), followers.get(name)
@@ -342,7 +356,7 @@ def _replicas(survey: Survey) -> Iterator[Finding]:
                 "wrong", Check.QUARANTINE, name, f"{label} is in quarantine: its history differs.", [Cure(resync)]
             )
         elif status.damage is not None and status.damage.state == "catching_up":
-            continue  # See `check_damage`.
+            continue  # `check_damage` reports this case.
         elif status.why_not_serving:
             cures = [wait, Cure(steps.restart(name), "still_wrong")]
             yield Finding("wrong", Check.HEALTH, name, f"{label} does not serve. {status.why_not_serving}", cures)

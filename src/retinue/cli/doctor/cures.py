@@ -13,14 +13,14 @@ from retinue.cluster.home.addresses import DEFAULT_PORT
 
 HERE = "this machine"
 NEW_MACHINE = "a new machine"
-"""No member can have these names."""
+"""Placeholders for the machine of a `Step`. No member can have these names."""
 
 _WAIT = "doctor --wait 30"
 
 When = Literal[
     "always", "machine_up", "machine_lost", "address_changed", "network_blocked", "machine_stale", "still_wrong"
 ]
-"""What only the operator knows: the case in which a cure applies."""
+"""The case in which a cure applies. Only the operator can tell which case holds."""
 
 _CASES: dict[When, str] = {
     "always": "",
@@ -34,39 +34,42 @@ _CASES: dict[When, str] = {
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A command, or else an action that no command of ours can do."""
+    """One step of a cure: a `retinue` command, or else an action that the operator must take by hand."""
 
     machine: str
     command: str | None = None
-    """`TICKET` in it stands for the ticket that the step before has printed."""
+    """The command to run. `TICKET` in it stands for the ticket that the previous step has printed."""
     action: str | None = None
 
     def __str__(self) -> str:
-        """The step for an operator, whom the command may ask."""
+        """The step as text for an operator. `--yes` is left out, so that the command asks for confirmation."""
         return f"on {self.machine}: {self.action if self.command is None else self.command.removesuffix(' --yes')}"
 
 
 class Cure(msgspec.Struct, frozen=True):
-    """Steps to take in order."""
+    """One way to end a problem: the steps to take in order, and the case in which they apply."""
 
     steps: list[Step]
     when: When = "always"
 
     @property
     def case(self) -> str:
-        """When it applies, in words. A machine that is to leave is named: the wrong one would cost a member."""
+        """The case in which the cure applies, in words.
+
+        A machine that is to leave is named, because leaving on the wrong machine would cost the cluster a member.
+        """
         leaving = (step.machine for step in self.steps if (step.command or "").startswith("retinue leave"))
         return _CASES[self.when].format(leaving=next(leaving, "it"))
 
     @property
     def lines(self) -> list[str]:
-        """The cure for a terminal."""
+        """The cure as lines of text for a terminal."""
         case = self.case
         return [f"{case}:", *(f"  {step}" for step in self.steps)] if case else [*map(str, self.steps)]
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One problem."""
+    """One problem that a check has found, with its cures."""
 
     level: Literal["wrong", "warning"]
     """`wrong`: a part of the cluster does not work now. `warning`: a risk."""
@@ -74,7 +77,7 @@ class Finding(msgspec.Struct, frozen=True):
     member: str | None
     problem: str
     cures: list[Cure]
-    """Alternatives: take the first whose case applies."""
+    """The alternative cures. The operator takes the first one whose case applies."""
 
     @property
     def needs_only_time(self) -> bool:
@@ -90,42 +93,42 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Steps:
-    """The steps that suit a cluster: one of homes, the local cluster, or nodes that the operator starts."""
+    """Builds the steps of cures to suit the kind of cluster: homes, the local cluster, or nodes started by hand."""
 
     def __init__(self, survey: Survey) -> None:
         self._survey = survey
 
     def run(self, machine: str, words: str) -> Step:
-        """A subcommand on the machine with this label."""
+        """The step that runs the subcommand `words` on the machine with this label."""
         own = self._survey.machine
         option = own.home_option if own is not None and machine in (own.label, HERE) else ""
         command, yes, _ = words.partition(" --yes")
         return Step(machine, f"retinue {command}{option}{yes}")
 
     def send(self, name: str, words: str) -> Step:
-        """A subcommand that is addressed to a member that responds."""
+        """The step that addresses the subcommand `words` to the member `name`, which must have responded."""
         survey = self._survey
         if survey.has_homes:
             return self.run(survey.label(name), words)
         return Step(HERE, f"retinue {words} --url {shlex.quote(survey.nodes[name].url)}")
 
     def to_cluster(self, words: str) -> Step:
-        """A subcommand that is addressed to the member that knows most."""
+        """The step that addresses the subcommand `words` to the best-informed member, usually the leader."""
         assert self._survey.reference is not None
         return self.send(self._survey.reference.status.node, words)
 
     def do(self, name: str, action: str) -> Step:
-        """An action on a member's machine."""
+        """The step in which the operator takes an action by hand on a member's machine."""
         return Step(self._survey.label(name), action=action)
 
     def wait(self) -> list[Step]:
-        """Give the cluster time."""
+        """The steps that wait for the cluster to recover by itself, with `doctor --wait`."""
         if not (self._survey.nodes or self._survey.has_homes) and self._survey.reference is not None:
             return [self.run(HERE, f"{_WAIT} --url {shlex.quote(self._survey.reference.url)}")]
         return [self.to_cluster(_WAIT) if self._survey.nodes else self.run(HERE, _WAIT)]
 
     def restart(self, name: str) -> list[Step]:
-        """Start a member's node, also if it hangs."""
+        """The steps that start a member's node, or restart it if it hangs."""
         if self._survey.has_homes:
             return [self.run(self._survey.label(name), "restart")]
         if self._survey.local_dir:
@@ -133,32 +136,32 @@ class Steps:
         return [self.do(name, "start or restart the node")]
 
     def resync(self, name: str) -> list[Step]:
-        """Let a member fetch the data again."""
+        """The steps that make a member set its data aside and fetch it again."""
         if self._survey.has_homes:
             return [self.run(self._survey.label(name), "resync --yes")]
         return [self.do(name, "stop the node, move its data directory away and start it again")]
 
     def relieve_disk(self, name: str) -> Step:
-        """Make a member's syncs fast again."""
+        """The step that makes a member's slow disk fast again."""
         return self.do(name, "stop what else loads the disk, or move the data directory to a faster one")
 
     def needed_promotion(self) -> list[Step]:
-        """The promotion of a survivor, if they are too few for an election."""
+        """The step that promotes a surviving voter, if there is no leader and too few voters for an election."""
         survey, voters = self._survey, survivors.voters(self._survey)
         if survey.leader is not None or len(voters) >= survivors.voters_needed(survey):
             return []
         return [self.send(survivors.most_advanced(survey, voters), "promote")]
 
     def add(self) -> list[Step]:
-        """Add a member."""
+        """The steps that add a member."""
         return self._admit("invite", "member add URL")
 
     def replace(self, name: str) -> list[Step]:
-        """Give a member a new machine."""
+        """The steps that replace a member with a node on a new machine."""
         return self._admit(f"invite --replace {self._survey.label(name)}", f"member replace {name} URL")
 
     def rejoin(self, name: str) -> list[Step]:
-        """Let the machine at a member's address start over as that member."""
+        """The steps that make the machine at a member's address start over as that member, without its data."""
         if not self._survey.has_homes:
             return self.resync(name)
         label = self._survey.label(name)
@@ -167,7 +170,7 @@ class Steps:
         return [self.leave(label), self.to_cluster(f"invite --replace {label}"), self.run(label, join)]
 
     def leave(self, machine: str) -> Step:
-        """Clean up a machine, without a change of the members."""
+        """The step that takes a machine's node out of service, without a change of the members."""
         if self._survey.has_homes:
             return self.run(machine, "leave --force --yes")
         return Step(machine, action="stop the node")

@@ -12,9 +12,9 @@ from retinue.node.links.handshake import UPGRADE_STEP
 
 
 def diagnose(survey: Survey) -> list[Finding]:
-    """All problems in the order in which to cure them, those that are wrong first."""
+    """Run all checks, and return the findings in the order in which to cure them: level `wrong` before `warning`."""
     if refusal := _incompatible_releases(survey):
-        return [refusal]  # It causes missing links and leaders, whose usual cures would not help.
+        return [refusal]  # This problem causes missing links and leaders, whose usual cures would not help.
     findings = [*check_availability(survey), *(check_risks(survey) if survey.nodes else ())]
     return sorted(findings, key=lambda finding: (finding.level != "wrong", finding.needs_only_time))
 

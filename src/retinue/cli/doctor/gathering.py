@@ -1,4 +1,4 @@
-"""Asking the nodes: first the given addresses, then the members that they list."""
+"""Collecting the nodes' reports: first from the given addresses, then from the members that they list."""
 
 import threading
 import time
@@ -26,7 +26,7 @@ from retinue.plumbing.status import Links, MemberStatus, Status
 
 TIMEOUT_S = 2.0
 MAX_ROUNDS = 4
-"""A listed member may know a newer list."""
+"""How many times newly listed members are queried. Each of them may know a newer list of members."""
 
 _PATHS = ("/status", "/config", "/links")
 _Timed = tuple[Response, float, float]
@@ -36,26 +36,28 @@ class Survey(msgspec.Struct, frozen=True):
     """The reports from one cluster."""
 
     reference: NodeReport | None
-    """The node that knows most: the leader, if it responds. `None` if no node responds."""
+    """The report of the best-informed node, which is the leader if it responds. `None` if no node responds."""
     members: list[MemberStatus]
     nodes: dict[str, NodeReport]
     """The members that responded, by name."""
     others: dict[str, NodeReport | Failure]
-    """By URL: what gave no report, or that of no member."""
+    """By URL, the addresses that gave no report, and the reports of nodes that are not members."""
     machine: Machine | None = None
     """This machine, if the survey began at its home."""
     local_dir: str = ""
-    """The directory of the local cluster, if the survey is of that."""
+    """The directory of the local cluster, if that is the surveyed cluster; otherwise empty."""
 
     own: NodeReport | None = None
     """The report of this machine's node, whether or not that is a member."""
     waiting: dict[str, NodeReport] = {}
-    """The nodes with damaged files that serve no data, which are in neither `nodes` nor `others`. By member name, or
-    else by the label of this machine or by address."""
+    """The reports of nodes that serve no data because their files are damaged. They are not in `nodes` or `others`.
+
+    The key is the member name if that is known, and otherwise this machine's label or the node's address.
+    """
 
     @property
     def has_homes(self) -> bool:
-        """Whether the cluster was made by `init` and `join`, as far as its settings tell."""
+        """Whether the cluster was made by `init` and `join`, judging by its settings."""
         settings = {} if self.reference is None else self.reference.settings
         home = Home(Path(settings.get("data_dir") or "").parent)
         has_layout = Path(settings.get("peer_secret_file") or "") == home.secret_file
@@ -64,7 +66,7 @@ class Survey(msgspec.Struct, frozen=True):
 
     @property
     def reports(self) -> dict[str, NodeReport]:
-        """Those of `waiting` and of `nodes`."""
+        """The reports of all members that responded, including those that serve no data because of damaged files."""
         return self.waiting | self.nodes
 
     @property
@@ -78,12 +80,12 @@ class Survey(msgspec.Struct, frozen=True):
         return next(member.url for member in self.members if member.name == name)
 
     def label(self, name: str) -> str:
-        """The operator's name for a member, or else the cluster's."""
+        """The operator's label for a member, or its member name if it has no label."""
         return next((member.label for member in self.members if member.name == name), "") or name
 
 
 def survey_home(home: Home, hints: Sequence[str] = (), token: str = "", home_option: str = "") -> Survey:
-    """Ask this machine's node, the members that its home lists, and the nodes at `hints`."""
+    """Collect the reports of this machine's node, of the members that its home lists, and of the nodes at `hints`."""
     identity, url = home.identity(), process.own_url(home)
     is_running = process.running(home) is not None
     lost = identity.address if addresses.is_address_gone(identity) else ""
@@ -91,7 +93,8 @@ def survey_home(home: Home, hints: Sequence[str] = (), token: str = "", home_opt
     own_url = url if is_running and not lost else ""  # Otherwise another node may respond there.
     urls = [*filter(None, [own_url]), *home.member_urls(), *hints]
     survey = survey_cluster(urls, token or home.operator_token(), home.ca_file, own_url)
-    if survey.own is not None and survey.own.is_waiting:  # It may have forgotten its name, and its home has not.
+    # A damaged node may have forgotten its name, but its home still has it.
+    if survey.own is not None and survey.own.is_waiting:
         own, listed = survey.own, (each.name for each in survey.members if each.label == identity.name)
         waiting = {name: each for name, each in survey.waiting.items() if each.url not in (own_url, identity.url)}
         name = next(listed, None) or _member_at(survey.members, identity.url) or identity.name
@@ -100,7 +103,7 @@ def survey_home(home: Home, hints: Sequence[str] = (), token: str = "", home_opt
 
 
 def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str = "") -> Survey:
-    """Ask all members. Raises `SettingsError` for an unusable address or CA."""
+    """Collect the reports of the nodes at `urls` and of all members. Raises `SettingsError` for a bad address or CA."""
     results = _ask(dict.fromkeys((parse_address(url).url for url in urls), token), ca)
     given = set(results)
     for _ in range(MAX_ROUNDS):
@@ -119,7 +122,10 @@ def survey_cluster(urls: Sequence[str], token: str, ca: Ca = None, own_url: str 
 
 
 def _arrange(results: Mapping[str, NodeReport | Failure]) -> Survey:
-    """Sort the results. What a waiting node remembers of the members counts only if no other node knows them."""
+    """Build a survey from the results by URL.
+
+    A damaged node's list of members is used only if no intact member responds.
+    """
     damaged = {url: each for url, each in results.items() if isinstance(each, NodeReport) and each.is_waiting}
     survey = _arrange_intact({url: each for url, each in results.items() if url not in damaged})
     if damaged and not survey.nodes:
@@ -131,7 +137,7 @@ def _arrange(results: Mapping[str, NodeReport | Failure]) -> Survey:
 
 
 def _waiting_name(survey: Survey, report: NodeReport) -> str:
-    """A waiting node may have forgotten its name, so its address tells which member it is."""
+    """The member at a damaged node's address, or else that address. The node itself may have forgotten its name."""
     unmatched = [each for each in survey.members if each.name not in survey.nodes]
     name = _member_at(unmatched, report.url) or _member_at(unmatched, report.settings.get("advertise_url"))
     return name or urlsplit(report.url).netloc
@@ -142,7 +148,10 @@ def _member_at(members: Sequence[MemberStatus], url: str | None) -> str | None:
 
 
 def _arrange_intact(results: Mapping[str, NodeReport | Failure]) -> Survey:
-    """Take the cluster to which most nodes belong, or its successor, and match its members with the reports."""
+    """Build a survey from the results of undamaged nodes, by matching the members of their cluster with the reports.
+
+    That cluster is the one to which most nodes belong, or the one that has superseded it by `retinue recover`.
+    """
     reports = [each for each in results.values() if isinstance(each, NodeReport)]
     if not reports:
         return Survey(None, [], {}, dict(results))
@@ -173,7 +182,7 @@ def _knowledge(report: NodeReport) -> tuple[bool, int, bool, int]:
 def _ask(
     tokens: Mapping[str, str], ca: Ca, *, listed: bool = False, withheld: bool = False
 ) -> dict[str, NodeReport | Failure]:
-    """Ask these addresses concurrently, each with its token."""
+    """Request the reports of these addresses concurrently. `tokens` maps each address to the token to send there."""
     wait_for_names(tokens)
     calls = {url: [_begin(partial(_get, url, path, token, ca)) for path in _PATHS] for url, token in tokens.items()}
     wait([future for futures in calls.values() for future in futures], TIMEOUT_S)
@@ -204,7 +213,11 @@ def _ask(
 
 
 def _unreachable(url: str, error: Unreachable) -> Failure:
-    """A failure with a remedy of its own, such as a certificate of another CA, is not that of a node that is down."""
+    """Convert a connection error to a `Failure`.
+
+    Only an error with a specific remedy, such as a certificate of another CA, gets a cure. Any other counts as a node
+    that is down.
+    """
     failure = error.__context__
     if not isinstance(failure, NotSent):
         return Failure(url, error.detail)

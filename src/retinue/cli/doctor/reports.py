@@ -8,7 +8,7 @@ from retinue.plumbing.status import Probe, RefusedPeer, Status
 
 
 class NodeReport(Struct, frozen=True):
-    """What one node says of itself."""
+    """One node's responses to `GET /status`, `/config` and `/links`."""
 
     url: str
     status: Status
@@ -32,25 +32,25 @@ class Failure(Struct, frozen=True):
     url: str
     reason: str
     cure: str = ""
-    """Empty if the node is down or silent."""
+    """What to do about this failure; empty if the node is down or silent."""
     is_silent: bool = False
     is_damaged: bool = False
-    """Whether it cannot check the token because its store is damaged."""
+    """Whether the node cannot check the token because its store is damaged."""
     is_too_old: bool = False
-    """Whether the nodes of this release refuse its links."""
+    """Whether the node's release is so old that nodes of this release refuse its links."""
 
 
 class Machine(Struct, frozen=True):
-    """What this machine's home tells of its node."""
+    """What this machine knows of its own node, from the home, the process and the network interfaces."""
 
     label: str
     url: str
-    """Where this machine reaches the node."""
+    """The URL at which this machine reaches the node."""
     listed_url: str
-    """Where others do."""
+    """The URL at which other machines reach the node."""
     is_running: bool
     is_joining: bool
     lost_address: str
     """The node's address, if the machine no longer has it."""
     home_option: str = ""
-    """What a command on this machine needs to find the home."""
+    """The `--home` option that a command on this machine needs to find the home; empty if it needs none."""

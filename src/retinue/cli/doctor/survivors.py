@@ -12,7 +12,7 @@ def voters(survey: Survey) -> list[str]:
 
 
 def running(survey: Survey) -> set[str]:
-    """The members that respond, if only without data. Another node at a member's address says nothing of it."""
+    """The members whose node responds, with or without data. Another node at a member's address does not count."""
     found = {member.name: survey.others.get(member.url) for member in survey.members}
     empty = (name for name, each in found.items() if isinstance(each, NodeReport) and not each.status.cluster_id)
     return {*survey.nodes, *survey.waiting, *empty}
@@ -24,7 +24,7 @@ def absent(survey: Survey) -> list[str]:
 
 
 def healing(survey: Survey) -> list[str]:
-    """The waiting nodes that may yet heal with their data. Until they have tried, no loss is to be accepted."""
+    """The damaged nodes that may still heal and keep their data. No cure accepts a loss until they have tried."""
     uptimes = (report.status.uptime_s for report in survey.nodes.values())
     has_new_source = any(uptime_s is not None and uptime_s < NO_SOURCE_S for uptime_s in uptimes)
     final = () if has_new_source else ("no_source", "last_copy")
@@ -40,7 +40,7 @@ def voters_needed(survey: Survey) -> int:
 
 
 def has_safe_repair(survey: Survey) -> bool:
-    """Whether the others can be replaced without a loss.
+    """Whether the members that do not respond can be replaced without losing an acknowledged write.
 
     If the write quorum is all followers, each voter has every acknowledged write, and a new disk counts at once.
     """
@@ -53,12 +53,12 @@ def has_safe_repair(survey: Survey) -> bool:
 
 
 def progress(report: NodeReport) -> tuple[bool, int, int]:
-    """Orders nodes by how much of the cluster's history they hold."""
+    """The sort key that orders nodes by how much of the cluster's history they hold."""
     return not report.status.quarantined, report.status.trusted, report.status.last_version
 
 
 def most_advanced(survey: Survey, names: list[str] | None = None) -> str:
-    """The one with the most data among these members, or among all that respond. Of equal ones, a voter."""
+    """The member with the most data among `names`, or among all that respond. In a tie, a voter is preferred."""
     return max(names or survey.nodes, key=lambda name: (progress(survey.nodes[name]), survey.nodes[name].status.voter))
 
 
