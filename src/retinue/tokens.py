@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 RECHECK_INTERVAL_S = 1.0
 
 CLIENT_FILE_VARIABLE = "RETINUE_CLIENT_TOKEN_FILE"
-"""Names a file with a client's token. `RETINUE_TOKEN_FILE` is the node's setting."""
+"""The variable that names a file with a client's token. `RETINUE_TOKEN_FILE` is taken: it is a node's setting."""
 
 ROLES = ("read", "write", "admin")
 """The names of the roles that a token can have."""
@@ -53,20 +53,20 @@ class Role(enum.IntEnum):
 
 TOKEN_BYTES = 32
 TOKEN_LENGTH = 43
-"""The characters of `TOKEN_BYTES` in Base64."""
+"""The length of a token, which is `TOKEN_BYTES` in Base64."""
 
 MIN_SECRET_BYTES = 32
 
 _LINE = re.compile(rf"({'|'.join(ROLES)})\s+([0-9A-Fa-f]{{64}})")
 
 _HEX_TOKENS = re.compile(rb"(?=([0-9a-f]{64}))")
-"""What may be an operator token, or one of `openssl rand -hex 32`, at any place of a text."""
+"""Matches, anywhere in a text, what may be an operator token or a token from `openssl rand -hex 32`."""
 
 _CREATED_TOKENS = re.compile(rb"(?=([\w-]{%d}[AEIMQUYcgkosw048]))" % (TOKEN_LENGTH - 1))
-"""The same for a token of `create`, whose last character carries only four bits."""
+"""Matches, anywhere in a text, what may be a token from `create`. Its last character carries only four bits."""
 
 _OTHER_TOKENS = re.compile(rb"[\w-]{%d,64}" % TOKEN_LENGTH)
-"""What may be a token of another origin, as a word of its own."""
+"""Matches a whole word that may be a token of another origin."""
 
 _WINDOWS_DRIVES = ("9p", "drvfs", "virtiofs")
 """The file system types under which WSL mounts the drives of Windows."""
@@ -85,7 +85,7 @@ def read_token(file: Path, source: str) -> str:
     try:
         with file.open("rb") as opened:
             content = read_at_most(opened)
-    except FileNotFoundError:  # Its name is not shown, because that may be a misplaced token.
+    except FileNotFoundError:  # The file's name is not shown, because it may be a misplaced token.
         raise SettingsError(f"{source} names no file: give the path of a file that holds a token.") from None
     except OSError as error:
         raise SettingsError(f"{source}={file} cannot be read: {_why_unreadable(error)}.") from None
@@ -97,7 +97,10 @@ def read_token(file: Path, source: str) -> str:
 
 
 def _why_unreadable(error: OSError) -> str:
-    """A mounted file keeps the owner that it has on the host, who is seldom the user of the container."""
+    """The reason why a file cannot be read, with the user and group that need access if permission was denied.
+
+    A mounted file keeps the owner that it has on the host, who is seldom the user of the container.
+    """
     if isinstance(error, PermissionError) and not IS_WINDOWS:
         return f"{error.strerror}. Let user {os.geteuid()} or group {os.getegid()} read it"
     return str(error.strerror)
@@ -112,7 +115,7 @@ def checked(token: str) -> str:
 
 @dataclass(frozen=True)
 class TokenHash:
-    """One line of the file."""
+    """One line of a token file: a token's role and hash."""
 
     role: Role
     sha256: bytes
@@ -211,7 +214,10 @@ def read_secret(file: Path) -> bytes:
 
 @cache
 def _warn_once_of_byte_order_mark(file: Path) -> None:
-    """The mark stays in the secret, because the operator token and the CA of existing clusters follow from it."""
+    """Warn that a secret file begins with a byte order mark.
+
+    The mark stays part of the secret, because the operator token and the CA of existing clusters are derived from it.
+    """
     log.warning(
         "peer_secret_file=%s begins with a byte order mark, which is part of the secret. The same text without the "
         "mark is another secret, so give all nodes exact copies of one file.",
@@ -269,7 +275,10 @@ def _parsed(file: Path, descriptor: int, content: bytes) -> tuple[tuple[TokenHas
 
 
 def _writable_by_others(file: Path, descriptor: int) -> str:
-    """A user who can write to the file can grant any role. Reading it reveals only hashes."""
+    """An error message if other users can write to the token file; otherwise empty.
+
+    A user who can write to the file can grant any role. Reading it reveals only hashes.
+    """
     if not os.fstat(descriptor).st_mode & (stat.S_IWGRP | stat.S_IWOTH):
         return ""
     cure = f"run `chmod 600 {file}`, or `chmod 644` if another user runs the node."
@@ -306,7 +315,7 @@ class TokenFile:
         return max((known.line for known in self._tokens if known.sha256 == digest), default=0)
 
     def occur_in(self, text: bytes) -> bool:
-        """Whether one of the tokens is in a short text."""
+        """Whether any token of this file occurs in `text`, which should be short."""
         self._reload_if_changed()
         candidates = _CREATED_TOKENS.findall(text) + _HEX_TOKENS.findall(text) + _OTHER_TOKENS.findall(text)
         digests = {hashlib.sha256(each).digest() for each in candidates}
@@ -335,7 +344,7 @@ class TokenFile:
 
 
 class Authenticator:
-    """The tokens that need no log: those of a token file, and the operator token of each trusted peer secret.
+    """Checks the tokens that are not in the replicated log: a token file's, and each trusted secret's operator token.
 
     Raises `SettingsError` for an unusable token file.
     """
@@ -352,13 +361,16 @@ class Authenticator:
         return role
 
     def name_of(self, token: bytes) -> str:
-        """What to call a valid token: it has no name of its own. No token of the cluster has a colon in its name."""
+        """A name for a valid token, `file:<line>` or `secret:operator`; empty for an invalid token.
+
+        These names cannot collide with those of the cluster's tokens, which have no colon.
+        """
         if self._file is not None and (line := self._file.line_of(token)):
             return f"file:{line}"
         return "secret:operator" if self.role_of(token) else ""
 
     def occur_in(self, text: bytes) -> bool:
-        """Whether one of the tokens is in a short text."""
+        """Whether a token of the token file, or an operator token, occurs in `text`, which should be short."""
         if len(text) < TOKEN_LENGTH:
             return False
         if self._file is not None and self._file.occur_in(text):

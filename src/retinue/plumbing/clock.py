@@ -7,8 +7,8 @@ from functools import partial
 now_s: Callable[[], float] = time.monotonic
 """A monotonic clock that includes the time for which the machine was suspended.
 
-`time.monotonic` suits only on Windows. It stands still while Linux or macOS is suspended, although a TTL or a lease
-runs on, and while a test has frozen it with freezegun, although the nodes run on.
+`time.monotonic` is used only on Windows. Elsewhere it stands still while Linux or macOS is suspended, although a TTL or
+a lease runs on, and while a test has frozen it with freezegun, although the nodes run on.
 """
 
 if hasattr(time, "clock_gettime"):
@@ -22,4 +22,4 @@ cannot serve instead: under uvloop it counts whole milliseconds, and it stands s
 """
 
 cpu_s: Callable[[], float] = time.thread_time
-"""The CPU time that counts towards the limit of a step. A test replaces it together with `node_s`."""
+"""The clock of the CPU time that counts towards `step_limit_ms`. A test replaces it together with `node_s`."""

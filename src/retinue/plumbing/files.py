@@ -19,13 +19,13 @@ from retinue.plumbing.platforms import IS_MACOS, IS_WINDOWS, sync_descriptor, sy
 PRIVATE = 0o600
 PRIVATE_DIRECTORY = 0o700
 SMALL_BYTES = 16 << 20
-"""More than any file of settings, tokens or certificates has."""
+"""A size limit that no file of settings, tokens or certificates reaches."""
 GIT_RULES, _GIT_HEADER = ".gitignore", "# Created by retinue, to keep data and secrets out of git."
 _DISK_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 
 def read_at_most(file: BinaryIO, limit_bytes: int = SMALL_BYTES) -> bytes:
-    """The rest of an open file. Raises `OSError`, with `EFBIG` if there is more than this."""
+    """Read the rest of an open file. Raises `OSError`, with `EFBIG` if the rest is longer than `limit_bytes`."""
     chunks, size_bytes = [], 0
     while chunk := file.read(1 << 16):
         chunks.append(chunk)
@@ -37,7 +37,7 @@ def read_at_most(file: BinaryIO, limit_bytes: int = SMALL_BYTES) -> bytes:
 
 @contextmanager
 def replacing(file: Path, mode: int | None = PRIVATE, temporary: Path | None = None) -> Iterator[BinaryIO]:
-    """Replace a file or symbolic link with what the block writes, unless that raises.
+    """Replace a file or symbolic link atomically with what the block writes, unless the block raises.
 
     Without `mode`, the umask decides. Writers of one file take turns, unless each names its own `temporary` beside it.
     """
@@ -48,7 +48,7 @@ def replacing(file: Path, mode: int | None = PRIVATE, temporary: Path | None = N
         if mode not in (None, PRIVATE):
             os.fchmod(opened.fileno(), mode)
         sync_descriptor(opened.fileno())
-        if IS_WINDOWS:  # It cannot rename an open file. Elsewhere the lock must outlast the name.
+        if IS_WINDOWS:  # Windows cannot rename an open file. Elsewhere the lock must be held until the rename.
             opened.close()
         move(temporary, file)
 
@@ -60,9 +60,9 @@ def replace_file(file: Path, content: bytes, mode: int | None = PRIVATE) -> None
 
 
 def write_output(file: Path, content: bytes) -> None:
-    """Write to a path that belongs to the user, and change nothing about it but its content.
+    """Write to a path that the user has chosen, and change nothing about the file but its content.
 
-    That is atomic where a new file can take its place. A link, pipe, device or mount point is written in place.
+    The write is atomic if a new file can replace the old one. A link, pipe, device or mount point is written in place.
     """
     try:
         if not os.path.lexists(file):
@@ -83,7 +83,7 @@ def write_output(file: Path, content: bytes) -> None:
 
 
 def _is_replaceable(file: Path) -> bool:
-    """Whether a new file with the same mode would have the same names, owner, attributes and permissions."""
+    """Whether a new file can replace this one without changing its hard links, owner, extended attributes or ACL."""
     found = file.lstat()
     if IS_WINDOWS or not stat.S_ISREG(found.st_mode) or found.st_nlink > 1 or not os.access(file, os.W_OK):
         return False
@@ -97,7 +97,10 @@ def _is_replaceable(file: Path) -> bool:
 
 
 def make_directory(directory: Path, mode: int | None = PRIVATE_DIRECTORY, *, exist_ok: bool = True) -> None:
-    """Create a directory and its parents. For those, and without `mode`, the umask decides."""
+    """Create a directory and its parents.
+
+    The umask sets the mode of the parents, and of the directory without `mode`.
+    """
     missing = [each for each in (directory, *directory.parents) if not each.exists()]
     directory.mkdir(0o777 if mode is None else mode, parents=True, exist_ok=exist_ok)
     for each in missing:
@@ -118,7 +121,10 @@ def hide_from_git(directory: Path, patterns: Iterable[str]) -> None:
 
 
 def entries(directory: Path) -> list[Path]:
-    """The entries of a directory, except those of `hide_from_git` and the file system. `rm DIR/*` leaves these."""
+    """The entries of a directory, except `lost+found` and the files of `hide_from_git`.
+
+    A directory that was emptied with `rm DIR/*` may still have those.
+    """
     left_out = {_beside(directory / GIT_RULES).name, "lost+found"}
     found = [each for each in directory.iterdir() if each.name not in left_out]
     return [each for each in found if each.name != GIT_RULES or not _own_git_rules(directory)]
@@ -152,7 +158,7 @@ def move(source: Path, target: Path) -> Path:
 
 
 def delete_file(file: Path) -> None:
-    """Delete a file, if it exists, with what a killed write has left of it."""
+    """Delete a file if it exists, and the temporary file that a killed write of it may have left."""
     file.unlink(missing_ok=True)
     remove_leftover(file)
     sync_directory(file.parent)
@@ -195,7 +201,7 @@ def _where_supported() -> Iterator[None]:
 
 
 def remove_leftover(file: Path) -> None:
-    """Delete what a killed write has left of a file. A running one is awaited."""
+    """Delete the temporary file that a killed write of `file` has left. If a write is in progress, wait for its end."""
     if (temporary := _beside(file)).exists():
         remove_temporary(temporary, wait=True)
 
@@ -203,7 +209,7 @@ def remove_leftover(file: Path) -> None:
 def remove_temporary(temporary: Path, *, wait: bool) -> None:
     """Delete a temporary file of `replacing`. Without `wait`, it is deleted only if its writer has ended."""
     with suppress(FileNotFoundError):
-        if IS_WINDOWS:  # It refuses while the file is open.
+        if IS_WINDOWS:  # Windows refuses to delete a file that its writer still has open.
             temporary.unlink()
             return
         access = os.O_RDWR if os.access(temporary, os.W_OK) else os.O_RDONLY  # NFS locks only for writers.
@@ -226,13 +232,13 @@ def remove_temporary(temporary: Path, *, wait: bool) -> None:
 
 
 def _beside(file: Path) -> Path:
-    """The temporary file. Its name is fixed, so that a repeat removes what a killed attempt has left."""
+    """The path of the temporary file for a write of `file`. It is fixed, so the next write removes a leftover one."""
     return file.parent / f".{file.name}.new"
 
 
 @contextmanager
 def _created(temporary: Path, mode: int) -> Iterator[BinaryIO]:
-    """Create and lock this file, and delete it afterwards unless it was renamed."""
+    """Create and lock a temporary file, and delete it after the block unless it was renamed."""
     while True:
         try:
             opened = open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, mode))  # noqa: SIM115
@@ -243,7 +249,7 @@ def _created(temporary: Path, mode: int) -> Iterator[BinaryIO]:
             if not IS_WINDOWS:
                 _wait_for_lock(opened.fileno())
             if not _has_name(own := os.fstat(opened.fileno()), temporary):
-                continue  # Another writer has just taken it for a leftover.
+                continue  # Another writer has just deleted the file as a leftover.
             try:
                 yield opened
                 return

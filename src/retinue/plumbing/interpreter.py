@@ -13,7 +13,10 @@ from retinue.plumbing.platforms import python_of
 
 
 def _find_python() -> str:
-    """A server that embeds Python, such as uWSGI, gives its own program as `sys.executable`."""
+    """The path of the Python interpreter.
+
+    In a server that embeds Python, such as uWSGI, `sys.executable` is the server.
+    """
     if not Path(sys.executable or "").name.lower().startswith("python"):
         for prefix in (sys.exec_prefix, sys.base_exec_prefix):
             python = f"{prefix}/bin/python{sys.version_info.major}.{sys.version_info.minor}"
@@ -26,13 +29,13 @@ PYTHON = _find_python()
 
 
 def real_python() -> str:
-    """`PYTHON` without the links above its environment, such as a deployment's link to the current release."""
+    """`PYTHON`, with the symbolic links in its environment's path resolved, such as a link to the current release."""
     python = Path(PYTHON)
     return python_of(psutil.Process(), str(python.parent.parent.resolve() / python.parent.name / python.name))
 
 
 def with_import_path(environment: Mapping[str, str]) -> dict[str, str]:
-    """Let a Python child find retinue and its dependencies where this program has found them.
+    """A copy of `environment` whose `PYTHONPATH` lets a child find the same retinue and dependencies as this program.
 
     The other entries of `sys.path` are left out: a module of the application must not hide one that a node needs.
     """
@@ -45,7 +48,10 @@ def with_import_path(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _has_distributions(folder: Path) -> bool:
-    """Whether packages are installed in a folder. Others may be able to write to the current directory."""
+    """Whether packages are installed in a folder.
+
+    The current directory never counts, because others may write to it.
+    """
     with suppress(OSError):
         return any(folder.glob("*.dist-info")) and not folder.samefile(os.curdir)
     return False
@@ -57,18 +63,22 @@ class Installation:
 
     python: str = field(compare=False)
     folder: Path
-    """That of the interpreter, which has several names there."""
+    """The interpreter's directory. It is compared instead of `python`, because the interpreter has several names there.
+    """
     package: Path | None
-    """`None` if retinue is gone, or its dependencies are. An editable install has them in different places."""
+    """The directory of the package `retinue`; `None` if it or its dependencies are gone.
+
+    An editable install has the package and its dependencies in different places.
+    """
 
     @classmethod
     def own(cls) -> Installation:
-        """That of the processes which this program starts."""
+        """The installation on which the processes that this program starts will run."""
         return cls._find(real_python(), with_import_path(os.environ)["PYTHONPATH"])
 
     @classmethod
     def of(cls, process: psutil.Process) -> Installation | None:
-        """That of a process of a local cluster; `None` if it cannot be inspected."""
+        """The installation of a running process of a local cluster; `None` if the process cannot be inspected."""
         with suppress(psutil.Error, LookupError):
             return cls._find(python_of(process, process.cmdline()[0]), process.environ()["PYTHONPATH"])
         return None
@@ -82,7 +92,7 @@ class Installation:
 
     @property
     def exists(self) -> bool:
-        """Whether a new process could run on it."""
+        """Whether the interpreter and the package still exist, so that a new process could run on them."""
         return self.package is not None and os.access(self.python, os.F_OK)
 
 

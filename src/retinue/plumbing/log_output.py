@@ -33,7 +33,10 @@ class _JournalFormatter(_EscapingFormatter):
 
 
 def _stderr_is_journal() -> bool:
-    """The variable alone does not tell: a child inherits it, even if its output is redirected."""
+    """Whether standard error goes to the journal of systemd.
+
+    It is not enough that `JOURNAL_STREAM` is set: a child inherits the variable even if its output is redirected.
+    """
     with suppress(OSError, ValueError):
         stream = os.fstat(sys.stderr.fileno())
         return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"

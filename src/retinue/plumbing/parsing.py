@@ -111,7 +111,7 @@ def _decimal(text: str, *, whole: bool) -> Decimal | None:
 
 
 def integer(low: int, high: int) -> Parse:
-    """A whole number from `low` to `high`."""
+    """A parser of a whole number from `low` to `high`."""
 
     def parse(raw: object) -> int:
         value = quantity(raw, COUNTS, whole=True)
@@ -123,7 +123,7 @@ def integer(low: int, high: int) -> Parse:
 
 
 def size(low: int, high: int) -> Parse:
-    """From `low` to `high` bytes."""
+    """A parser of a size from `low` to `high` bytes, with an optional unit."""
 
     def parse(raw: object) -> int:
         value = quantity(raw, BYTES, whole=True)
@@ -135,7 +135,7 @@ def size(low: int, high: int) -> Parse:
 
 
 def number(low: float, high: float, units: Units, unit_hint: str) -> Parse:
-    """A finite number from `low` to `high`. `unit_hint` describes the units in the error message."""
+    """A parser of a finite number from `low` to `high`. `unit_hint` describes the units in the error message."""
 
     def parse(raw: object) -> float:
         value = quantity(raw, units)
@@ -147,12 +147,12 @@ def number(low: float, high: float, units: Units, unit_hint: str) -> Parse:
 
 
 def milliseconds(low: float, high: float) -> Parse:
-    """A duration; in milliseconds, unless it has a unit."""
+    """A parser of a duration, which returns milliseconds. A number without a unit is in milliseconds too."""
     return number(low, high, MILLISECONDS, " (milliseconds), or a duration such as 250ms or 1.5s")
 
 
 def seconds(low: float, high: float) -> Parse:
-    """A duration; in seconds, unless it has a unit."""
+    """A parser of a duration, which returns seconds. A number without a unit is in seconds too."""
     return number(low, high, SECONDS, " (seconds), or a duration such as 500ms or 2m")
 
 
@@ -168,7 +168,7 @@ def number_items(raw: object) -> list[object]:
 
 
 def numbers(parse_item: Parse) -> Parse:
-    """A list of numbers, each parsed by `parse_item`."""
+    """A parser of a list of numbers, each of which is parsed by `parse_item`."""
     return lambda raw: tuple(map(parse_item, number_items(raw)))
 
 
@@ -176,7 +176,7 @@ def numbers(parse_item: Parse) -> Parse:
 
 
 def choice(*names: str, **synonyms: str) -> Parse:
-    """One of these words or their synonyms, case-insensitive."""
+    """A parser of one of the words in `names`, or of a synonym of one. It ignores case."""
     meanings = {name.lower(): name for name in names} | synonyms
 
     def parse(raw: object) -> str:
@@ -189,7 +189,7 @@ def choice(*names: str, **synonyms: str) -> Parse:
 
 
 def quorum(raw: object) -> int | str:
-    """A number of followers, or one of `QUORUM_RULES`."""
+    """Parse a write quorum: a number of followers, or one of `QUORUM_RULES`."""
     if (word := cleaned(raw).lower()) in QUORUM_RULES:
         return word
     try:
@@ -209,7 +209,7 @@ def acknowledgements(w: int | str, followers: int) -> int:
 
 
 def switch(raw: object) -> bool:
-    """On or off."""
+    """Parse a Boolean value, such as `true`, `on`, `no` or `0`."""
     word = cleaned(raw).lower()
     if word not in _ON + _OFF:
         raise ValueError("use true or false")
@@ -217,7 +217,7 @@ def switch(raw: object) -> bool:
 
 
 def path(raw: object) -> Path:
-    """A path; `~` is the home directory. Surrounding quotes and whitespace are kept only if that file exists."""
+    """Parse a path; `~` is the home directory. Surrounding quotes and whitespace are kept only if that file exists."""
     if isinstance(raw, str) and not os.path.lexists(raw):
         raw = unquoted(raw)
     if not isinstance(raw, str | Path) or not str(raw).strip() or "\0" in str(raw):
@@ -229,7 +229,7 @@ def path(raw: object) -> Path:
 
 
 def optional(parse: Parse) -> Parse:
-    """A value that `parse` accepts, or `None`."""
+    """A parser that passes `None` through, and gives any other value to `parse`."""
     return lambda raw: None if raw is None else parse(raw)
 
 
@@ -237,7 +237,7 @@ def optional(parse: Parse) -> Parse:
 
 
 def host_name(raw: object) -> str:
-    """A host name or an IP address, without a port."""
+    """Parse a host name or an IP address, without a port."""
     text = cleaned(raw).removeprefix("[").removesuffix("]")
     if not _HOST_PATTERN.fullmatch(text) or (":" in text and not is_ip_address(text)):
         raise ValueError("use a host name or an IP address, without a port")
@@ -245,7 +245,10 @@ def host_name(raw: object) -> str:
 
 
 def member_name(raw: object) -> str:
-    """The name of a follower: letters, digits, dot, dash, underscore; a bare number counts as `follower<number>`."""
+    """Parse a follower's name: letters, digits, dots, dashes and underscores.
+
+    A bare number means `follower<number>`.
+    """
     text = cleaned(raw)
     if text.isascii() and text.isdigit() and 1 <= int(text) <= 9999:
         return f"follower{int(text)}"
@@ -255,7 +258,7 @@ def member_name(raw: object) -> str:
 
 
 def node_url(raw: object) -> str:
-    """The HTTP address of a node: scheme, host and port; `http://` is added where there is no scheme."""
+    """Parse the HTTP address of a node: scheme, host and port. `http://` is added where there is no scheme."""
     text = cleaned(raw).rstrip("/")
     if "://" not in text:
         text = f"http://{text}"
@@ -275,7 +278,7 @@ _URL_HINT = "use addresses such as http://127.0.0.1:8001, without path or passwo
 
 
 def node_urls(raw: object) -> tuple[str, ...]:
-    """Node addresses without duplicates."""
+    """Parse a list of node addresses. Raises `ValueError` if an address appears twice."""
     items = address_items(raw)
     if any(item.isdigit() for item in items):
         raise ValueError(f"a bare number is not an address: {_URL_HINT}")
@@ -286,12 +289,15 @@ def node_urls(raw: object) -> tuple[str, ...]:
 
 
 def host_names(raw: object) -> tuple[str, ...]:
-    """Host names or addresses."""
+    """Parse a list of host names or IP addresses."""
     return tuple(host_name(item) for item in address_items(raw))
 
 
 def key_patterns(raw: object) -> tuple[str, ...]:
-    """Glob patterns of keys. Only commas separate them, because keys may have spaces and patterns have brackets."""
+    """Parse glob patterns of keys.
+
+    Only commas separate them, because keys may have spaces and patterns have brackets.
+    """
     items = cleaned(raw).split(",") if isinstance(raw, str) else raw
     if not isinstance(items, list | tuple) or not all(isinstance(item, str) for item in items):
         raise ValueError("use a list of patterns")

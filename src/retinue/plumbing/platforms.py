@@ -76,7 +76,10 @@ def sync_descriptor(descriptor: int) -> None:
 
 
 def forget_cached(file: BinaryIO) -> None:
-    """Have the kernel read a file from the disk again, where it can be asked to."""
+    """Drop a file from the kernel's page cache, so that it is read from the disk again.
+
+    Not every system can do this.
+    """
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # type: ignore[attr-defined, unused-ignore]
@@ -123,11 +126,12 @@ def file_system_type(path: Path) -> str | None:
 
 
 def python_of(process: psutil.Process, link: str) -> str:
-    """The path that starts the Python of a process: the `link` of its environment, or else the program that it runs.
+    """The path with which to start the Python of a process: `link` if it exists, else the process's own executable.
 
-    `uv run` deletes its environment at the end, but neither that program nor the packages.
+    `link` is the interpreter's path in a virtual environment. `uv run` deletes its environment when it ends, but
+    neither the executable nor the packages.
     """
     if os.access(link, os.F_OK):
         return link
     program = process.exe()
-    return program if Path(program).name.lower().startswith("python") else link  # It may be uWSGI.
+    return program if Path(program).name.lower().startswith("python") else link  # The executable may be uWSGI.

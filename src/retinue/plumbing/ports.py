@@ -47,7 +47,10 @@ class PortClaims:
         self._sockets: dict[int, socket.socket] = {}
 
     def take(self, host: str, ports: Sequence[int]) -> int | None:
-        """Claim those of these ports that nobody has. Returns the first that another process has claimed, if any."""
+        """Claim each of these ports that is unclaimed.
+
+        Returns the first port that another process has claimed, if any.
+        """
         refused = None
         for port in ports:
             if port not in self._sockets:
@@ -60,7 +63,7 @@ class PortClaims:
 
     @property
     def descriptors(self) -> list[int]:
-        """What a child must inherit to keep the claims."""
+        """The file descriptors that a child process must inherit to keep the claims."""
         return [each.fileno() for each in self._sockets.values()]
 
     def close(self) -> None:
@@ -70,7 +73,10 @@ class PortClaims:
 
 
 def _claim(host: str, port: int) -> socket.socket:
-    """Linux has abstract names, which leave the UDP port to other programs."""
+    """Bind and return the datagram socket that claims a port. Raises `OSError` if the port is claimed already.
+
+    On Linux it is a Unix socket with an abstract name, which leaves the UDP port free for other programs.
+    """
     host = "127.0.0.1" if host in ("0.0.0.0", "::", "localhost") else host  # noqa: S104 - compared, not bound
     uses_udp = IS_MACOS or IS_WINDOWS
     claim = socket.socket(socket.AF_INET if uses_udp else socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -98,12 +104,13 @@ def next_free_port(host: str, after: int) -> int:
 
 
 def free_ports(count: int, host: str = "127.0.0.1", *, at_random: bool = False) -> list[int]:
-    """Return free HTTP ports whose Redis and peer ports are free too.
+    """Return free HTTP ports whose Redis and peer ports are free too. Raises `ClusterError` if there are not enough.
 
-    While this process lives, no other gets them from this module, even before a node listens there. This process gets
-    a port again only after all its others. Raises `ClusterError` if there are not enough.
+    While this process lives, this module gives the ports to no other process, even before a node listens on them. This
+    process gets a port again only after it has got all its other ports.
 
-    `at_random` is for ports that outlast this process: they begin anywhere in its block, so that few stores share them.
+    `at_random` is for ports that outlast this process. They start at a random place in the block, so that few stores
+    get the same ports.
     """
     if at_random and not (unreserved := _unreserved(os.getpid())):
         unreserved.extend(_claim_block())
@@ -114,9 +121,9 @@ def free_ports(count: int, host: str = "127.0.0.1", *, at_random: bool = False) 
 
 
 def reserve_ports(count: int, host: str = "127.0.0.1", preferred: Sequence[int] = ()) -> list[int]:
-    """Like `free_ports`, but this process does not get them again before `release_ports`.
+    """Reserve and return free HTTP ports. This process does not get them again until it calls `release_ports`.
 
-    `preferred` are ports that it has released. They come first, unless they are reserved or in use.
+    `preferred` are ports that this process has released. They come first, unless they are reserved or in use.
     """
     if taken_port(host, (0,)) is not None:
         raise ClusterError(f"Cannot find {count} free ports on {host}: use an address of this machine.")
@@ -144,7 +151,7 @@ def reserve_ports(count: int, host: str = "127.0.0.1", preferred: Sequence[int] 
 
 
 def release_ports(ports: Sequence[int]) -> None:
-    """Undo `reserve_ports`."""
+    """Make reserved ports available to this process again."""
     _unreserved(os.getpid()).extend(ports)
 
 
@@ -155,7 +162,7 @@ def _unreserved(pid: int) -> deque[int]:
 
 
 def _claim_block() -> range:
-    """Claim a free block, and return its other ports."""
+    """Claim a free block of ports by binding its first port, and return the other ports of the block."""
     bands = range(FREE_FROM + RESP_PORT_OFFSET, FREE_UPTO - PEER_PORT_OFFSET, _BAND_PERIOD)
     blocks = [first for band in bands for first in range(band, band + _BAND, BLOCK)]
     for first in random.SystemRandom().sample(blocks, len(blocks)):  # An application may have seeded `random`.

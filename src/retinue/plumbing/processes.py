@@ -27,7 +27,7 @@ _EXIT_TIMEOUT_S = 10.0
 
 
 def _signals(*names: str) -> tuple[signal.Signals, ...]:
-    """Those of these signals that the system has."""
+    """The signals with these names, except those that this operating system lacks."""
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 
@@ -108,21 +108,25 @@ def reap_children(directory: Path) -> None:
 
 
 def take_children(directory: Path) -> list[psutil.Process]:
-    """The processes whose logs are in this directory, which the caller must now reap. Only one caller gets each."""
+    """Hand over the child processes whose logs are in this directory: the caller must reap them.
+
+    Each is returned once.
+    """
     return [child for child in _children_in(directory) if _children.pop(child, None)]
 
 
 def _children_in(directory: Path) -> Iterator[psutil.Process]:
     for child, place in _children.copy().items():
         with suppress(psutil.Error):
-            if place == directory and child.is_running() and child.ppid() == os.getpid():  # A fork has none of them.
+            # A forked process inherits `_children`, but is not their parent.
+            if place == directory and child.is_running() and child.ppid() == os.getpid():
                 yield child
 
 
 def _inheritable_descriptors() -> Iterator[int]:
     with suppress(OSError):  # There is no list without /proc.
         for descriptor in [int(entry.name) for entry in Path("/dev/fd").iterdir()]:
-            with suppress(OSError):  # That of the listing is closed by now.
+            with suppress(OSError):  # The descriptor of the directory listing itself is closed by now.
                 if descriptor > 2 and os.get_inheritable(descriptor):
                     yield descriptor
 
@@ -169,9 +173,9 @@ def find(pid: int, started: float) -> psutil.Process | None:
 
 
 def find_recorded(pid: int, started: float, word: str) -> psutil.Process | None:
-    """The running process of a record, which must have `word` as an argument.
+    """The running process with a pid and start time from a file, if it has `word` as an argument; otherwise `None`.
 
-    A record is untrusted, because it may be part of a download, and could name any process.
+    The file is not trusted: it may be part of a download, and could name any process.
     """
     process = find(pid, started)
     # Only the object that `spawn` has returned keeps the exit code for its caller.
@@ -189,7 +193,7 @@ def has_argument(process: psutil.Process, word: str) -> bool:
         return True
     except psutil.AccessDenied:  # macOS hides the command lines of other users
         return False
-    return word in arguments or not arguments  # A process has none while its program is being loaded.
+    return word in arguments or not arguments  # A process has no arguments while its program is being loaded.
 
 
 def alive(process: psutil.Process) -> bool:
@@ -222,7 +226,10 @@ def wait(
 
 
 def terminate(processes: Sequence[psutil.Process], timeout_s: float) -> list[psutil.Process]:
-    """Stop these processes, also paused ones, with SIGKILL after `timeout_s`. Returns those that even that leaves."""
+    """Stop these processes, also paused ones: SIGTERM, then SIGKILL after `timeout_s`.
+
+    Returns any that survive both.
+    """
     send(processes, signal.SIGTERM)
     send(processes, signal.SIGCONT)
     remaining = wait(processes, timeout_s)
@@ -256,7 +263,7 @@ def interruptible() -> Iterator[None]:
 
 
 def raise_open_file_limit(wanted: int = OPEN_FILES) -> int:
-    """Raise the open-file limit as far towards `wanted` as the system allows, and return how many of them it grants.
+    """Raise the open-file limit as far towards `wanted` as the system allows. Returns the limit, at most `wanted`.
 
     Child processes inherit the limit. Each request in flight needs a connection.
     """

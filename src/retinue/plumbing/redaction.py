@@ -34,7 +34,7 @@ _TOKEN = re.compile(f"{_BASE64_WORD}|{_HEX_WORD}", re.ASCII)
 """A word with the form of one of our tokens, possibly with the text that a missing separator has joined to it."""
 
 _MISPLACED_TOKEN = re.compile(rf"{_BASE64_WORD}(?!\.)|{_HEX_WORD}", re.ASCII)
-"""Before a dot, such a word may be the name that a cloud has generated for a host."""
+"""Matches a word with the form of a token. A Base64 word before a dot is exempt: it may be a generated host name."""
 
 _URL_IN_TEXT = re.compile(rf"{_SCHEME}\S*[^\s.,;:'\"`)]", re.IGNORECASE)
 _ASSIGNMENT_IN_TEXT = re.compile(rf"{_ASSIGNMENT}\S*[^\s.,;:'\"`)]", re.IGNORECASE)

@@ -30,7 +30,7 @@ SLOW_S = 0.1
 """A lookup is slow once it has taken this long."""
 
 RETRY_S, MAX_ATTEMPTS = 1.0, 20
-"""A new caller gives a lookup in flight another attempt this often: glibc repeats a lost query only after 5 s."""
+"""A new caller repeats a lookup in flight after `RETRY_S`, because glibc repeats a lost query only after 5 s."""
 
 FAILOVER_S = 6.0
 """The time in which a lookup gets past a name server that is down. By default, glibc waits 5 s for it."""
@@ -84,7 +84,10 @@ class Lookup:
         self.attempt()
 
     def attempt(self) -> None:
-        """Ask the system, unless that was just done. The first attempt that ends wakes the callers."""
+        """Start another `getaddrinfo` in a thread, unless one was just started.
+
+        The first one to end wakes the callers.
+        """
         if self._attempts >= MAX_ATTEMPTS or now_s() < self._retry_at_s:
             return
         self._attempts, self._retry_at_s = self._attempts + 1, now_s() + RETRY_S
@@ -122,7 +125,10 @@ class Lookup:
         return self._result()
 
     async def wait_async(self) -> Sequence[IpAddress]:
-        """Like `wait`, in any event loop. For a timeout, cancel it."""
+        """Wait for the addresses in any event loop.
+
+        Raises `OSError` and `UnicodeError`. For a timeout, cancel the call.
+        """
         loop, ended = asyncio.get_running_loop(), asyncio.Event()
         wake = functools.partial(loop.call_soon_threadsafe, ended.set)
         if self.known:
@@ -157,7 +163,7 @@ def look_up(host: str) -> Lookup:
 
 
 def refresh(host: str) -> None:
-    """Have a name looked up, so that its address is known when it is needed."""
+    """Start a lookup of a name in the background, so that its address is known when it is needed."""
     if not _literal(host):
         look_up(host)
 
@@ -173,12 +179,15 @@ def addresses(host: str, timeout_s: float | None = None) -> Sequence[IpAddress]:
 
 
 async def addresses_async(host: str) -> Sequence[IpAddress]:
-    """Like `addresses`, in any event loop. For a timeout, cancel it."""
+    """Look up the addresses of a name or an IP address in any event loop. For a timeout, cancel the call."""
     return _literal(host) or await look_up(host).wait_async()
 
 
 def wait_for_new_names(hosts: Iterable[str]) -> None:
-    """Give the first lookups of these names time of their own, before requests that are short and not repeated."""
+    """Wait up to `FAILOVER_S` for the first lookup of each of these names.
+
+    Call this before requests that have a short timeout and no retry, so that a slow lookup does not make them fail.
+    """
     ends_s = now_s() + FAILOVER_S
     for lookup in [look_up(host) for host in hosts if not (_literal(host) or host in _lookups)]:
         with suppress(OSError, UnicodeError):
@@ -199,7 +208,9 @@ async def connect[Protocol: asyncio.BaseProtocol](
     *,
     step_timeout_s: float | None = None,
 ) -> tuple[asyncio.Transport, Protocol]:
-    """Like an event loop's `create_connection`. With `tls`, the server must be `server_name`, by default `host`.
+    """Connect to a host by name, as an event loop's `create_connection` does.
+
+    With `tls`, the server's certificate must be for `server_name`, by default `host`.
 
     The lookup gets `step_timeout_s`, and the connection gets as long from the start of its last attempt.
     """
@@ -265,5 +276,8 @@ def _threads() -> Any:
 
 
 def _scheduler() -> object:
-    """What would run a new lookup. One of a parent process, or of another thread's gevent loop, may never end."""
+    """Identifies the process and the gevent loop that would run a new lookup.
+
+    A lookup that was started by a parent process, or by another thread's gevent loop, may never end.
+    """
     return os.getpid(), importlib.import_module("gevent").get_hub() if _uses_gevent() else None

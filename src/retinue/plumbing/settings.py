@@ -67,7 +67,7 @@ START_GRACE_S = 15.0
 MIB = 1 << 20
 VALUE_BYTES_MAX, ENTRY_BYTES_MAX = 64 * MIB, 200 * MIB
 ENTRY_BYTES_PER_VALUE_BYTE = 3
-"""The entry of a blocking pop has a member of a sorted set twice, in base64: removed, and in its receipt."""
+"""The entry of a blocking pop holds a sorted set's member twice in Base64: as the removal, and in the receipt."""
 KEY_LIMIT_BYTES = TEXT_KEY_BYTES
 TIMEOUT_MIN_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
@@ -133,14 +133,14 @@ class Setting:
     help: str
     unit: str
     aliases: tuple[str, ...]
-    """Further environment names."""
+    """Further names of the setting's environment variable."""
     default: object
     default_text: str
-    """Shown in the documentation instead of `default`."""
+    """The text that the documentation shows instead of `default`."""
     derive: Callable[[Settings], object] | None
-    """Computes the default from other settings."""
+    """The function that computes the default from other settings, if the default depends on them."""
     ceiling: float | None
-    """A larger value that `parse` accepts, for compatibility with older releases, is lowered to this with a warning."""
+    """The highest value in effect. A larger one that older releases allowed is lowered to this, with a warning."""
 
     def read(self, source: str, raw: object) -> Any:
         """Parse a value given under the flag or variable `source`. Raises `SettingsError`."""
@@ -505,7 +505,7 @@ class Settings:
     local_members: Mapping[str, str] = field(default_factory=_local_members)
     """In a local cluster, the present URL of each node of the directory, by name. See `node/driver/moves.py`."""
     quorum_rule: str = ""
-    """`majority` or `all` if `write_quorum` was given so; it then determines that number. See `quorum_for`."""
+    """`majority` or `all` if `write_quorum` was given as that word, and otherwise empty. See `quorum_for`."""
     warnings: list[str] = field(default_factory=list, init=False, compare=False)
     """A message for each value that was lowered to its ceiling."""
 
@@ -529,7 +529,10 @@ class Settings:
         self._check()
 
     def _apply_quorum_rule(self) -> None:
-        """Turn a rule into a number. A follower's settings lack the number of nodes, so it gets the default."""
+        """Turn `majority` or `all` into a number.
+
+        A follower does not know the number of nodes, so it gets the default.
+        """
         given: int | str = self.write_quorum
         if rule := given if isinstance(given, str) else self.quorum_rule:
             count = acknowledgements(rule, len(self.followers)) if self.role == "leader" else DEFAULT_WRITE_QUORUM
@@ -548,7 +551,7 @@ class Settings:
         return frozenset(self.sources)
 
     def is_given(self, name: str) -> bool:
-        """Whether a setting was given, also as an argument of this class."""
+        """Whether a setting was given: by a flag, variable or file, or as a non-default constructor argument."""
         definition = self.__dataclass_fields__[name].metadata["setting"]
         default = definition.default if definition.derive is None else definition.derive(self)
         return name in self.sources or getattr(self, name) != default
@@ -567,7 +570,10 @@ class Settings:
 
     @property
     def reachable_host(self) -> str:
-        """`host`, or the host name in place of a wildcard. `node/advertising.py` looks for a better one at a start."""
+        """`host`, or the machine's name if `host` is a wildcard.
+
+        `node/advertising.py` looks for a better one at startup.
+        """
         return socket.gethostname() if self.listens_everywhere else self.host
 
     @property
@@ -577,7 +583,10 @@ class Settings:
 
     @property
     def listening_hosts(self) -> tuple[str, ...]:
-        """What to bind. `::` alone has only IPv6, but a node that is known by a name may be dialed over either."""
+        """The addresses to bind.
+
+        `::` covers only IPv6, so a node that peers know by a host name also binds `0.0.0.0`.
+        """
         is_named = "peer_host" in self.explicit and not is_ip_address(self.peer_host)
         return ("::", "0.0.0.0") if self.host == "::" and is_named else (self.host,)  # noqa: S104
 
@@ -738,7 +747,7 @@ def named(name: str) -> Setting | None:
 
 
 def suggestion_for(name: str, *others: str) -> str:
-    """The advice for a name that is no setting: the closest one, or the closest of `others`."""
+    """The advice for an unknown setting's name: the closest name among the settings and `others`."""
     near = difflib.get_close_matches(name.lower(), [*(definition.name for definition in DEFINITIONS), *others], 1)
     return f"did you mean {near[0]}?" if near else "see `retinue settings`."
 
@@ -766,7 +775,7 @@ def _display(raw: object) -> str:
 
 
 def _toml_float(text: str) -> object:
-    """`1.000` stays text: as a whole number it is ambiguous."""
+    """Parse a TOML float. One like `1.000` stays text, so that a parser of whole numbers can refuse it as ambiguous."""
     return text if re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}", text) else float(text)
 
 
@@ -784,7 +793,7 @@ def _read_file(file: Path) -> list[tuple[str, object]]:
         given: list[tuple[str, object]] = list(tomllib.loads(text, parse_float=_toml_float).items())
     except tomllib.TOMLDecodeError as error:
         lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith("#")]
-        # Only a variable may be left empty.
+        # Only a name in capitals, as of an environment variable, may have an empty value.
         matches = [match for match in map(_ASSIGNMENT.fullmatch, lines) if match and (match[2] or match[1].isupper())]
         if len(matches) < len(lines):
             raise SettingsError(f"The settings file {file} is not valid TOML: {error}.") from None
@@ -820,12 +829,18 @@ def unknown_variables(environ: Mapping[str, str]) -> list[str]:
 
 
 def selecting_settings(environ: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, str]]:
-    """Like `collect`, for the variables that choose a local node over a home. An unprefixed protection does not."""
+    """The values and sources of the settings in the environment that make a subcommand choose local nodes over a home.
+
+    These are all settings, except a variable for tokens or TLS (`PROTECTIONS`) without the prefix `RETINUE_`.
+    """
     return collect({}, {variable: text for variable, text in environ.items() if variable.lower() not in PROTECTIONS})
 
 
 def ignored_protections(settings: Settings, environ: Mapping[str, str]) -> dict[str, str]:
-    """For nodes that take no setting from the environment: each protection that they lack, with its variable there."""
+    """The token and TLS settings that the environment requests and `settings` lacks, each with its variable.
+
+    This is for the warnings of nodes that take no setting from the environment.
+    """
     ignored = {}
     for definition in DEFINITIONS:
         if definition.name in PROTECTIONS and not getattr(settings, definition.name):

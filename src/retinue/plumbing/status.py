@@ -236,7 +236,7 @@ class Status(Struct, frozen=True, kw_only=True):
 
     @property
     def own_label(self) -> str:
-        """The operator's name for the node, or else the cluster's."""
+        """The operator's label for the node, or its member name if it has no label."""
         return next((member.label for member in self.members if member.name == self.node), "") or self.node
 
 

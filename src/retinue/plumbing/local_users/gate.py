@@ -33,7 +33,7 @@ def without_tls(protocol: asyncio.Protocol) -> asyncio.Protocol:
 
 @dataclass(frozen=True)
 class PortProtocols:
-    """What a port does with its connections."""
+    """The protocols that a port gives to its admitted and its refused connections."""
 
     serve: Factory
     refusal: bytes
@@ -45,7 +45,7 @@ class PortProtocols:
         return self.tls(self.serve())
 
     def refused(self) -> asyncio.Protocol:
-        """The protocol of any other connection."""
+        """The protocol of a refused connection, which only sends the refusal."""
         return self.tls(_Refused(self.refusal))
 
 
@@ -71,7 +71,8 @@ class Gate:
         self._users, self._protocols = users, protocols
         self._loop = asyncio.get_running_loop()
         self._sock_diag = sockets.open_sock_diag()
-        """It stays open, because a connection may take the last file descriptor."""
+        """The socket for queries to the kernel. It stays open, because a connection may take the last file descriptor.
+        """
         self._waiting: deque[tuple[int, int | None]] = deque()
         """The descriptor of each accepted connection, with its user if that is known."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -82,7 +83,7 @@ class Gate:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop listening. Connections that a protocol has got stay open."""
+        """Stop listening. Connections that already have a protocol stay open."""
         self._is_closed = True
         for listener in self.sockets:
             with suppress(OSError):
@@ -137,7 +138,10 @@ class Gate:
 
 
 class _Refused(asyncio.Protocol):
-    """Responds to the first input. Closing with unread input would reset the connection, and could lose the error."""
+    """The protocol of a refused connection, which sends the refusal in response to the first input.
+
+    Closing a connection with unread input would reset it, and the client could lose the refusal.
+    """
 
     lingering: ClassVar[int] = 0
     """The number of refused connections that are still open, on all ports of this process."""

@@ -59,7 +59,7 @@ def open_sock_diag() -> socket.socket:
 
 
 def find_client(sock_diag: socket.socket, client: Address, server: Address) -> ClientSocket | None:
-    """The client's socket; `None` if it is gone, or has only a remainder without a user. Raises `OSError`."""
+    """Look up the client's socket of a connection; `None` if it is gone, or no longer has a user. Raises `OSError`."""
     header = _REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST
     ends = struct.pack("!HH", client[1], server[1]), socket.inet_aton(client[0]), socket.inet_aton(server[0])
     any_state = any_cookie = -1
@@ -72,7 +72,7 @@ def find_client(sock_diag: socket.socket, client: Address, server: Address) -> C
 
 
 def _query(sock_diag: socket.socket, request: bytes) -> bytes:
-    """The kernel queues its one response before `send` returns."""
+    """Send a sock_diag request and return the response, which the kernel queues before `send` returns."""
     libc, response = _libc(), ctypes.create_string_buffer(_RESPONSE.size)
     _checked(libc.send(sock_diag.fileno(), request, ctypes.c_size_t(len(request)), socket.MSG_DONTWAIT))
     _checked(libc.recv(sock_diag.fileno(), response, ctypes.c_size_t(len(response)), socket.MSG_DONTWAIT))
@@ -80,7 +80,10 @@ def _query(sock_diag: socket.socket, request: bytes) -> bytes:
 
 
 def names_orphans() -> bool:
-    """Whether this kernel reports an orphan's user, or else root. Raises `OSError` if it reports no sockets at all."""
+    """Whether this kernel reports the real user of a closed socket, not root.
+
+    Raises `OSError` if it reports no sockets.
+    """
     with open_sock_diag() as sock_diag, socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         with socket.create_connection(listener.getsockname()) as client:

@@ -23,13 +23,19 @@ _ALL_IDS = ["0", "0", "4294967295"]
 
 
 def own_users() -> Users | None:
-    """The users of the private cluster that has started this process; `None` for everyone. Raises `SettingsError`."""
+    """The users that this process admits, if a private cluster has started it; `None` admits everyone.
+
+    Raises `SettingsError` if the cluster's directory cannot be opened.
+    """
     return users_of(os.environ.get("RETINUE_PRIVATE_DIRECTORY", ""))
 
 
 @cache
 def users_of(directory: str) -> Users | None:
-    """`None` without a directory, and if this system cannot name the user of a connection. Raises `SettingsError`."""
+    """The users who may use a private directory. Raises `SettingsError` if the directory cannot be opened.
+
+    Returns `None`, which admits everyone, if `directory` is empty or this system cannot name a connection's user.
+    """
     if not directory:
         return None
     names_orphans = None
@@ -46,7 +52,10 @@ def users_of(directory: str) -> Users | None:
 
 
 class Users:
-    """The users of one directory. Its descriptor stays valid when the directory is moved."""
+    """Decides which users may use one directory.
+
+    It keeps the directory's descriptor, which stays valid after a move.
+    """
 
     def __init__(self, descriptor: int, *, names_orphans: bool) -> None:
         self._directory, self.names_orphans = Path(f"/proc/self/fd/{descriptor}"), names_orphans
@@ -91,7 +100,7 @@ class Users:
 
 
 def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
-    """Whether a process of this user holds the store, and if none does, the groups of the user and its processes."""
+    """Whether a process of this user holds the store open, and if not, the groups of the user and its processes."""
     groups = set(_groups_of_account(uid))  # /proc may hide the user's processes.
     for pid in psutil.pids():
         with suppress(OSError, psutil.Error):
@@ -104,7 +113,7 @@ def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
 
 
 def _groups_of_account(uid: int) -> list[int]:
-    """Empty in a user namespace, where all users and groups from outside appear as the same account, `nobody`."""
+    """The groups of a user's account. Empty in a user namespace, where all users from outside appear as `nobody`."""
     import pwd  # not at the top, because Windows lacks it
 
     id_map = Path("/proc/self/uid_map")
@@ -133,7 +142,10 @@ def _holds(process: Path, holds: list[Path]) -> bool:
 
 
 def _has_inherited(process: psutil.Process | None, holds: list[Path]) -> bool:
-    """Whether a process has made one of these files, whose names begin with its id, or is a fork of that process."""
+    """Whether a process, or one that it was forked from, has created one of these files.
+
+    Their names begin with its pid.
+    """
     while process is not None:
         if any(
             each.name.startswith(f"{process.pid}-") and process.create_time() <= each.stat().st_mtime for each in holds

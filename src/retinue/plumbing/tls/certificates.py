@@ -32,7 +32,7 @@ class Authority:
     """The CA of the cluster that has this peer secret. `pem` is its certificate."""
 
     def __init__(self, secret: bytes) -> None:
-        # 128 bits more than the order has make the bias of the remainder negligible.
+        # The seed has 128 bits more than the curve's order, which makes the bias of the remainder negligible.
         seed = HKDF(hashes.SHA256(), length=48, salt=None, info=b"retinue certificate authority 1").derive(secret)
         self._key = ec.derive_private_key(int.from_bytes(seed) % (_P256_ORDER - 1) + 1, ec.SECP256R1())
         public_key = self._key.public_key()
@@ -70,7 +70,7 @@ class Authority:
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_key_usage(is_ca=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
-            # Strict verification, which is the default in Python, requires this one.
+            # Strict verification, which is the default in Python, requires this extension.
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .sign(self._key, hashes.SHA256())
         )

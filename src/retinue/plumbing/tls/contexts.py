@@ -26,7 +26,9 @@ _EVERY_ADDRESS = ("0.0.0.0", "::", "")  # noqa: S104 - compared, not bound
 
 
 class NodeContexts:
-    """A new certificate of this node, signed with the first of `trusted`, in a context for each use. Raises `OSError`.
+    """The TLS contexts for clients and links, all with one new certificate of this node. Raises `OSError`.
+
+    The CA of the first secret in `trusted` signs the certificate.
 
     Links need TLS 1.3, and at both ends a certificate from the CA of a trusted secret.
     """
@@ -70,7 +72,8 @@ def operator_context(cert_file: Path, key_file: Path) -> tuple[ssl.SSLContext, f
         # The key is copied only if OpenSSL cannot read it where it is.
         usable_key = nullcontext(key_file) if len(key) == key_file.stat().st_size else _as_file(key)
         with _as_file("".join(chain).encode()) as chain_path, usable_key as key_path:
-            context.load_cert_chain(chain_path, key_path, password=b"")  # Without one, OpenSSL would prompt for it.
+            # Without a password, OpenSSL would prompt for one.
+            context.load_cert_chain(chain_path, key_path, password=b"")
     except OSError as error:
         reason = "it is encrypted" if b"ENCRYPTED" in key else getattr(error, "reason", None) or "it holds no key"
         raise SettingsError(
@@ -114,7 +117,10 @@ def _is_ip(family: int) -> bool:
 
 @contextmanager
 def _as_file(content: bytes) -> Iterator[str]:
-    """A path with this content, because `ssl` loads keys only from files. It is in memory, where Python can do that."""
+    """Yield the path of a temporary file with this content, because `ssl` loads keys only from files.
+
+    The file is in memory if the system supports that.
+    """
     if hasattr(os, "memfd_create") and Path("/proc/self/fd").is_dir():
         with os.fdopen(os.memfd_create("certificate"), "wb", buffering=0) as in_memory:
             in_memory.write(content)

@@ -23,7 +23,8 @@ log = logging.getLogger(__name__)
 class Credentials:
     """The peer secrets of a node and, if `settings` turn TLS on, its certificates. Raises `SettingsError`.
 
-    Certificates are renewed and reloaded when they are asked for, so none is stale after a suspend or a clock step.
+    Certificates are renewed and reloaded when they are asked for, so none is stale after a suspend or a jump of the
+    clock.
     """
 
     def __init__(self, secret: bytes, settings: Settings | None = None, clock: Callable[[], float] = time.time) -> None:
@@ -31,7 +32,10 @@ class Credentials:
         self._clock = clock
         self._own: NodeContexts | None = None
         self.former: Callable[[], tuple[bytes, ...]] = tuple
-        """Returns the secrets of the clusters that this one has superseded, the latest first. They grant nothing."""
+        """A function that returns the secrets of the clusters which this one has superseded, the latest first.
+
+        Those secrets grant no access.
+        """
         self._former_contexts: dict[bytes, NodeContexts] = {}
         self._operator: tuple[ssl.SSLContext, float] | None = None
         self._operator_stamps: object = None
@@ -58,7 +62,7 @@ class Credentials:
 
     @property
     def tls(self) -> bool:
-        """Whether TLS is on. Everything below requires it."""
+        """Whether TLS is on. All methods below require that."""
         return self._settings is not None
 
     @property
@@ -95,7 +99,7 @@ class Credentials:
         return self._current().link_name
 
     def _for_any_dialer(self) -> dict[str, ssl.SSLContext]:
-        """The accepting contexts by `link_name`: those of the former secrets, and last that of the signing one."""
+        """The contexts that accept links, by `link_name`: one for each former secret, and last the current one."""
         from retinue.plumbing.tls.contexts import NodeContexts
 
         assert self._settings is not None, "TLS is on"
@@ -108,7 +112,7 @@ class Credentials:
         return {each.link_name: each.accepting for each in (*self._former_contexts.values(), own)}
 
     def _choose_authority(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _: object) -> None:
-        """A dialer that names the CA of a former secret gets a certificate that it can verify."""
+        """The SNI callback of the peer port: a dialer that names a former secret's CA gets a certificate from it."""
         if name != NODE_NAME:
             connection.context = self._for_any_dialer().get(name or "", self.for_accepting())
 
@@ -137,7 +141,10 @@ class Credentials:
                 log.warning("tls_cert_file=%s has expired, so clients refuse it: renew it.", settings.tls_cert_file)
 
     def _choose_certificate(self, connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, _: object) -> None:
-        """A client that trusts the cluster's CA asks for `NODE_NAME`, and gets the node's own certificate."""
+        """The SNI callback of the client ports: a client that asks for `NODE_NAME` gets the node's own certificate.
+
+        Such a client trusts the cluster's CA, and could not verify the operator's certificate.
+        """
         if name == NODE_NAME:
             connection.context = self._current().for_clients
 

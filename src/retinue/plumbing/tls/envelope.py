@@ -1,4 +1,4 @@
-"""Encrypts peer secrets: a new one for one member, and former ones for all who know the present one.
+"""Encryption of peer secrets: of a new secret for one member, and of former secrets for all who know the current one.
 
 Knowing the old secret and reading the link does not reveal the new one, because both ends make an X25519 key for this
 one message. The link's secret is mixed into the key, so that without TLS a man in the middle cannot substitute a key.
@@ -45,7 +45,7 @@ def encrypt(content: bytes, secret: bytes) -> bytes:
 
 
 def decrypt(encrypted: bytes, secret: bytes) -> bytes:
-    """The inverse of `encrypt`. Raises `ValueError`."""
+    """Decrypt what `encrypt` has encrypted with this peer secret. Raises `ValueError` for any other secret."""
     try:
         return _shared_cipher(secret, encrypted[:_KEY_BYTES]).decrypt(_NONCE, encrypted[_KEY_BYTES:], None)
     except InvalidTag:

@@ -16,13 +16,13 @@ from typing import Any, cast
 
 RECORD_BYTES = 16_384
 CHUNK_BYTES = 2 * RECORD_BYTES
-"""OpenSSL's memory buffers never shrink, so more than this passes through them in chunks."""
+"""The most data that passes through OpenSSL's memory buffers at once, because those buffers never shrink."""
 
 LINGER_S = 1.0
 """How long a refused connection is kept, so that the other side can read why."""
 
 LINGERING_LIMIT = 32
-"""Connections of one port that were closed before their handshake, and may finish it to learn why."""
+"""How many connections of a port may finish their handshake after they were closed, so that the client learns why."""
 
 _LAST_LOOK_S = 0.05
 _FIRST_BYTES = (b"\x15", b"\x16")  # the record types of an alert and a handshake
@@ -50,7 +50,9 @@ class TlsPort:
 
 
 class TlsLayer(asyncio.Protocol, asyncio.Transport):
-    """The protocol of a socket, and the transport of `protocol`. It accepts on `port`, or else dials `server_name`.
+    """A TLS layer that acts as the protocol of a socket, and as the transport of `protocol`.
+
+    With `port` it is the server's end. Otherwise it is the client's end, and dials `server_name`.
 
     If TLS fails, `protocol.connection_lost` gets the `ssl.SSLError`, or `NotTls`.
     """
@@ -140,7 +142,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._refuse_plain_text()
 
     def _on_silence(self) -> None:
-        """Refuse after one more look at the socket: the silence may have been a stall of this process."""
+        """Refuse a silent client after one more poll of the socket: this process may have stalled."""
         self._set_timer(_LAST_LOOK_S, self._refuse_plain_text)
 
     def _refuse_plain_text(self) -> None:
@@ -244,7 +246,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _send_close_notify(self) -> None:
         if self._is_established and self._error is None and not self._sent_eof:
-            with suppress(ssl.SSLError):  # It would go on to wait for the other side's.
+            with suppress(ssl.SSLError):  # `unwrap` raises because the other side's `close_notify` has not arrived.
                 self._tls.unwrap()
             self._flush()
             self._sent_eof = True

@@ -1,10 +1,10 @@
-"""PEM files as people save and join them."""
+"""Reading PEM files that an editor has saved in another encoding, or that were joined without a line break."""
 
 import re
 from pathlib import Path
 
 LIMIT_BYTES = 16 << 20
-"""Far more than any bundle of CAs. The rest of a file is not read."""
+"""How much of a PEM file is read. It is far more than any bundle of CAs has."""
 
 
 def read_pem(file: Path) -> bytes:

@@ -1,4 +1,4 @@
-"""The files of a node's peer secret: the signing one, both secrets of a rotation beside it, and `ca.pem`.
+"""The files of a node's peer secret: the signing secret, a file with both secrets during a rotation, and `ca.pem`.
 
 Several nodes may share these files. Each is replaced atomically, in an order that a crash may interrupt anywhere.
 """
