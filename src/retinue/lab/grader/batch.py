@@ -33,11 +33,11 @@ class CheckPlan(NamedTuple):
 
 
 class ClassCheck:
-    """The check of some projects. `new_folder` creates the run's folder, once there is something to write."""
+    """Checks one project, or those of a whole class. `new_folder` creates the run's folder when it is first needed."""
 
     def __init__(self, projects: Sequence[Path], plan: CheckPlan, new_folder: Callable[[], Path]) -> None:
         self.results = [Checked(name=str(project), grading=plan.grading) for project in projects]
-        """One for each project; it is pending until the project has been checked."""
+        """The result of each project. It is pending until the project has been checked."""
         self._projects = projects
         self._plan = plan
         self._names = handout.folder_names(projects)
@@ -60,9 +60,9 @@ class ClassCheck:
             checked.folder = str(self.folder)
 
     async def check_all(self, *, again: bool) -> None:
-        """Take over what earlier runs have finished, unless `again` is set, and measure the others."""
+        """Check all projects. Results that earlier runs have finished are reused, unless `again` is set."""
         for index, project in enumerate(() if again else self._projects):
-            await asyncio.sleep(0)  # for Ctrl-C
+            await asyncio.sleep(0)  # Lets Ctrl-C cancel the task.
             key = self._fingerprint(project)
             if checked := records.find(self._plan.runs, key, str(project)):
                 checked.grading, checked.is_reused = self._plan.grading, True
@@ -80,7 +80,7 @@ class ClassCheck:
             self._publish(index, checked, key)
 
     async def _has_lost_engine(self) -> bool:
-        """Whether the engine is gone. That is no student's error, so the pending projects get no folders."""
+        """Whether the container engine is gone. That is no student's error, so the pending projects get no folders."""
         try:
             await require_engine()
         except SettingsError as error:
@@ -103,12 +103,15 @@ class ClassCheck:
             checked = await check_folder(project, plan.options, plan.named, plan.plots, progress)
         checked = records.with_texts(checked, handout.path_remover(project))
         checked.grading = plan.grading
-        # An error may be the grader's: a full disk, a registry that is down, too short a timeout.
+        # An error may not be the student's: a full disk, a registry that is down, too short a timeout.
         is_finished = not checked.error and not checked.has_engine_failed and key == self._fingerprint(project)
         return checked, key if is_finished else ""
 
     def _publish(self, index: int, checked: Checked, key: str) -> None:
-        """Keep a result, and give it its folder, which appears whole or not at all."""
+        """Save a project's result, and create its folder atomically.
+
+        Without a fingerprint `key`, it is not reused later.
+        """
         if key:
             records.save(self.folder, key, checked)
         name = self._names[index]

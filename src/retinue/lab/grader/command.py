@@ -191,7 +191,7 @@ def _check_projects(arguments: argparse.Namespace, grading: Grading) -> list[Che
     timeout_s = parse("--build-timeout", arguments.build_timeout or "900", Annotated[float, Meta(gt=0, le=1e6)])
     options = Options(arguments.leader, arguments.quorum_variable, arguments.allow_unsafe, timeout_s)
     runs = arguments.out or RUNS
-    # In `retinue check *`, the shell also names the results of the run before.
+    # In `retinue check *`, the shell's wildcard also matches the results folder of an earlier run.
     if any(runs.glob("*Z-check*")):
         others = [name for name in arguments.folders if os.path.realpath(name) != os.path.realpath(runs)]
         arguments.folders = others or arguments.folders
@@ -208,7 +208,7 @@ def _check_projects(arguments: argparse.Namespace, grading: Grading) -> list[Che
 
 
 def _report_folder(arguments: argparse.Namespace) -> Path:
-    """A new folder. By default it is never inside a project, which the check must not change."""
+    """Create the folder for the report. By default it is never inside a project, which the check must not change."""
     given = [Path(name).resolve() for name in arguments.folders]
     given = [*filter(_is_project, given)] if given[1:] else given  # `*` may name other files too.
     is_inside = any(RUNS.resolve().is_relative_to(path.parent if path.is_file() else path) for path in given)

@@ -46,7 +46,7 @@ def _probe(finding: ProbeResult, grading: Grading) -> dict[str, object]:
 
 
 def as_json(results: Sequence[Checked]) -> str:
-    """One document for any number of solutions. It is ASCII, so a terminal cannot interpret any of it."""
+    """The results of any number of solutions as one JSON document. It is ASCII, so a terminal interprets none of it."""
     projects = [
         {
             "name": checked.name,
@@ -73,7 +73,10 @@ def as_json(results: Sequence[Checked]) -> str:
 
 
 def as_junit(results: Sequence[Checked]) -> str:
-    """A suite for each solution and a case for each probe. A note passes; an undecided probe is skipped."""
+    """The results as JUnit XML: a suite per solution, a case per probe.
+
+    A note passes; an undecided probe is skipped.
+    """
     root = ElementTree.Element("testsuites", name="retinue check")
     for checked in results:
         name = escape_controls(checked.name)
@@ -105,7 +108,7 @@ def as_junit(results: Sequence[Checked]) -> str:
 
 
 def as_csv(results: Sequence[Checked]) -> str:
-    """A row for each solution, with a column for each probe. Excel needs the byte order mark to read it as UTF-8."""
+    """The results as CSV: a row per solution, a column per probe. Excel needs the byte order mark to read UTF-8."""
     buffer, labels = io.StringIO(), {"faults": "FAIL", "notes": "NOTE", "undecided": "undecided", "ignored": "ignored"}
     writer = csv.writer(buffer, quoting=csv.QUOTE_ALL)
     probes = [defect.expected for defect in DEFECTS.values()]

@@ -1,4 +1,4 @@
-"""Which findings count against a solution. It is applied to finished measurements, and never changes them."""
+"""Grading: which findings count against a solution. It is applied to finished measurements, and never changes them."""
 
 import difflib
 import re
@@ -13,7 +13,7 @@ ALL = "all"
 
 
 class Grading(NamedTuple):
-    """The grader's choices: `--fail`, `--ignore` and `--strict`."""
+    """The grading options: `--fail`, `--ignore` and `--strict`."""
 
     fail: frozenset[str] = frozenset()
     ignore: frozenset[str] = frozenset()
@@ -24,7 +24,11 @@ class Grading(NamedTuple):
         return defect not in self.ignore and (defect in self.fail or DEFECTS[defect].is_demanded)
 
     def label(self, finding: ProbeResult) -> str:
-        """`ProbeResult.label` under these choices, or `ignored`. An excused defect does not clear one that it hides."""
+        """The label of a finding under these options: `FAIL`, `NOTE`, `ignored`, or its verdict.
+
+        A probe that was skipped because an excused defect hides it is `undecided`, so excusing one defect does not
+        excuse the other.
+        """
         if finding.hidden_by and self.counts(finding.fault) and not self.counts(finding.hidden_by):
             return ProbeOutcome.UNDECIDED.value
         if finding.fault in self.ignore and finding.verdict in (ProbeOutcome.FOUND, ProbeOutcome.UNDECIDED):
@@ -33,7 +37,10 @@ class Grading(NamedTuple):
 
 
 def grading_of(fail: Sequence[str], ignore: Sequence[str], is_strict: bool) -> Grading:
-    """Parse the options. A name takes precedence over `all` in the other option. Raises `SettingsError`."""
+    """Parse the grading options. A defect's name takes precedence over `all` in the other option.
+
+    Raises `SettingsError`.
+    """
     failing, ignored = _names("--fail", fail), _names("--ignore", ignore)
     if both := sorted(failing & ignored):
         raise SettingsError(f'"{both[0]}" is in both --fail and --ignore: leave it out of one.')

@@ -1,4 +1,4 @@
-"""A project's own folder of results, which can be handed to its author: its name, and what it may not reveal."""
+"""The handout: a folder with one project's results, for its author. It reveals no path of the grader's machine."""
 
 import os
 import re
@@ -23,12 +23,15 @@ _COLOURS = re.compile(r"\x1b\[[0-9;]*m")
 
 
 def absolute(given: Path) -> Path:
-    """The absolute path, in which links keep their names."""
+    """The absolute form of a path, without resolving symbolic links."""
     return Path(os.path.abspath(given))  # noqa: PTH100
 
 
 def folder_names(projects: Sequence[Path]) -> list[str]:
-    """A distinct name for each project, also where case does not count: as much of its path as tells them apart."""
+    """A folder name for each project, made of as much of its path as tells the projects apart.
+
+    The names are distinct on a case-insensitive file system too.
+    """
     paths = [absolute(path.parent if os.path.isfile(path) else path) for path in projects]  # noqa: PTH113 - never raises
     depth = 1
     while len({path.parts[-depth:] for path in paths}) < len({*paths}):
@@ -46,7 +49,7 @@ def folder_names(projects: Sequence[Path]) -> list[str]:
 
 
 def path_remover(project: Path) -> Callable[[str], str]:
-    """A function that makes the paths of this machine in a text relative to the project, or names them."""
+    """A function that rewrites this machine's paths in a text: relative to the project, or as `~` or `$TMPDIR`."""
     root = Path(os.path.realpath(project.parent if os.path.isfile(project) else project))  # noqa: PTH113
     places = {parent: "/".join([".."] * up) for up, parent in enumerate(root.parents, 1)}
     places |= {Path.home(): "~", scratch.parent(): "$TMPDIR", Path(retinue.__file__).parent: "retinue", root: "."}

@@ -1,4 +1,4 @@
-"""The HTML report of a check: one file without scripts, in which a server's text stays text."""
+"""The HTML report of a check: one file without scripts, in which all text from a server is escaped."""
 
 import base64
 import functools
@@ -20,7 +20,7 @@ from retinue.lab.reports.templates import environment
 REPORT = "report.html"
 MOST_TICKS = 8
 GRID_COLUMNS = 6
-"""So many columns of a grid fit a printed page beside the names of the nodes."""
+"""The number of a grid's columns that fit on a printed page beside the names of the nodes."""
 
 
 def write_report(folder: Path, results: Sequence[Checked]) -> Path:
@@ -58,12 +58,12 @@ def _answer_on(checked: Checked) -> str:
 
 
 def _grid_parts(grid: Grid) -> list[slice]:
-    """The columns of each part in which a grid is shown."""
+    """The column ranges into which a grid is split, so that each part fits on a printed page."""
     return [slice(start, start + GRID_COLUMNS) for start in range(0, len(grid.columns), GRID_COLUMNS)]
 
 
 def _ticks(timeline: Timeline) -> list[int]:
-    """Round times in ms, from 0 to just beyond the last mark."""
+    """The ticks of a timeline: round times in ms, from 0 to just beyond the last mark."""
     last_ms = max((mark.at_ms for marks in timeline.rows.values() for mark in marks), default=0.0)
     steps = (factor * 10**power for power in range(1, 9) for factor in (1, 2, 5))
     step = next(step for step in steps if last_ms <= step * MOST_TICKS)

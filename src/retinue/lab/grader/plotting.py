@@ -15,7 +15,10 @@ MIN_DELAY_MS, MAX_DELAY_MS = 0.0, 1000.0
 
 
 class _Analysis:
-    """The samples of one quorum after another. Its methods import the experiment, which loads scipy."""
+    """Runs the `quorum` experiment at one quorum after another, and collects the samples.
+
+    The methods import the experiment lazily, because it loads scipy.
+    """
 
     def __init__(self, subject: Subject, max_delay_ms: float | None) -> None:
         from retinue.lab.experiments.contract import Run

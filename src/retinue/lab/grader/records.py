@@ -20,7 +20,7 @@ from retinue.plumbing.files import make_directory
 
 FINISHED = ".finished"
 HASHED_BYTES = 64 << 20
-"""A larger file is known by its size and time of change."""
+"""The largest file whose content is hashed. A larger one is identified by its size and modification time."""
 
 _SKIPPED = (".git", "__pycache__", ".DS_Store")
 _NOT_MEASURED = ("name", "grading", "report", "folder", "is_reused")
@@ -77,7 +77,7 @@ def _from_fields(fields: dict[str, Any], name: str) -> Checked:
 
 
 def with_texts(checked: Checked, change: Callable[[str], str]) -> Checked:
-    """A measurement with every text in it changed, except its name."""
+    """A copy of a result in which `change` has been applied to every text except the name."""
 
     def changed(value: Any) -> Any:
         if isinstance(value, dict):

@@ -23,7 +23,7 @@ class Checked(msgspec.Struct, kw_only=True):
     name: str
     """The folder or URL, as the user gave it."""
     compose_file: str = ""
-    """The one that was chosen, and its override file."""
+    """The names of the compose file that was chosen and of its override file."""
     about: dict[str, str] = {}
     """What was discovered: nodes, API and settings."""
     findings: list[ProbeResult] = []
@@ -32,7 +32,7 @@ class Checked(msgspec.Struct, kw_only=True):
     error_code: int = EXIT_DONE
     build_s: float = 0.0
     check_s: float = 0.0
-    """After the build, with the cleanup and without the plots."""
+    """The duration of the check after the build, including the cleanup and excluding the plots."""
     tables: list[ResultTable] = []
     plots: list[DrawnPlot] = []
     plot_note: str = ""
@@ -40,14 +40,14 @@ class Checked(msgspec.Struct, kw_only=True):
     logs: dict[str, str] = {}
     """The output of each service, or of a build that failed."""
     has_engine_failed: bool = False
-    """A `docker` command failed among the probes."""
+    """Whether a `docker` command failed while the probes ran."""
     measured_at: float = 0.0
-    """When it began, in seconds since 1970."""
+    """When the check began, in seconds since 1970."""
     is_reused: bool = False
-    """An earlier run measured it."""
+    """Whether this result was taken from an earlier run."""
     grading: Grading = Grading()
     report: str = ""
-    """The path of the run's HTML report; in the next field, that of this solution's own folder."""
+    """The path of the run's HTML report. `folder` is the path of this solution's own folder of results."""
     folder: str = ""
 
     def labelled(self, label: str) -> list[ProbeResult]:
@@ -55,17 +55,20 @@ class Checked(msgspec.Struct, kw_only=True):
         return [finding for finding in self.findings if self.grading.label(finding) == label]
 
     def names(self, label: str) -> list[str]:
-        """The defects with this label."""
+        """The names of the defects whose findings have this label."""
         return [finding.fault for finding in self.labelled(label)]
 
     @property
     def is_pending(self) -> bool:
-        """Whether its check is still to come."""
+        """Whether the solution has not been checked yet."""
         return not (self.findings or self.error)
 
     @property
     def result(self) -> str:
-        """In a word. Only a solution whose replicas were compared, with no probe undecided, gets `pass`."""
+        """The overall result: `pass`, `FAIL`, `undecided`, `error` or `not checked`.
+
+        A solution gets `pass` only if its replicas were compared and no probe is undecided.
+        """
         if self.labelled("FAIL"):
             return "FAIL"
         if self.error or self.is_pending:
@@ -78,7 +81,7 @@ class Checked(msgspec.Struct, kw_only=True):
 
     @property
     def exit_code(self) -> int:
-        """7 if a defect counts, else that of the error, if any; else 8 if it is undecided and the grading strict."""
+        """The exit code: 7 if a defect counts, else that of the error if any, else 8 if undecided under `--strict`."""
         if self.result == "undecided" and self.grading.is_strict:
             return EXIT_UNDECIDED
         return EXIT_VIOLATION if self.result == "FAIL" else self.error_code

@@ -38,14 +38,14 @@ class Running(NamedTuple):
 
 @contextmanager
 def _recorded(checked: Checked, subject: Subject) -> Iterator[None]:
-    """Keep an error as the result, with the findings before it."""
+    """Store an error of the block in `checked` instead of raising it, together with the findings so far."""
     try:
         yield
     except RetinueError as error:
         checked.error, checked.error_code = error.detail, error.exit_code
     except OSError as error:
         checked.error, checked.error_code = f"The project cannot be read or copied: {error}.", EXIT_FAILED
-    except Exception as error:  # One project must not cost a grader the others.
+    except Exception as error:  # A bug on one project must not stop the check of the others.
         frame = traceback.extract_tb(error.__traceback__)[-1]
         checked.error = f"This is a bug in {frame.filename}, line {frame.lineno}: {error!r}. Please report it."
         checked.error_code = EXIT_FAILED
@@ -99,7 +99,8 @@ async def check_url(server: Running, named: Dialect | None, plots: bool, progres
     with _recorded(checked, subject):
         pools = pools_at(urls, server.token)
         for pool in pools.values():
-            with suppress(ClusterError):  # It is there, even if it does not finish its response to an unknown path.
+            # The server is up, even if it does not finish its response to an unknown path.
+            with suppress(ClusterError):
                 await fetch(pool, "/health")
         with suppress(ClusterError):
             if await is_follower(pools["leader"]):

@@ -51,7 +51,7 @@ def finding_line(finding: ProbeResult, label: str = "") -> str:
 
 
 def demand_of(defect: Defect) -> str:
-    """Why a defect counts."""
+    """The sentence that says why a defect counts: the rule of the exercise that it breaks, or `--fail`."""
     return (
         f'The exercise: "{defect.quote}"'
         if defect.quote
@@ -65,7 +65,7 @@ def _some(names: Sequence[str]) -> str:
 
 
 def tally(checked: Checked) -> str:
-    """How the probes ended."""
+    """A summary of how the probes ended, such as "1 defect, 2 notes, 16 ok"."""
     counts = {
         label: len(checked.labelled(label)) for label in ("FAIL", "NOTE", "ignored", "undecided", "skipped", "ok")
     }
@@ -82,7 +82,7 @@ def why_skipped(checked: Checked) -> list[str]:
 
 
 def screen_of(checked: Checked) -> list[str]:
-    """The lines on one solution."""
+    """The terminal output for one solution, as lines."""
     lines = [f"Compose file: {checked.compose_file}"] if checked.compose_file else []
     lines += ["; ".join(checked.about.values())] if checked.about else []
     for label in ("FAIL", "NOTE"):
@@ -103,7 +103,7 @@ def screen_of(checked: Checked) -> list[str]:
 
 
 def table_of(results: Sequence[Checked]) -> list[str]:
-    """A row for each solution."""
+    """The terminal output for several solutions: the lines of a table with a row for each."""
     rows: list[list[TableCell]] = []
     for checked in results:
         error = textwrap.shorten(checked.error, SHOWN_ERROR_CHARS, placeholder=" ...")

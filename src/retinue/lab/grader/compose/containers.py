@@ -1,4 +1,4 @@
-"""The containers of a copy: starting them, waiting until they serve HTTP, and removing all that belongs to them."""
+"""The containers of a project copy: starting them, waiting until they serve HTTP, and removing all their resources."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ class Ports(NamedTuple):
 
 
 class Containers:
-    """The containers of the copy with this name. Methods take service names, and raise `ClusterError`."""
+    """The containers of the project copy with this name. Methods take service names, and raise `ClusterError`."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -49,7 +49,7 @@ class Containers:
 
     async def restart(self, service: str) -> None:
         """Kill a container and start it again. Podman has no `restart --signal`."""
-        with suppress(DockerError):  # It may have exited. If it runs on, the wait fails.
+        with suppress(DockerError):  # The container may have exited. If it still runs, the wait below fails.
             await docker("kill", *self.names([service]))
         await docker("wait", *self.names([service]))
         await self.start([service])

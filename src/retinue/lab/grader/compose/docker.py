@@ -26,7 +26,10 @@ class DockerError(ClusterError):
 
 
 def environment() -> dict[str, str]:
-    """What `docker` needs of this process's environment. The rest may be secret, and a compose file could read it."""
+    """The environment for `docker`, with only the variables that it needs.
+
+    Other variables may be secret, and a compose file could read them.
+    """
     names = [name for name in os.environ if name in _PASSED_ON or name.startswith(_PASSED_ON_PREFIXES)]
     passed_on = {name: os.environ[name] for name in names if name != "DOCKER_AUTH_CONFIG"}
     if any(name.upper() in _PROXIES and value for name, value in os.environ.items()):
@@ -59,7 +62,7 @@ async def docker(
 ) -> str:
     """Run a command and return the end of its output. Raises `DockerError`.
 
-    It has a session of its own, so Ctrl-C reaches only this process, which then ends it and cleans up.
+    The command runs in a session of its own, so Ctrl-C reaches only this process, which ends it and cleans up.
     """
     named = f"docker {next((word for word in ('config', 'build', 'up') if word in arguments), arguments[0])}"
     pipe = asyncio.subprocess.PIPE

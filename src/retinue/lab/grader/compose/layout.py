@@ -75,13 +75,13 @@ def _program_of(service: Config) -> object:
 
 
 def _is_stock(service: Config) -> bool:
-    """Whether a service has no role, and runs an image as it is: not built, nor with a command on mounted code."""
+    """Whether a service runs a stock image, such as a database: it has no role, no build, and runs no mounted code."""
     runs_mounted = service.get("command") and any(mount["type"] == "bind" for mount in service.get("volumes") or ())
     return not ("build" in service or runs_mounted or _has_role(service, _LEADER) or _has_role(service, _FOLLOWER))
 
 
 def find_layout(services: Mapping[str, Config], leader: str = "") -> Layout:
-    """Assign the roles. `leader`: its service, if the user named it. Raises `SettingsError`."""
+    """Find the leader, followers and supporting services. `leader` is the user's choice. Raises `SettingsError`."""
     listed = ", ".join(services) or "none"
     if leader and leader not in services:
         raise SettingsError(f"--leader={leader} is no service of this project: choose one of {listed}.")
@@ -128,7 +128,7 @@ def _find_leader(services: Mapping[str, Config]) -> str:
 
 def _supports(services: Mapping[str, Config], nodes: list[str]) -> list[str]:
     needed = list(nodes)
-    for name in needed:  # It grows, so that dependencies of dependencies are found.
+    for name in needed:  # The list grows during the loop, so dependencies of dependencies are found.
         for other, service in services.items():
             is_named = _is_stock(service) and _mentions(_text_of(services[name]), other, service)
             if other not in needed and (is_named or other in (services[name].get("depends_on") or ())):

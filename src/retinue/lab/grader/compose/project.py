@@ -35,7 +35,7 @@ class Project(NamedTuple):
 
     @property
     def file_names(self) -> str:
-        """The compose files, from the root."""
+        """The paths of the compose files, relative to `root` and joined by " + "."""
         return " + ".join(str(each.relative_to(self.root)) for each in (self.file, *self.overrides))
 
 
@@ -49,7 +49,7 @@ def head_of(file: Path) -> bytes:
 
 
 def unescaped(path: str) -> Path:
-    """A path as Compose prints it, where `$$` stands for `$`."""
+    """Convert a path that Compose has printed, in which `$$` stands for `$`."""
     return Path(path.replace("$$", "$"))
 
 
@@ -84,7 +84,7 @@ def find_file(given: Path) -> tuple[Path, Path]:
 async def load(given: Path, guard: Callable[[Project], None] = lambda _: None) -> Project:
     """Resolve the project in a folder, as `docker compose up` there would. Raises `SettingsError`.
 
-    `guard` sees what is known of it each time before Compose reads further files, and may raise.
+    Each time before Compose reads further files, `guard` is called with the project as known so far. It may raise.
     """
     root, file = find_file(given)
     overrides = _overrides(file) if _USUAL.fullmatch(file.name) and given.name != file.name else ()
@@ -118,14 +118,17 @@ def _overrides(file: Path) -> tuple[Path, ...]:
 
 
 async def _env_files(project: Project, options: Sequence[str]) -> dict[str, list[str]]:
-    """The paths are taken from the YAML: each version of `docker compose config` prints them in another way, if any."""
+    """The paths of each service's `env_file`s and `label_file`s.
+
+    They are taken from the YAML, because versions of `docker compose config` print them differently, or not at all.
+    """
     written: dict[str, list[str]] = {}
     for file in (project.file, *project.overrides):
-        with suppress(SettingsError):  # `unsafe_requests` raises it again.
+        with suppress(SettingsError):  # `unsafe_requests` raises the same error later.
             for name, paths in references_of(file).paths.items():
                 written.setdefault(name, []).extend(paths)
     folder = project.file.parent
-    # COMPOSE_PROJECT_NAME depends on the compose file, so it stays as it is, and the path unknown.
+    # COMPOSE_PROJECT_NAME depends on the compose file, so a path with a COMPOSE_ variable counts as unknown.
     variable = {path for paths in written.values() for path in paths if "$" in path and "COMPOSE_" not in path}
     expanded = await _interpolated(sorted(variable), folder, options) if variable else {}
 
@@ -136,7 +139,7 @@ async def _env_files(project: Project, options: Sequence[str]) -> dict[str, list
 
 
 async def _interpolated(texts: Sequence[str], folder: Path, options: Sequence[str]) -> dict[str, str]:
-    """What Compose makes of these texts in a compose file of this folder; nothing if it fails."""
+    """Each of these texts with its variables expanded, as Compose would do in this folder; empty if Compose fails."""
     with suppress(DockerError, ValueError, KeyError), tempfile.TemporaryFile() as file:
         file.write(json.dumps({"services": {"a": {"image": "a", "command": texts}}}, ensure_ascii=False).encode())
         file.seek(0)

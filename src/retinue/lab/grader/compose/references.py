@@ -20,11 +20,11 @@ class References(NamedTuple):
     paths: dict[str, list[str]]
     """The `env_file`s and `label_file`s of each service, as they are written."""
     merges_files: bool
-    """It includes or extends other compose files."""
+    """Whether the file includes or extends other compose files."""
 
 
 class _Node:
-    """A scalar, a sequence, or a mapping whose children are keys and values in turn."""
+    """A YAML node: a scalar, a sequence, or a mapping whose children are keys and values in turn."""
 
     def __init__(self, event: yaml.Event) -> None:
         self.text = event.value if isinstance(event, yaml.ScalarEvent) else ""
@@ -33,7 +33,7 @@ class _Node:
 
 
 def references_of(file: Path) -> References:
-    """Read a compose file. A value counts even if another replaces it. Raises `SettingsError`."""
+    """Find the files that a compose file refers to, even in values that others override. Raises `SettingsError`."""
     documents = _documents(file)
     paths: dict[str, list[str]] = {}
     merges_files = any(each.text not in ("", "null", "~") or each.children for each in _values(documents, "include"))
@@ -80,7 +80,7 @@ def _unreadable(file: Path, why: str) -> SettingsError:
 
 
 def _items(nodes: Iterable[_Node]) -> list[_Node]:
-    """These nodes, with its items in place of each sequence."""
+    """These YAML nodes, with each sequence replaced by its items."""
     return [item for node in nodes for item in ([node] if node.is_mapping or node.text else node.children)]
 
 

@@ -1,4 +1,4 @@
-"""The copy of a compose file that is started: its own names, loopback ports, and volumes in place of folders."""
+"""The project copy: a rewritten compose file with its own names, loopback ports, and volumes in place of folders."""
 
 import copy
 import json
@@ -11,7 +11,7 @@ from retinue.lab.grader.compose.project import Config, Project, unescaped
 from retinue.lab.grader.compose.safety import DROPPED, is_dropped_in_build, is_inside
 
 LABEL = "retinue.check"
-"""The label of every container, network, volume and image of a copy. Its value is the copy's name."""
+"""The label of every container, network, volume and image of a project copy. Its value is the copy's name."""
 
 _LIMITS = {
     "mem_limit": "2g",
@@ -24,9 +24,10 @@ _QUICK_DNS = {"dns_opt": ["attempts:1", "timeout:1", "ndots:0"], "dns_search": [
 
 
 def with_replicas_expanded(config: Config) -> dict[str, Config]:
-    """The services, with one for each replica. They keep the names that Compose gives their containers.
+    """A project's services, with a separate service for each replica, under the names that Compose gives them.
 
-    One that runs the image of another gets that one's build: the engine may have a stale image of that name.
+    A service that runs the image of another service gets that service's `build`, because the engine may have a stale
+    image of that name.
     """
     services, originals = {}, copy.deepcopy(config.get("services") or {})
     builds = {
@@ -57,7 +58,10 @@ def with_replicas_expanded(config: Config) -> dict[str, Config]:
 
 
 def with_settings(service: Config, values: Mapping[str, str], added: Sequence[str]) -> Config:
-    """A service with these values wherever it has the variable or option; those in `added` are set in any case."""
+    """A copy of a service in which each variable or option in `values` has its new value.
+
+    A variable that the service lacks is added only if it is in `added`.
+    """
     changed = copy.deepcopy(service)
     environment = changed["environment"] = changed.get("environment") or {}
     for name, text in values.items():

@@ -17,7 +17,7 @@ KEPT = frozenset(
         *("healthcheck", "depends_on"),
     }
 )
-"""Service fields that the copy keeps. Those with unsafe values are checked below."""
+"""The fields of a service that the project copy keeps. Those that can have unsafe values are checked below."""
 
 DROPPED = frozenset(
     {
@@ -27,7 +27,10 @@ DROPPED = frozenset(
         *("mem_limit", "mem_reservation", "mem_swappiness", "memswap_limit", "oom_score_adj", "oom_kill_disable"),
     }
 )
-"""Fields that the copy drops or replaces. Every other field is unsafe, including those of future Compose versions."""
+"""The fields of a service that the project copy drops or replaces.
+
+A field that is neither here nor in `KEPT` is unsafe, including those of future Compose versions.
+"""
 
 _KEPT_IN_BUILD = frozenset(
     {
@@ -100,7 +103,10 @@ def _of_service(project: Project, service: Config) -> Iterator[str]:
 
 
 def is_dropped_in_build(field: str) -> bool:
-    """Whether the copy leaves out this field of a build. An extension such as `x-bake` could name files of the host."""
+    """Whether the project copy leaves out this field of a build.
+
+    An extension such as `x-bake` could name host files.
+    """
     return field in _DROPPED_IN_BUILD or field.startswith("x-")
 
 

@@ -1,4 +1,4 @@
-"""The temporary folder of a copy. It outlives a check that is killed, so that the next one can clean up after it."""
+"""The temporary folder of a project copy. It outlives a check that is killed, so that the next check can clean up."""
 
 import os
 import secrets
@@ -13,13 +13,13 @@ from retinue.lab.grader.compose.containers import Containers
 from retinue.plumbing.file_locks import flock
 
 COMPOSE_FILE = "compose.json"
-"""It is in the folder for as long as the engine may have something of the copy."""
+"""The name of the copy's compose file. The file exists for as long as the engine may have resources of the copy."""
 
 _PREFIX = "retinue-check-"
 
 
 def parent() -> Path:
-    """A temporary directory that Docker sees too. As a snap, it has a private /tmp."""
+    """The directory for temporary folders, which Docker must see too. Docker as a snap has a private /tmp."""
     if Path(shutil.which("docker") or "").resolve().name == "snap":
         return Path.home() / "snap" / "docker" / "common"
     return Path(tempfile.gettempdir())
@@ -38,7 +38,7 @@ def _locked(folder: Path) -> Iterator[None]:
 
 @contextmanager
 def new_scratch() -> Iterator[Path]:
-    """A folder, locked during the block. Its name is that of the copy."""
+    """Create a temporary folder, and lock it during the block. Its name is also the name of the project copy."""
     folder = parent() / f"{_PREFIX}{secrets.token_hex(5)}"
     folder.mkdir(0o700, parents=True)
     with _locked(folder):
@@ -50,9 +50,9 @@ def new_scratch() -> Iterator[Path]:
 
 
 async def remove_abandoned() -> None:
-    """Remove the copies of this user's checks that have ended without doing so."""
+    """Remove the containers and folders that this user's earlier checks have left behind."""
     for folder in parent().glob(_PREFIX + "[0-9a-f]" * 10):
-        with suppress(OSError, ClusterError):  # It is in use, or is left for the next check.
+        with suppress(OSError, ClusterError):  # The folder is in use, or its removal is left to the next check.
             if (folder / COMPOSE_FILE).stat().st_uid == os.getuid():
                 with _locked(folder):
                     await Containers(folder.name).remove()

@@ -31,7 +31,7 @@ _MILLISECONDS = re.compile(
 
 
 class Hints(NamedTuple):
-    """What the source suggests."""
+    """What a project's source code suggests about its URL paths, its variables and the unit of its delays."""
 
     paths: list[str]
     variables: list[str]

@@ -27,17 +27,17 @@ START_TIMEOUT_S = 60.0
 FIRST_WAVE_S = 12.0
 """How long the nodes that start first may take before the others start anyway: they may be waiting for those."""
 RESTARTS = 2
-"""A node that exits is started again so often: it may have needed another to be up."""
+"""How often a node that exits at startup is started again: it may have needed another node to be up."""
 SHARED_PORTS = 3
-"""A service that the leader dials on so many ports runs several followers."""
+"""A service that the leader dials on at least this many ports is taken to run several followers."""
 LOG_HEAD_CHARS, LOG_TAIL_CHARS = 50_000, 200_000
-"""What is kept of a service's output in one start."""
+"""How many characters are kept from the beginning and the end of a service's output in one start."""
 
 _COMMANDS = {Action.PAUSE: "pause", Action.RESUME: "unpause", Action.KILL: "kill", Action.START: "restart"}
 
 
 class Options(NamedTuple):
-    """What the user said about a project."""
+    """The user's options for checking a project."""
 
     leader: str = ""
     quorum_variable: str = ""
@@ -77,7 +77,7 @@ class Stack:
         self._logs: dict[str, str] = {}
         self._starts = 0
         self._log_title = ""
-        """That of the latest start, until its logs have been saved."""
+        """The heading for the logs of the latest start; empty once those logs have been saved."""
         self.has_engine_failed = False
         """Whether a `docker` command failed after the build."""
 
@@ -168,7 +168,7 @@ class Stack:
         return self._named(urls)
 
     async def _start_in_order(self) -> None:
-        """Start the followers first, so that the leader finds them, unless they say that they need it."""
+        """Start the followers first, so that the leader finds them, unless they have the leader in `depends_on`."""
         layout = self._layout
         leading = self._services[layout.leader]["x-service"]
         needs_leader = any(leading in (self._services[name].get("depends_on") or ()) for name in layout.followers)
@@ -226,7 +226,7 @@ class Stack:
         return self._logs
 
     def shell_line(self, action: Action, nodes: Sequence[str]) -> str:
-        """The command with which a user does this to the project; `START` is a restart."""
+        """The shell command with which a user applies `action` to these nodes of the project; `START` is a restart."""
         services = [*dict.fromkeys(self._places[node][0] for node in nodes)]
         originals = [*dict.fromkeys(self._services[name]["x-service"] for name in services)]
         if originals == services:
@@ -262,7 +262,7 @@ def _deferring_sigint() -> Iterator[None]:
 
 @asynccontextmanager
 async def opened(project: Project, options: Options) -> AsyncIterator[Stack]:
-    """A stack for the block. It is removed afterwards, however often the user interrupts that."""
+    """Yield the `Stack` of a project, and remove it after the block, however often the user interrupts the removal."""
 
     async def remove() -> None:
         await stack.containers.remove()
@@ -278,6 +278,6 @@ async def opened(project: Project, options: Options) -> AsyncIterator[Stack]:
                 removal = asyncio.ensure_future(remove())
                 try:
                     await asyncio.shield(removal)
-                except asyncio.CancelledError:  # The signal came just before.
+                except asyncio.CancelledError:  # The signal came just before signals were deferred.
                     await removal
                     raise

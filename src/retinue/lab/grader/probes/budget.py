@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
 LIMIT_S = 600.0
-"""Every probe has its own timeouts. This ends a check that runs into all of them."""
+"""The time limit for all probes of one solution. Each probe has timeouts too; this ends a check that hits them all."""
 
 
 class TimeLimit:
@@ -18,7 +18,7 @@ class TimeLimit:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """The block to limit."""
+        """Run the block under the time limit. If the limit is reached, the block is cancelled and `is_spent` is set."""
         timeout = self._timeout = asyncio.timeout(self.limit_s)
         try:
             async with timeout:
@@ -32,7 +32,7 @@ class TimeLimit:
 
     @contextmanager
     def stopped(self) -> Iterator[None]:
-        """A block that does not count."""
+        """Stop the clock during the block, so that its time does not count towards the limit."""
         timeout, loop = self._timeout, asyncio.get_running_loop()
         if timeout is None or (ends_s := timeout.when()) is None:
             yield

@@ -22,15 +22,15 @@ class Defect(NamedTuple):
 
     name: str
     expected: str
-    """What a solution without this defect does: the name of the probe wherever its verdict is not `found`."""
+    """What a solution without this defect does. It is the probe's title wherever the defect was not found."""
     quote: str
-    """The sentence of the exercise that it breaks; empty for a note."""
+    """The sentence of the exercise that the defect breaks; empty for a defect that is only a note."""
     cause: str
     cure: str
 
     @property
     def is_demanded(self) -> bool:
-        """Whether the exercise rules it out."""
+        """Whether the exercise rules this defect out."""
         return bool(self.quote)
 
 

@@ -19,13 +19,16 @@ from retinue.lab.grader.probes.tracking import Copy, Tracked, Tracker, by_write,
 FEWEST_WRITES = 3
 MOST_WRITES = 10
 DISTINCT_WRITES = 4
-"""So many writes must all differ from each other, so that two hiccups that no read has noticed prove nothing."""
+"""How many writes must all differ in timing to show random delays, so that two unnoticed stalls prove nothing."""
 DISTINCT_SHARE = 0.2
-"""They must differ by this share of the range of delays, beyond the noise."""
+"""The share of the delays' range, beyond the noise, by which the timings of two writes must differ."""
 QUIET_SHARE = 0.17
-"""A leader that stalls for more than this share of the range sends in bunches, and responds late."""
+"""The longest stall of the leader, as a share of the delays' range, at which a write's timing is still used.
+
+A leader that stalls longer sends in bunches, and responds late.
+"""
 TIGHT_WRITES = 5
-"""So many writes must show the same pattern; with five followers, chance gives that once in a million runs."""
+"""How many writes must show the same timing pattern. With five followers, chance gives that once in a million runs."""
 TIGHT_SHARE = 0.35
 """Arrivals within this share of the range of delays count as simultaneous."""
 MARGIN_MS = 60.0
@@ -37,12 +40,12 @@ RESPONSE_LIMIT_MS = 20_000.0
 
 
 class SingleWrites:
-    """Writes one at a time, tracked until their copies have arrived or are overdue."""
+    """Sends writes one at a time, tracks each until its copies have arrived or are overdue, and judges their timing."""
 
     def __init__(self, subject: Subject, min_ms: float = 0.0) -> None:
         self.writes: list[Tracked] = []
         self.idle_ms = 0.0
-        """The noise of the machine without a write."""
+        """The noise of the machine: the longest read at the leader while no write was in flight."""
         self._subject = subject
         self._settings_line = subject.settings_line
         self._quorum = subject.quorum
@@ -84,7 +87,7 @@ class SingleWrites:
 
     @property
     def slowest_ms(self) -> float:
-        """The longest time to a response or a copy, without the slowest of several writes."""
+        """The longest time until a write's response or copy. The slowest write is left out if there are several."""
         ends = [[write.acknowledged_ms, *(copy.present_ms for copy in write.copies)] for write in self.writes]
         times = sorted(
             max((ms - write.begun_ms for ms in each if ms < math.inf), default=0.0)
@@ -94,7 +97,7 @@ class SingleWrites:
 
     @property
     def noise_ms(self) -> float:
-        """The usual noise of a write."""
+        """The median noise of the writes."""
         return median(write.noise_ms for write in self.writes)
 
     @property
@@ -104,7 +107,7 @@ class SingleWrites:
 
     @property
     def is_clearly_delayed(self) -> bool:
-        """Whether two writes took longer than noise explains, or there are no copies to tell."""
+        """Whether at least two writes took longer than noise explains. Also true if the followers cannot be read."""
         clear = sum(write.delayed_ms - 2 * write.noise_ms > CLEAR_DELAY_MS for write in self.writes)
         return clear >= 2 or not self.writes[0].copies
 
@@ -122,7 +125,7 @@ class SingleWrites:
 
     @property
     def has_wrong_unit(self) -> bool:
-        """Whether the copies came without a delay, or not at all, as under a delay that is far too long."""
+        """Whether the delays seem to be in a wrong unit: the copies came without any delay, or did not come at all."""
         if not any(write.copies for write in self.writes):
             return any(write.acknowledged_ms - write.begun_ms < self._min_ms for write in self.writes)
         return not self._delayed(any)
@@ -142,12 +145,12 @@ class SingleWrites:
 
     @property
     def losses(self) -> int:
-        """The acknowledged writes with a copy that did not arrive."""
+        """The number of acknowledged writes with a copy that did not arrive."""
         return sum(write.acknowledged_ms < math.inf and not write.is_complete for write in self.writes)
 
     @property
     def _quiet(self) -> list[Tracked]:
-        """The writes whose timing is their delays'."""
+        """The writes during which the leader hardly stalled, so that their timing shows the simulated delays."""
         return [write for write in self.writes if write.stall_ms <= QUIET_SHARE * self._range_ms]
 
     @property
@@ -161,9 +164,10 @@ class SingleWrites:
         return self._lacked_after_response(MARGIN_MS)
 
     def _lacked_after_response(self, margin_ms: float) -> bool:
-        """Whether a follower lacked a write this long after its acknowledgement, twice: one send may have failed.
+        """Whether two writes were still missing at a follower `margin_ms` after their acknowledgement.
 
-        At the full quorum, that shows only a follower that confirms a write before its reads return it.
+        One write is not enough, because its send may have failed. The result is false at the full quorum, where a
+        missing write shows only a follower that confirms a write before its reads return it.
         """
         if self._quorum is not None and self._quorum >= max(len(self._subject.followers), EXERCISE_FOLLOWERS):
             return False
@@ -179,8 +183,11 @@ class SingleWrites:
     # --- randomness ---
 
     def _is_random(self, control_ms: float = 0.0) -> bool:
-        """Whether several writes all differ in the times between their copies. No write has less noise than this."""
-        blocks_reads = self._subject.has(defects.REQUESTS_QUEUE)  # Then reads at the leader are no control.
+        """Whether several writes all differ in the times between their copies.
+
+        `control_ms` is a lower bound of the noise.
+        """
+        blocks_reads = self._subject.has(defects.REQUESTS_QUEUE)  # Reads at such a leader do not measure the noise.
         gaps = [
             _gaps(write, max(control_ms, self.idle_ms + write.follower_read_ms if blocks_reads else write.noise_ms))
             for write in self.writes
@@ -208,7 +215,10 @@ class SingleWrites:
         return ""
 
     def judge_randomness(self, control_ms: float = 0.0) -> None:
-        """Judge the delays, which must be known to be in force. `control_ms`: the spread of copies without them."""
+        """Judge whether the delays are random. They must be known to be in force.
+
+        `control_ms` is how far apart the copies of a write arrive under one fixed delay.
+        """
         subject, defect = self._subject, defects.DELAY_NOT_RANDOM
         delays = f"delays {self._min_ms:g} to {self._max_ms:g} ms"
         noise = f"the noise of about {max(self.noise_ms, control_ms):.0f} ms"
@@ -255,7 +265,7 @@ class SingleWrites:
         return subject.found(defects.WAITS_FOR_ALL, evidence, picture, recipes.WAITS_FOR_ALL)
 
     def judge_sequence(self) -> None:
-        """Judge whether the copies arrive in one order, and later than one delay explains."""
+        """Judge whether the leader sends one by one: copies arrive in one order, later than one delay explains."""
         subject, longest_ms = self._subject, self._max_ms
         before = {
             (one.node, other.node)
@@ -294,7 +304,7 @@ def _by_follower(writes: Sequence[Tracked]) -> list[list[Copy]]:
 
 
 def _gaps(write: Tracked, noise_ms: float) -> dict[tuple[str, str], float]:
-    """For each two followers, a lower bound of the first one's delay less the second one's."""
+    """For each ordered pair of followers, a lower bound of the first one's delay minus the second one's."""
     last_ms = write.begun_ms + write.delayed_ms  # A send that was cancelled had slept until then.
     return {
         (one.node, other.node): min(one.absent_ms, last_ms) - other.present_ms - noise_ms

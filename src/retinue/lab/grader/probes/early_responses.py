@@ -21,7 +21,7 @@ from retinue.lab.loads import closed_loop
 DEFECTS = (defects.LEADER_COUNTED, defects.SUCCESS_WITHOUT_QUORUM)
 CONCURRENCY = 3
 FIRST_WRITES = 12
-"""The probe ends after so many writes if all of them had their quorum."""
+"""The probe ends after this many writes if all of them had their quorum."""
 LIMIT_MS = 25_000.0
 SHOWN_WRITES = 12
 
@@ -52,7 +52,7 @@ async def _write(subject: Subject, quorum: int, slowest_ms: float) -> Acknowledg
         return None
 
     async def read_holders() -> list[str]:
-        """A follower that cannot be read counts as having the write."""
+        """The followers that have the write. A follower that cannot be read counts as having it."""
         held = await asyncio.gather(*(subject.holds(node, put.key, put.value) for node in subject.followers))
         return [node for node, has in zip(subject.followers, held, strict=True) if has is not False]
 
@@ -65,7 +65,10 @@ async def _write(subject: Subject, quorum: int, slowest_ms: float) -> Acknowledg
 
 
 def judge_early_responses(subject: Subject, writes: Sequence[Acknowledged], quorum: int, delay_ms: float) -> None:
-    """Judge writes under delays of up to `delay_ms`. Only dead followers could show an `ok`, so none is given."""
+    """Judge whether the leader responds before its quorum, from writes under delays of up to `delay_ms`.
+
+    The verdict is never `ok`, because only a probe that kills followers could rule the defect out.
+    """
     early = sum(write.copies < quorum for write in writes)
     if not early:
         return None

@@ -15,7 +15,7 @@ from retinue.lab.grader.probes.subject import WRITE_TIMEOUT_MS, Put, Subject
 from retinue.lab.grader.probes.waiting import MARGIN_MS
 
 RACERS = 5
-"""A round has so many writes of one key, and as many of other keys: the ten at a time of the exercise."""
+"""Each round has this many writes of one key and as many of other keys: ten at a time, as in the exercise."""
 ROUNDS, FEWEST_ROUNDS = 20, 3
 LIMIT_MS = 25_000.0
 CHANCE = 1e-5
@@ -36,7 +36,7 @@ def _tally(subject: Subject) -> str:
 
 
 def statuses(puts: Sequence[Put]) -> Grid:
-    """A picture of the last of these failed writes."""
+    """A grid with the HTTP status of each of the last failed writes."""
     row: list[tuple[str, Tone]] = [(str(put.written.status or "none"), "bad") for put in puts[-SHOWN_WRITES:]]
     return Grid("The status of each failed write.", [f"write {n}" for n in range(1, len(row) + 1)], {"leader": row})
 
@@ -85,7 +85,7 @@ def _chance(hit: int, others: int) -> float:
 
 
 def judge_all_writes(subject: Subject) -> None:
-    """Hold the verdicts on failed writes against the writes of the whole run."""
+    """Revise the verdicts on failed writes in the light of the writes of all probes."""
     if subject.verdict(defects.WRITES_FAIL) is ProbeOutcome.OK:
         if _failed(subject):
             subject.doubt(defects.WRITES_FAIL, _tally(subject), READ_THE_LOG)

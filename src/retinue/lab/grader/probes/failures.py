@@ -15,7 +15,7 @@ from retinue.lab.targets.contract import Action
 
 TRIES = 5
 NOISY_MS = 100.0
-"""From this noise on, a third write must confirm that two have waited."""
+"""Above this much noise, three writes instead of two must be seen to wait for paused followers."""
 DEGRADED_ROUNDS = 3
 DEGRADED_TIMEOUT_MS = 8000.0
 
@@ -26,13 +26,13 @@ _BY_HAND = "stop followers by hand, and see how long a write takes and what it g
 
 
 class FailureProbes:
-    """The probes of one solution, which has this `pace` under its first settings."""
+    """The probes that pause and kill the followers of one solution. `pace` is its speed under its first settings."""
 
     def __init__(self, subject: Subject, nodes: Nodes, pace: Pace) -> None:
         self.holds_lock = False
-        """While one write waited for its quorum, another was not sent."""
+        """Whether a write that waited for its quorum was seen to keep another write from being sent."""
         self.had_copies = True
-        """Each write that waited for paused followers had reached the others."""
+        """Whether every write that waited for paused followers had reached the running followers."""
         self._subject = subject
         self._nodes = nodes
         self._pace = pace
@@ -40,7 +40,7 @@ class FailureProbes:
         self._has_failed_with_dead = False
         self._degraded_ms = 0.0
         self._too_few: list[tuple[Watched, Sequence[str], Action]] = []
-        """Writes while one follower less than the quorum ran, and what was done to the others."""
+        """The writes made with one follower too few for the quorum, each with the stopped followers and the action."""
 
     async def _disturb(self, action: Action, nodes: Sequence[str]) -> None:
         self._subject.is_healthy = False
@@ -88,7 +88,7 @@ class FailureProbes:
         )
 
     async def probe_waiting(self, quorum: int, *, responds_early: bool) -> None:
-        """Pause the followers that the quorum can spare: the last ones, then the first ones."""
+        """Judge which followers a write waits for, by pausing those that the quorum can spare."""
         subject, followers = self._subject, self._subject.followers
         spare = len(followers) - quorum
         first, last = followers[:spare], followers[quorum:]
@@ -120,7 +120,10 @@ class FailureProbes:
         subject.found(defect, evidence, picture, recipe)
 
     async def probe_too_few_paused(self, quorum: int) -> None:
-        """Leave only the first followers running, one less than the quorum. Later, the first ones are killed."""
+        """Make two writes while too many followers are paused: one less than the quorum keeps running.
+
+        The first followers keep running here, and the last ones in `probe_too_few_alive`.
+        """
         subject = self._subject
         paused = subject.followers[quorum - 1 :]
         async with self._paused(paused):
@@ -143,7 +146,7 @@ class FailureProbes:
     async def probe_dead_followers(self, quorum: int, *, is_repetition: bool = False) -> bool:
         """Kill the followers that the quorum can spare. Return whether a write then fails.
 
-        Only a repetition accuses, and only if the same writes all succeed before the kill.
+        The defect is reported only with `is_repetition`, and only if the same writes all succeed before the kill.
         """
         subject = self._subject
         dead = subject.followers[: len(subject.followers) - quorum]
@@ -173,7 +176,7 @@ class FailureProbes:
         return self._has_failed_with_dead
 
     async def probe_too_few_alive(self, quorum: int) -> None:
-        """Kill one follower more."""
+        """Make two writes while too many followers are dead: one less than the quorum is alive."""
         dead = self._subject.followers[: len(self._subject.followers) - quorum + 1]
         await self._disturb(Action.KILL, dead)
         pace = self._pace._replace(slowest_ms=max(self._pace.slowest_ms, self._degraded_ms) + MARGIN_MS)
@@ -181,7 +184,10 @@ class FailureProbes:
         self._too_few += [(each, dead, Action.KILL) for each in writes]
 
     async def probe_alone(self, timeout_ms: float) -> None:
-        """Kill all followers, and judge the response and the earlier ones with too few followers."""
+        """Kill all followers, and judge the response to a write.
+
+        Also judge the earlier writes with too few followers.
+        """
         subject, followers = self._subject, self._subject.followers
         await self._disturb(Action.KILL, followers)
         put = await subject.put(timeout_ms=timeout_ms)
@@ -223,7 +229,7 @@ class FailureProbes:
         return None
 
     def _conclude_without_copies(self, situation: str, defect: defects.Defect) -> None:
-        """A write that did not succeed proves nothing unless the running followers had it."""
+        """Record `undecided`: a write that did not succeed proves nothing unless the running followers had it."""
         why, advice = "no write reached all running followers", _BY_HAND
         if self._subject.target.api.follower_reader is None:
             why, advice = "no write succeeded, but the followers cannot be read", NAME_THE_READ
@@ -250,7 +256,7 @@ class FailureProbes:
     # --- another quorum ---
 
     async def probe_quorum_changed(self, earlier: int, slowest_ms: float) -> None:
-        """At a higher quorum, leave only as many followers running as the `earlier` quorum needed."""
+        """Judge whether a higher quorum is in force, by leaving only as many followers running as `earlier` needed."""
         subject, defect = self._subject, defects.QUORUM_IGNORED
         needed = earlier - subject.has(defects.LEADER_COUNTED)
         paused = subject.followers[needed:]

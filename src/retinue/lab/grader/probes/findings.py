@@ -1,4 +1,4 @@
-"""The result of a probe, and the pictures of its evidence."""
+"""The result of a probe, and the grids and timelines that show its evidence."""
 
 import enum
 from typing import Literal
@@ -12,16 +12,16 @@ class ProbeOutcome(enum.StrEnum):
     """How a probe ended."""
 
     OK = "ok"
-    """The run gave the defect its chance to show, and it did not."""
+    """The probe could have exposed the defect, and did not."""
     FOUND = "found"
     UNDECIDED = "undecided"
-    """It ran, and the evidence is not enough."""
+    """The probe ran, but its evidence is not enough."""
     SKIPPED = "skipped"
-    """It does not apply, or cannot run here."""
+    """The probe does not apply, or cannot run here."""
 
 
 RUN_AGAIN = "run the check again when the machine is less busy"
-"""The advice where only noise stood in the way."""
+"""The advice for a probe that is undecided only because the machine was busy."""
 CURE_LOST_SENDS = "cure the lost sends, and check again"
 
 Tone = Literal["good", "bad", "neutral"]
@@ -54,7 +54,7 @@ class ProbeResult(msgspec.Struct):
     """The result of the probe for one defect."""
 
     fault: str
-    """The name of the defect, under the key that JSON has for it."""
+    """The name of the defect. The field is called `fault` because the JSON output uses that key."""
     verdict: ProbeOutcome
     evidence: str
     picture: Grid | Timeline | None = None

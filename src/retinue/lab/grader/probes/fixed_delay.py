@@ -11,26 +11,26 @@ from retinue.lab.grader.probes.subject import Subject
 from retinue.lab.grader.probes.tracking import Tracked, Tracker
 
 SHORT_DELAY_MS = 1400.0
-"""Below a timeout of 2 s."""
+"""The delay for a leader that gives up under the usual one. It is below a timeout of 2 s."""
 LONG_DELAYS_MS = (7000.0, 15_000.0)
 SINGLE_WRITES = 4
 BURSTS = 5
 REFUSED_MS = 400.0
 IN_FORCE_SHARE = 0.8
-"""A copy that is absent for this share of the delay has been held back by it; one that takes a third has not."""
+"""A copy that is still absent after this share of the delay shows that the delay is in force."""
 
 DEFECTS = (defects.ONE_BY_ONE, *queues.QUEUE_DEFECTS, defects.DELAY_IN_FOLLOWER)
 USE_THE_VARIABLES = "let the leader read its delays from MIN_DELAY and MAX_DELAY, and set both in the compose file"
 
 
 class FixedDelayProbes:
-    """Starts the nodes at the full quorum, in the unit of the `first` start."""
+    """The probes under one fixed delay. They start the nodes at the full quorum, with the delay unit of `first`."""
 
     def __init__(self, subject: Subject, starter: Starter, first: StartSettings) -> None:
         self.is_in_force = True
         """False once the variables of the delay are seen to have no effect."""
         self.control_ms = 0.0
-        """How far apart the copies of a write arrive whose delays are all the same."""
+        """How far apart the copies of a write arrive when all its delays are equal."""
         self._subject = subject
         self._starter = starter
         self._full = first._replace(quorum=first.quorum and len(subject.followers))
@@ -56,7 +56,10 @@ class FixedDelayProbes:
         return None
 
     async def _start(self, delay_ms: float, *, delays_followers: bool = False) -> Tracker | None:
-        """Start and warm up. Return the first write that had a copy, if any did."""
+        """Start the nodes with this delay, and warm them up.
+
+        Return the tracker of the first write with a copy, if any.
+        """
         long = self._full.with_delays(delay_ms - queues.DELAY_RANGE_MS, delay_ms)
         self._delay_ms = long.max_ms
         delays_followers |= self._subject.has(defects.DELAY_IN_FOLLOWER)
@@ -71,7 +74,10 @@ class FixedDelayProbes:
         return None
 
     async def _probe_single_writes(self, cold: Tracker) -> Tracked | None:
-        """Judge who sleeps, and whether the sends of one write are concurrent. Return a write that was delayed."""
+        """Judge whether the leader or the followers apply the delay, and whether the sends of one write are concurrent.
+
+        Returns a write that was delayed, if there was one.
+        """
         subject, delay_ms = self._subject, self._delay_ms
         for _ in range(SINGLE_WRITES):
             tracker = await queues.single_write(subject, delay_ms)
@@ -102,7 +108,10 @@ class FixedDelayProbes:
         return write
 
     async def _delay_followers(self, undelayed: Tracked) -> tuple[Tracker, Tracker] | None:
-        """The leader's variables delay nothing. Return two writes, if those of the followers do."""
+        """Give the delay to the followers too, because the leader's variables had no effect.
+
+        Returns the trackers of two writes if both are delayed now, and otherwise `None`.
+        """
         subject, delay_ms = self._subject, self._delay_ms
         if cold := await self._start(delay_ms, delays_followers=True):
             warm = await queues.single_write(subject, delay_ms)
@@ -115,7 +124,10 @@ class FixedDelayProbes:
         return None
 
     async def _probe_bursts(self, holds_lock: bool, longer_ms: tuple[float, ...]) -> None:
-        """Repeat a burst whose waves need a confirmation. Lengthen the delay while they blur."""
+        """Send bursts of concurrent writes until it is decided whether sends queue.
+
+        A burst that arrived in waves is repeated to confirm them. Otherwise the next delay of `longer_ms` is tried.
+        """
         subject, bursts = self._subject, queues.Bursts(self._subject, holds_lock=holds_lock)
         delays_ms = iter(longer_ms if self._delay_ms >= queues.DELAY_MS else (self._delay_ms,))
         for left in reversed(range(BURSTS)):

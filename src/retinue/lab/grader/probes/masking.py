@@ -38,7 +38,7 @@ HIDDEN_BY = {
 
 
 def skip_hidden(subject: Subject) -> None:
-    """Skip the probes that saw nothing where a defect that was found left them nothing to see."""
+    """Mark as skipped the probes that found nothing, if another defect that was found would have hidden theirs."""
     for found, hidden in HIDDEN_BY.items():
         if subject.has(found):
             subject.hide(hidden, found)

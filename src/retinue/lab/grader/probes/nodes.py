@@ -17,11 +17,11 @@ class Nodes(Protocol):
 
     @property
     def variables(self) -> Variables:
-        """Its settings."""
+        """The variables with which the solution sets its quorum and delays."""
 
     @property
     def source_paths(self) -> Sequence[str]:
-        """The URL paths in its source."""
+        """The URL paths that occur in the solution's source code."""
 
     @property
     def shared_container(self) -> Sequence[str]:
@@ -44,4 +44,4 @@ class Nodes(Protocol):
         """The last lines of a node's output."""
 
     def shell_line(self, action: Action, nodes: Sequence[str]) -> str:
-        """The command with which a user does this to the project; `START` is a restart."""
+        """The shell command with which a user applies `action` to these nodes of the project; `START` is a restart."""

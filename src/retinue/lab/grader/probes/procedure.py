@@ -1,8 +1,8 @@
 """The order of the probes: for a project whose nodes can be controlled, and for a server that is already running.
 
-A project is started without data each time: with a majority quorum and random delays; with the full quorum and one
-long delay; and, while verdicts are open, for a second look with delays that stand out from the noise.
-Probes that may leave the cluster in a strange state come last in each start.
+A project is started without data each time: with a majority quorum and random delays; with the full quorum and one long
+delay; and, while verdicts are undecided, in *reruns* with delays that stand out from the noise. Probes that may leave
+the cluster in a strange state come last in each start.
 """
 
 import asyncio
@@ -48,17 +48,17 @@ from retinue.lab.targets.dialects import Dialect
 from retinue.lab.targets.foreign.discovery import DiscoveryOptions
 
 ALONE_TIMEOUT_S = 6.5
-"""For a write without followers: just above the usual timeout of a server."""
+"""The timeout of a write without followers. It is just above the usual timeout of a server."""
 LONG_TIMEOUT_S = 32.0
-"""For another one, if that gets no response."""
+"""The timeout of a second write without followers, if the first got no response."""
 SLOW_LEADER_MS = 400.0
-"""A leader that each write occupies for so long blurs the waves of a burst under any delay worth waiting for."""
+"""A leader that each write blocks for this long is too slow: no practical delay separates the waves of its bursts."""
 SECOND_LOOKS = 2
 NOISE_TIMES = 5
 LARGEST_SCALE = 5.0
-"""A second look has a range of delays of so many times the noise, and at most so many times the first."""
+"""A rerun's range of delays is `NOISE_TIMES` the noise, but at most `LARGEST_SCALE` times the first range."""
 SHORT_DELAYS_MS = (20.0, 250.0)
-"""For a repetition that must not run into a short timeout of the server."""
+"""The range of delays for a repeated probe that must not run into a short timeout of the server."""
 
 _TIMING_DEFECTS = (*fixed_delay.DEFECTS, defects.DELAY_NOT_RANDOM)
 _READING_DEFECTS = (*REPLICA_DEFECTS, *_TIMING_DEFECTS, defects.FOLLOWER_TAKES_WRITES, defects.VERSIONS_RESTART)
@@ -84,7 +84,7 @@ def _describe(subject: Subject, writes: SingleWrites) -> None:
 
 
 async def _probe_reading(subject: Subject, writes: SingleWrites) -> ReplicationProbe | None:
-    """The probes that only write and read."""
+    """Run the probes that only write and read. Returns the replication probe; `None` if no follower can be read."""
     if not subject.followers or subject.target.api.follower_reader is None:
         why, advice = "no route returned a value at a follower", NAME_THE_READ
         if not subject.followers:
@@ -110,7 +110,7 @@ def _is_open(subject: Subject, *probed: defects.Defect) -> bool:
 
 
 def _is_worth_comparing(subject: Subject, *, can_lose: bool, can_overtake: bool) -> bool:
-    """Whether a probe of the replicas is open whose defect would have its chance in a second look."""
+    """Whether a probe of the replicas is undecided, and a rerun could expose its defect."""
     return (
         _is_open(subject, defects.DELETE_NOT_SENT)
         or (can_lose and _is_open(subject, defects.LOST_SENDS))
@@ -177,7 +177,7 @@ async def _probe_running(
 
 
 class ProjectCheck:
-    """All probes, on nodes that it starts. `quorum` is a majority of their followers."""
+    """Runs all probes on a project, whose nodes it starts and stops. `quorum` is a majority of the followers."""
 
     def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None, quorum: int) -> None:
         self._budget = TimeLimit()
@@ -190,7 +190,7 @@ class ProjectCheck:
         """The spread of copies under one fixed delay; `None` unless the variables of the delay are in force."""
 
     async def run(self, limit_s: float = LIMIT_S) -> list[ProbeResult]:
-        """Run the probes, for at most `limit_s` beside the starts.
+        """Run the probes, for at most `limit_s` without the time that starts take.
 
         Raises `ClusterError` if the project does not start, or its API cannot be discovered.
         """
@@ -209,7 +209,7 @@ class ProjectCheck:
         return final_findings(subject, ProbeOutcome.SKIPPED, "an earlier finding leaves nothing to probe")
 
     async def _probe(self) -> list[ProbeResult] | None:
-        """Return the findings only if there is nothing more to probe after the first start."""
+        """Run all probes. Returns the findings if the check ends after the first start, and otherwise `None`."""
         subject, nodes = self._subject, self._nodes
         try:
             writes = await self.starter.first_start(self._quorum)
@@ -247,7 +247,7 @@ class ProjectCheck:
 
     @contextmanager
     def _undecided_on_error(self, *probed: defects.Defect) -> Iterator[None]:
-        """A probe that cannot be carried out spoils only its own findings."""
+        """If the block fails on an error of the cluster, mark the `probed` defects without a verdict as undecided."""
         try:
             yield
         except (ClusterError, Unhealthy) as error:
@@ -304,21 +304,21 @@ class ProjectCheck:
             if is_explained:
                 subject.conclude(ProbeOutcome.SKIPPED, "it waits for the wrong followers", defects.DEAD_FOLLOWER)
             elif await failures.probe_dead_followers(quorum):
-                with self._undecided_on_error():  # The earlier probes may have confused it.
+                with self._undecided_on_error():  # Restart first: the earlier probes may have confused the leader.
                     await self._start_again(self.starter.setup.with_delays(*SHORT_DELAYS_MS))
                     await failures.probe_dead_followers(quorum, is_repetition=True)
             await failures.probe_too_few_alive(quorum)
         await failures.probe_alone(1000 * ALONE_TIMEOUT_S)
 
     async def _probe_alone_again(self, failures: FailureProbes) -> None:
-        """The leader has a long timeout, or none. It may yet respond to a write without followers."""
+        """If a write without followers got no response, repeat it with a longer timeout than the leader may have."""
         if _is_open(self._subject, defects.FAILURE_IN_BODY):
             self._subject.progress("a long wait without followers")
             await failures.probe_alone(1000 * LONG_TIMEOUT_S)
 
     async def _start_again(self, setup: StartSettings) -> None:
         await self.starter.start(setup)
-        delays_s = len(self._subject.followers) * setup.max_ms / 1000  # They may add up.
+        delays_s = len(self._subject.followers) * setup.max_ms / 1000  # The delays of the followers may add up.
         try:
             await warm_up(self._subject, LAST_WRITE_TIMEOUT_S + delays_s)
         except Unhealthy as error:
@@ -345,7 +345,7 @@ class ProjectCheck:
         return None
 
     async def _probe_quorum_again(self, failures: FailureProbes) -> None:
-        """Under short delays, where the long one has left the question open."""
+        """Probe under short delays whether the quorum's variable has an effect, if that is still undecided."""
         subject, defect = self._subject, defects.QUORUM_IGNORED
         if subject.verdict(defect) in (None, ProbeOutcome.UNDECIDED) and subject.quorum is not None:
             await self.starter.start(self._first._replace(quorum=len(subject.followers)).with_delays(*SHORT_DELAYS_MS))
@@ -356,7 +356,7 @@ class ProjectCheck:
     # --- a second look ---
 
     async def _look_again(self, writes: SingleWrites) -> None:
-        """Repeat the probes under random delays that are open, with delays that stand out from the noise.
+        """Rerun the undecided probes that need random delays, with delays that stand out from the noise.
 
         At quorum 1 a leader that takes the writes of a key in turn reorders the most sends, and one that counts itself
         may send nothing. One that loses the sends beyond its quorum loses none at the full quorum.

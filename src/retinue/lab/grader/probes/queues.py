@@ -19,22 +19,25 @@ from retinue.lab.grader.probes.tracking import Copy, Tracked, Tracker, by_follow
 from retinue.lab.histories.diagnosis import counted
 
 DELAY_MS = 3000.0
-"""Longer than a retransmitted SYN takes, and shorter than the usual timeout of 5 s."""
+"""The fixed delay of each send: longer than a retransmitted SYN takes, and shorter than the usual timeout of 5 s."""
 DELAY_RANGE_MS = 20.0
-"""Some programs cannot draw from an empty range."""
+"""The width of the fixed delay's range. It is not 0, because some programs cannot draw from an empty range."""
 WRITES = 24
 STAGGER_S = 0.02
-"""Between the writes of the burst, so that they do not overflow a small listen backlog."""
+"""The pause between the writes of a burst, so that they do not overflow a small listen backlog."""
 SECOND_WAVE = 1.65
-"""A copy that is still absent after so many delays has waited for another send."""
+"""A copy that is still absent after this many times the delay has waited for another send."""
 SILENCE_SHARE = 0.2
-"""Of the delay."""
+"""The shortest silence between two waves of copies, as a share of the delay."""
 OVERTIME_MS = 2500.0
 ARRIVAL_GRACE_MS = 1000.0
-"""A leader that was blocked may have sent its copies just before they count as overdue."""
+"""The extra wait for overdue copies: a leader that was blocked may have sent them just before."""
 EXERCISE_CONCURRENCY = 10
 FEWEST_LATE = 8
-"""So many copies of a burst must be late. With five followers, a pool of more than 112 workers goes unnoticed."""
+"""How many copies of a burst must be late to show a queue.
+
+With five followers, a pool of more than 112 workers goes unnoticed.
+"""
 
 QUEUE_DEFECTS = (defects.POOL, defects.REQUESTS_QUEUE)
 READ_THE_CODE = f"look in the leader for a thread pool, semaphore or lock around its sends, or {RUN_AGAIN}"
@@ -69,7 +72,11 @@ def _arrivals(tracker: Tracker, delay_ms: float) -> list[tuple[float, Copy]]:
 
 
 def _waves(tracker: Tracker, delay_ms: float) -> Waves | None:
-    """Split the copies at a silence of running followers that lasted until a second delay could have ended."""
+    """Split the copies into two waves; `None` if there are no clear waves.
+
+    The waves are separated by a silence in which the followers served reads but got no copy, and which lasted until a
+    second delay could have ended.
+    """
     arrivals = _arrivals(tracker, delay_ms)
     for size, ((silent_ms, _), (next_ms, _)) in enumerate(itertools.pairwise(arrivals), 1):
         late_ms = max(tracker.writes[0].begun_ms + SECOND_WAVE * delay_ms, silent_ms + SILENCE_SHARE * delay_ms)
@@ -84,7 +91,7 @@ def _waves(tracker: Tracker, delay_ms: float) -> Waves | None:
 
 
 async def single_write(subject: Subject, delay_ms: float) -> Tracker:
-    """One write under a fixed delay, tracked until nothing of it is on its way any more."""
+    """Make one write under a fixed delay, and track it until its response and copies have arrived or are overdue."""
     async with tracking(subject) as tracker:
         write = tracker.write()
         tracker.poll([write])
@@ -112,7 +119,10 @@ def found_delay_in_follower(subject: Subject, undelayed: Tracked, delayed: Track
 
 
 def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> None:
-    """Judge whether the sends of one write are concurrent. That they are not must show in two writes."""
+    """Judge whether the sends of one write are concurrent.
+
+    The defect is reported only once two writes have shown it.
+    """
     [write], waves = tracker.writes, _waves(tracker, delay_ms)
     arrived = sorted(copy.present_ms - write.begun_ms for copy in write.copies if copy.has_arrived)
     times = ", ".join(f"{ms / 1000:.1f}" for ms in arrived)
@@ -140,7 +150,10 @@ def judge_single_write(subject: Subject, tracker: Tracker, delay_ms: float) -> N
 
 
 async def burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
-    """Begin the writes, and after each a read at the leader: those that return show how many requests it takes."""
+    """Begin `WRITES` concurrent writes, each followed by a read at the leader, and return the tasks of the reads.
+
+    The reads that finish show how many requests the leader handles at once.
+    """
     subject, reads = tracker.subject, []
     for _ in range(WRITES):
         write = tracker.write()
@@ -150,7 +163,7 @@ async def burst(tracker: Tracker) -> list[asyncio.Task[bool | None]]:
 
 
 async def _keys_at_leader(subject: Subject, writes: Sequence[Tracked], until_ms: float) -> int | None:
-    """How many of these writes the leader shows by then; `None` if it does not respond in time."""
+    """How many of these writes can be read at the leader by `until_ms`; `None` if it does not respond in time."""
     lacking, count = list(writes), None
     with suppress(TimeoutError):
         async with asyncio.timeout((until_ms - subject.target.now_ms()) / 1000):
@@ -164,20 +177,21 @@ async def _keys_at_leader(subject: Subject, writes: Sequence[Tracked], until_ms:
 class Bursts:
     """Judges whether the sends of concurrent writes wait for each other, from one burst or several.
 
-    `holds_lock`: a write that waits is known to hold up others. Else the keys on the leader show how many it has begun.
+    `holds_lock` says that a waiting write is known to hold up others. Otherwise the keys on the leader show how many
+    writes it has begun.
     """
 
     def __init__(self, subject: Subject, *, holds_lock: bool) -> None:
         self.is_drained = True
-        """Nothing of the latest burst is on its way."""
+        """Whether all responses and copies of the latest burst have arrived."""
         self.had_waves = False
-        """The latest burst had waves; if it decided nothing, another one may confirm them."""
+        """Whether the latest burst arrived in waves. If that decided nothing, another burst may confirm them."""
         self._subject = subject
         self._holds_lock = holds_lock
         self._sizes: list[int] = []
 
     async def probe(self, delay_ms: float) -> None:
-        """One burst under this fixed delay."""
+        """Send one burst of writes under this fixed delay, and judge it."""
         subject = self._subject
         async with tracking(subject) as tracker:
             reads = await burst(tracker)
@@ -192,7 +206,7 @@ class Bursts:
         self.had_waves = waves is not None and len(waves.rest) >= FEWEST_LATE
         setting = f"{subject.at_quorum}every delay {delay_ms / 1000:g} s, {WRITES} writes at once"
         if waves is not None and self.had_waves:
-            # If its threads are all busy, then with about as many writes as it served reads.
+            # A leader whose threads are all busy has begun about as many writes as it has served reads.
             begun = 1 if self._holds_lock else max(served, 1) if at_leader is None else at_leader
             return self._judge_waves(tracker, waves, begun, setting, is_long=delay_ms >= DELAY_MS)
         in_time = sum(ms < _second_wave_ms(tracker, delay_ms) for ms, _ in _arrivals(tracker, delay_ms))

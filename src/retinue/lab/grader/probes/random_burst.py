@@ -89,9 +89,9 @@ def _sends_waited(writes: Sequence[Tracked], taken_ms: Sequence[float], longest_
 
 
 def _block_reads(singles: SingleWrites, longest_ms: float) -> bool:
-    """Whether each long write held one read at the leader up throughout, also while it only waited for followers.
+    """Whether every long write blocked reads at the leader throughout, even while it only waited for followers.
 
-    A leader that is short of CPU time serves reads between its sends, or takes longer than its delays.
+    A leader that is merely short of CPU time serves reads between its sends, or takes longer than its delays.
     """
     waiting = 0
     for write in singles.writes:

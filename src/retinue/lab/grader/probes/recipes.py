@@ -18,7 +18,7 @@ class Recipe(NamedTuple):
 
 
 def _repeated(count: int, *steps: str) -> list[str]:
-    """A loop in which each round has a key of its own."""
+    """The shell lines of a loop that repeats `steps`, with a new key in each round."""
     return [f"for n in $(seq {count}); do", "  key=${prefix}n${n}x", *(f"  {step}" for step in steps), "done"]
 
 
@@ -81,22 +81,22 @@ SHARED_CONTAINER = Recipe(["docker compose ps"], "there are fewer containers tha
 
 
 def burst(writes: int) -> Recipe:
-    """So many writes at once, whose requests or sends queue."""
+    """The recipe that sends this many writes at once, to show that requests or sends queue."""
     return SENDS_QUEUE._replace(steps=[*_repeated(writes, f"{_WRITE} &"), "wait"])
 
 
 def early_response(quorum: int) -> Recipe:
-    """Writes that are acknowledged before this quorum has them."""
+    """The recipe that shows writes being acknowledged before this quorum has them."""
     return WAITS_FOR_ALL._replace(sign=f"fewer followers than {quorum} have a value right after its write")
 
 
 def write_between(stop: str, resume: str, sign: str) -> Recipe:
-    """A write between the command that pauses or kills followers, and the one that brings them back."""
+    """The recipe with a write between the command `stop`, which pauses or kills followers, and the command `resume`."""
     return Recipe([stop, _WRITE, "read_leader", resume, "sleep 5"], sign)
 
 
 def overwrite_after(restart: str) -> Recipe:
-    """An overwrite after the command that restarts the leader."""
+    """The recipe that overwrites a key after the command `restart` has restarted the leader."""
     before = 'for n in 1 2 3; do write_key "old$n"; done'
     steps = [before, _SETTLE, restart, "sleep 5", "write_key new", _SETTLE, *_READ_ALL]
     return Recipe(steps, "only the leader has the new value")

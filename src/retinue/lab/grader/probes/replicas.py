@@ -17,7 +17,10 @@ Differences = Mapping[str, Sequence[Difference]]
 
 KEYS = 12
 UNTHROTTLED_KEYS = 5
-"""A leader that does not wait for its followers takes any load at once, and its sends may queue for long."""
+"""The number of keys of each kind for a leader that does not wait for its followers.
+
+Such a leader takes any load at once, and its sends may queue for long.
+"""
 PHASE_MS = 2500.0
 QUIET_MS = 5000.0
 """Replicas that still differ this long after the largest delay and the last change differ for good."""
@@ -26,11 +29,11 @@ STALL_LIMIT_MS = 1500.0
 """The load is chosen so that it keeps the leader from serving requests for at most this long."""
 SHOWN_KEYS = 12
 THOROUGH_CONCURRENCY, THOROUGH_RACERS = 4, 2
-"""The load of a second look: too light to cause timeouts, on all keys however long that takes."""
+"""The load of a rerun. It is too light to cause timeouts, and covers all keys however long that takes."""
 PLAIN_KEYS, PLAIN_SHARE = 4, 0.25
-"""Fewer keys than this, or a smaller share of the copies, may differ because of one hiccup: they must do so twice."""
+"""Differences count at once only on this many keys and this share of the copies. Fewer must show in two runs."""
 IN_TURN_SHARE = 0.8
-"""Racing writes were taken in turn if together they took this share of the first one's time for each of them."""
+"""Concurrent writes of a key count as serialized if together they took this share of their number times the first."""
 
 ORDER_DEFECTS = (defects.OLD_VALUE_WINS, defects.DELETE_COMES_BACK)
 REPLICA_DEFECTS = (defects.LOST_SENDS, defects.DELETE_NOT_SENT, *ORDER_DEFECTS)
@@ -112,17 +115,18 @@ def _doubt_of_order(
 
 
 def _advice_on_differences(subject: Subject) -> str:
-    """The next step where replicas differ in a way that does not name the defect."""
+    """The advice for replicas that differ in a way that does not identify the defect."""
     return CURE_LOST_SENDS if subject.has(defects.LOST_SENDS) else _TIMEOUTS
 
 
 def _is_confirmed(subject: Subject, defect: defects.Defect, differences: Differences, keys: int) -> bool:
-    """Whether these differences, on some of so many keys, are more than timeouts explain. If not, they are noted."""
+    """Whether these differences, among `keys` keys, are more than timeouts explain. Marks the defect as suspected."""
     differing = [each.key for found in differences.values() for each in found]
     is_plain = len({*differing}) >= PLAIN_KEYS and len(differing) >= PLAIN_SHARE * keys * len(differences)
     is_repeated = defect in subject.suspected
     subject.suspected.add(defect)
-    return is_plain or is_repeated or subject.has(defects.LOST_SENDS)  # Then each one has its own proof.
+    # With lost sends, each difference has its own proof.
+    return is_plain or is_repeated or subject.has(defects.LOST_SENDS)
 
 
 async def _judge_single_losses(subject: Subject, writes: SingleWrites, quiet_ms: float) -> int:
@@ -203,7 +207,7 @@ def _judge_order(subject: Subject, probe: ReplicationProbe, settled: Settled, do
 
 
 def _clear(subject: Subject, defect: defects.Defect, evidence: str) -> None:
-    """The replicas agree. That does not undo a wrong order which an earlier look has seen."""
+    """Record `ok` for a defect because the replicas agree, or `undecided` if an earlier run has made it suspected."""
     subject.conclude(ProbeOutcome.UNDECIDED if defect in subject.suspected else ProbeOutcome.OK, evidence, defect)
 
 

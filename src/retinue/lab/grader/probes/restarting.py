@@ -1,4 +1,4 @@
-"""The probe that restarts the leader, whose versions may then begin again."""
+"""The probe that restarts the leader, to see whether its version counter starts again from the beginning."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,12 +12,12 @@ READY_MS = 10_000.0
 """A restarted leader may refuse writes for this long."""
 POLL_S = 0.1
 RETRY_S = 1.0
-"""Many retries would raise a version counter above the old versions, and hide the defect."""
+"""The pause before a write is retried. Many retries would raise a version counter so far that the defect is hidden."""
 BY_HAND = "write a key three times, restart the leader, write it again, and read it at the followers"
 
 
 async def _warm_up(subject: Subject, followers: Sequence[str]) -> None:
-    """The first write of a process is slow, and so are its sends, for which the response may not wait."""
+    """Write until a copy reaches a follower, because the first write and sends of a restarted process are slow."""
     put, ends_ms = await subject.put(), subject.target.now_ms() + READY_MS
     while subject.target.now_ms() < ends_ms:
         if any(await asyncio.gather(*(subject.holds(node, put.key, put.value) for node in followers))):

@@ -11,7 +11,7 @@ _AMOUNT = re.compile(r"(\d*\.?\d+(?:e-?\d+)?) *(ms|s)?")
 
 
 class Unit(NamedTuple):
-    """A way to write a delay."""
+    """A unit in which a solution may read its delays."""
 
     name: str
     ms: float
@@ -19,11 +19,11 @@ class Unit(NamedTuple):
     suffix: str = ""
 
     def text(self, ms: float) -> str:
-        """A delay in this unit."""
+        """Format a delay in this unit, as the value of a variable."""
         return f"{round(ms / self.ms) if self.is_whole else round(ms / self.ms, 3)}{self.suffix}"
 
     def rounded(self, ms: float) -> float:
-        """The delay that `text` stands for."""
+        """The delay in ms that a solution gets after `ms` has been rounded to this unit."""
         return round(ms / self.ms) * self.ms if self.is_whole else ms
 
 
@@ -40,9 +40,9 @@ class Variables(NamedTuple):
     min_delay: tuple[str, ...] = ()
     max_delay: tuple[str, ...] = ()
     own: Mapping[str, str] = {}
-    """The values that the project gives them. A name without one was found only in the source."""
+    """The values that the compose file gives these variables. A name without a value was found only in the source."""
     source_has_ms: bool = False
-    """The source seems to convert a delay from milliseconds."""
+    """Whether the source code seems to convert a delay from milliseconds."""
 
     @classmethod
     def among(cls, own: Mapping[str, str], in_source: Iterable[str] = (), *, source_has_ms: bool = False) -> Variables:
@@ -87,13 +87,13 @@ class StartSettings(NamedTuple):
     max_ms: float = 0.0
 
     def with_delays(self, min_ms: float, max_ms: float) -> StartSettings:
-        """This setup with other delays, as far as its unit can express them."""
+        """A copy of these settings with other delays, rounded to the unit. Without a unit, nothing changes."""
         if self.unit is None:
             return self
         return self._replace(min_ms=self.unit.rounded(min_ms), max_ms=self.unit.rounded(max_ms))
 
     def values(self, variables: Variables) -> dict[str, str]:
-        """The text of each variable that this setup changes."""
+        """The text of each variable that these settings change."""
         values = {} if self.quorum is None else dict.fromkeys(variables.quorum, str(self.quorum))
         if self.unit is not None:
             values |= dict.fromkeys(variables.min_delay, self.unit.text(self.min_ms))

@@ -20,13 +20,14 @@ from retinue.lab.targets.foreign.schemas import DumpSchema, ReadRoute
 from retinue.plumbing.redaction import MASK, redact
 
 WIDTH = 84
-"""Longer lines do not fit on a printed page."""
+"""The longest line of a snippet that fits on a printed page."""
 SETTLE_MARGIN_S = 2
 TIMEOUT_S = 35
-"""Longer than a probe waits for the response of a leader without followers."""
+"""The timeout of curl. It is longer than a probe waits for the response of a leader without followers."""
 _KEY, _VALUE = "SNIPPETKEY", "SNIPPETVALUE"
 _VARIABLES = {_KEY: '"$key"', _VALUE: '"$key-$1"'}
-"""A value begins with its key, so that it can be found in a dump of any schema."""
+"""The shell words for the key and the value. A value begins with its key, so it can be found in a dump of any schema.
+"""
 _SET_THE_URLS = "Set LEADER to the leader's URL, and FOLLOWERS to the followers' URLs, with spaces between them."
 
 
@@ -34,7 +35,7 @@ class UserAccess(NamedTuple):
     """How a user reaches the nodes."""
 
     urls: Sequence[str] = ()
-    """The leader first. Empty for a project, whose ports were those of a temporary copy."""
+    """The nodes' URLs, the leader first. Empty for a project, whose ports were those of a temporary project copy."""
     has_token: bool = False
 
 
@@ -84,7 +85,7 @@ def _nodes(access: UserAccess) -> dict[str, list[str]]:
 
 
 def _request(access: UserAccess) -> list[str]:
-    """A function that prints the response, its status and its time in one line. Like the check, it uses no proxy."""
+    """The shell function `request`, which prints a response, its status and its time in one line. It uses no proxy."""
     words = ["curl -sSg", f"-m {TIMEOUT_S}", "--noproxy '*'", "-w ' (status %{http_code}, %{time_total} s)'"]
     if access.has_token:
         words.append('-H "Authorization: Bearer $RETINUE_TOKEN"')
@@ -92,7 +93,7 @@ def _request(access: UserAccess) -> list[str]:
 
 
 def _operations(api: Api) -> dict[str, list[str]]:
-    """The functions that write, delete and read the key."""
+    """The shell functions that write, delete and read the key, by name."""
     write, delete = api.dialect.write, api.dialect.delete
     calls = {"write_key": (_arguments(write, '"${2:-$leader}"', _VALUE), "write $1")}
     if delete is not None:
@@ -134,7 +135,7 @@ def _quoted(text: str) -> str:
 
 
 def _wrapped(words: Sequence[str], indent: str = "  ", continuation: str = " \\") -> list[str]:
-    """One command in lines that fit, as far as its words allow."""
+    """Wrap the words of one shell command into lines of at most `WIDTH`, as far as the words allow."""
     lines = [indent + words[0]]
     for word in words[1:]:
         if len(f"{lines[-1]} {word}{continuation}") > WIDTH:

@@ -25,7 +25,7 @@ from retinue.lab.targets.foreign.receipts import Receipts, words_of
 MIN_DELAY_MS, MAX_DELAY_MS = 100.0, 800.0
 FIRST_WRITE_TIMEOUT_S = 6.0
 LAST_WRITE_TIMEOUT_S = 15.0
-"""Where a slow write must not pass for a failed one, as under the project's own settings."""
+"""The write timeout where a slow write must not be taken for a failed one, as under the project's own settings."""
 WARM_UP_S = 6.0
 """A leader may refuse writes for this long while it finds its followers. A slow one gets a second try in any case."""
 DISCOVERIES = 3
@@ -37,7 +37,7 @@ _BAD_INPUT = re.compile(r"(?i)KeyError|ValueError|invalid literal|FormatExceptio
 
 
 class Unhealthy(Exception):
-    """No write is acknowledged."""
+    """The error for a solution that acknowledges no write."""
 
     def __init__(
         self, route: Route, puts: Sequence[Put], undiscovered: NotDiscovered | None = None, *, is_evident: bool = True
@@ -48,11 +48,11 @@ class Unhealthy(Exception):
         self.undiscovered = undiscovered
         """The failed discovery, if not even a value was stored."""
         self.is_evident = is_evident
-        """`route` is evidently the write route."""
+        """Whether `route` is evidently the solution's write route."""
 
 
 async def warm_up(subject: Subject, timeout_s: float = FIRST_WRITE_TIMEOUT_S) -> None:
-    """Write until two writes are acknowledged, and learn their words. Raises `Unhealthy`."""
+    """Write until two writes are acknowledged, and learn what a success response looks like. Raises `Unhealthy`."""
     puts: list[Put] = []
     ends_s = time.monotonic() + WARM_UP_S
     while sum(put.is_acknowledged for put in puts) < 2:
@@ -152,11 +152,11 @@ def judge_unhealthy(subject: Subject, error: Unhealthy, log: str = "", caveat: s
 
 
 class Starter:
-    """Starts the nodes with a setup, and keeps the subject connected to them."""
+    """Starts the nodes with given settings, and keeps the subject connected to them."""
 
     def __init__(self, subject: Subject, nodes: Nodes, named: Dialect | None, budget: TimeLimit) -> None:
         self.setup = StartSettings()
-        """That of the latest start."""
+        """The settings of the latest start."""
         self._budget = budget
         self._subject = subject
         self._nodes = nodes
@@ -170,7 +170,10 @@ class Starter:
         return next(iter(self._urls))
 
     async def start(self, setup: StartSettings, followers: StartSettings | None = None) -> None:
-        """Start all nodes anew. `followers`: their setup, if it differs from the leader's."""
+        """Start all nodes anew with `setup`.
+
+        `followers` are the followers' settings, if they differ from the leader's.
+        """
         subject, variables = self._subject, self._nodes.variables
         values = setup.values(variables)
         subject.settings_line = " ".join(f"{name}={text}" for name, text in values.items())
@@ -182,7 +185,7 @@ class Starter:
             except ClusterError as error:
                 if isinstance(error, NodeExited) or not self._urls:
                     raise
-                self._urls = await self._nodes.start(values, following)  # It has started before.
+                self._urls = await self._nodes.start(values, following)  # Retry: the project has started before.
         self.setup = setup
         subject.is_healthy = setup.max_ms <= MAX_DELAY_MS
         subject.quorum = setup.quorum if variables.quorum else None
@@ -198,7 +201,7 @@ class Starter:
         self._subject.connect(pools_at(self._urls), self._api)
 
     async def first_start(self, quorum: int) -> SingleWrites:
-        """Start with this quorum and random delays, in one unit after another. Return the first tracked writes.
+        """Start with this quorum and random delays, trying each possible delay unit. Return the first tracked writes.
 
         Where that fails, the project's own delays and then its own quorum are used. Raises `Unhealthy` if writes fail
         with its own settings too, and `ClusterError`.
@@ -212,7 +215,8 @@ class Starter:
             try:
                 writes = await self._try(setup)
             except (NodeExited, Unhealthy) as error:
-                # A wrong unit makes writes hang, or nodes exit. After any other failure, see first if it works at all.
+                # A wrong unit makes writes hang, or nodes exit. After any other failure, first check that the project
+                # works with its own settings.
                 is_explicit = isinstance(error, Unhealthy) and error.puts[-1].reports_failure
                 if not works and (is_explicit or setup not in setups[:1]):
                     await self._try(StartSettings())

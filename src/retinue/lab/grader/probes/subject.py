@@ -25,19 +25,19 @@ READ_TIMEOUT_S = 5.0
 WRITE_TIMEOUT_MS = 10_000.0
 SHOWN_RESPONSE_CHARS = 90
 UNKNOWN_DELAY_MS = 2000.0
-"""Assumed as the largest delay where it is not known, unless a write took longer."""
+"""The largest delay to assume if it is not known, unless a write took longer."""
 
 Progress = Callable[[str], None]
 
 
 def pools_at(urls: Mapping[str, str], token: str = "") -> dict[str, Pool]:
-    """Pools that keep no connection: simple servers mishandle keep-alive, which is no fault of replication."""
+    """A connection pool for each node. The pools reuse no connection, because simple servers mishandle keep-alive."""
     headers = {"Connection": "close"} | ({"Authorization": f"Bearer {checked(token)}"} if token else {})
     return {node: Pool(parse_address(url), headers, Trust(), RESPONSE_LIMIT_BYTES) for node, url in urls.items()}
 
 
 class _RecordingServer(ForeignServer):
-    """Hands every write at the leader to the subject, whichever probe has sent it."""
+    """A target that records each write at the leader in the subject, whichever probe has sent it."""
 
     def __init__(self, pools: Mapping[str, Pool], api: Api, subject: Subject) -> None:
         super().__init__(pools, api)
@@ -69,20 +69,23 @@ class Subject:
         self.assumed_delay_ms = UNKNOWN_DELAY_MS
         """The longest that a send takes if `max_delay_ms` is not known."""
         self.settings_line = ""
-        """Those settings, as the project spells them."""
+        """The variables that the latest start has set, as `NAME=value` words."""
         self.access = UserAccess()
         self.api: Api | None = None
         """The routes for snippets, as far as they are known."""
         self.about: dict[str, str] = {}
         """What was discovered, for the report."""
         self.suspected: set[Defect] = set()
-        """Defects that showed once, in a way that a hiccup of the machine can fake. A second time counts."""
+        """Defects that showed once, in a way that a stall of the machine can fake.
+
+        They are reported if they show again.
+        """
         self.is_healthy = True
-        """No node was paused or killed since the start, and the check has set no delay beyond the exercise's."""
+        """Whether no node was paused or killed since the start, and no delay beyond the exercise's range is set."""
         self.healthy_writes: list[Put] = []
-        """The puts and deletes of all such times."""
+        """The puts and deletes that were sent while `is_healthy` was true."""
         self.failure_in_body: Put | None = None
-        """A put of any probe that failed with a status of success."""
+        """A put of any probe whose response had a 2xx status but reported a failure in its body."""
         self._signs: dict[Defect, str] = {}
         self._findings: dict[str, ProbeResult] = {}
         self._prefix = f"check{secrets.token_hex(2)}"
@@ -106,7 +109,7 @@ class Subject:
 
     @property
     def at_quorum(self) -> str:
-        """The beginning of a line of evidence."""
+        """The words "quorum N, " with which a line of evidence begins; empty if the quorum is unknown."""
         return "" if self.quorum is None else f"quorum {self.quorum}, "
 
     # --- writes ---
@@ -152,7 +155,10 @@ class Subject:
             )
 
     def conclude(self, verdict: ProbeOutcome, evidence: str, *defects: Defect, advice: str = RUN_AGAIN) -> None:
-        """Record any other verdict, for each of these defects. It replaces no earlier one that says more."""
+        """Record a verdict other than `found` for each of these defects.
+
+        It never replaces `found`, and it replaces `ok` only if it is `ok` too.
+        """
         for defect in defects:
             if not self.has(defect) and (verdict is ProbeOutcome.OK or self.verdict(defect) is not ProbeOutcome.OK):
                 earlier = f"; before that: {self._signs[defect]}" if defect in self._signs else ""
@@ -165,12 +171,15 @@ class Subject:
             self._findings[defect.name] = _finding(defect.name, ProbeOutcome.UNDECIDED, evidence, advice)
 
     def withdraw(self, defect: Defect, verdict: ProbeOutcome, why: str, advice: str = RUN_AGAIN) -> None:
-        """Replace a finding that later evidence explains, or fails to confirm."""
+        """Replace the verdict `found` of a defect, because later evidence explains it away or fails to confirm it."""
         if self.has(defect):
             self._findings[defect.name] = _finding(defect.name, verdict, why, advice)
 
     def hide(self, defects: Iterable[Defect], by: Defect) -> None:
-        """Skip each of these probes because of another defect, unless it has seen a sign of its own or has not run."""
+        """Mark the probes of these defects as skipped, because the defect `by` would hide them.
+
+        A probe that has not run, or has seen a sign of its defect, is left as it is.
+        """
         why = f'the defect "{by.name}" would hide it: cure that, and check again'
         for defect in defects:
             if self.verdict(defect) not in (None, ProbeOutcome.FOUND) and defect not in self._signs:
@@ -181,7 +190,7 @@ class Subject:
         return self.verdict(defect) is ProbeOutcome.FOUND
 
     def verdict(self, defect: Defect) -> ProbeOutcome | None:
-        """The verdict so far."""
+        """The verdict on a defect so far; `None` if it has not been probed."""
         return self._findings[defect.name].verdict if defect.name in self._findings else None
 
     def findings(self, rest: ProbeOutcome, why: str, advice: str = RUN_AGAIN) -> list[ProbeResult]:

@@ -1,7 +1,8 @@
 """Tracked writes: polling the followers bounds the time at which each copy arrived.
 
-A read that lacks a value began before its arrival, and one that has it ended after. A busy machine widens these
-bounds, but cannot make them wrong. It can make a copy late, though: reads at the leader are the control for that.
+A read that lacks a value began before its arrival, and one that has it ended after. A busy machine widens these bounds,
+but cannot make them wrong. It can make a copy late, though, so the latency of reads at the leader is measured as a
+control.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ LEADER_POLL_S = 0.07
 STALL_MS = 120.0
 """A read at the leader that takes longer has found it blocked, or the machine busy."""
 LAST_READ_MS = 2000.0
-"""The longest wait for one more read, since the follower may be dead."""
+"""The longest wait for one more read of a missing copy. It is limited because the follower may be dead."""
 WRITE_TIMEOUT_S = 60.0
 IDLE_READS = 6
 
@@ -37,7 +38,7 @@ class Copy:
 
     @property
     def has_arrived(self) -> bool:
-        """Whether a read has returned it."""
+        """Whether a read at the follower has returned the write."""
         return self.present_ms < math.inf
 
 
@@ -50,21 +51,22 @@ class Tracked:
     begun_ms: float
     copies: list[Copy]
     put: Put | None = None
-    """`None` while there is no response."""
+    """The result of the write; `None` while there is no response."""
     stall_ms: float = 0.0
     """For how long the leader served no reads while this was the latest write."""
     leader_read_ms: float = 0.0
-    """The longest read at the leader in that time, and in the next field at a follower."""
+    """The longest read at the leader while this was the latest write. `follower_read_ms` is the longest at a follower.
+    """
     follower_read_ms: float = 0.0
 
     @property
     def noise_ms(self) -> float:
-        """By how much a leader that did not run may have held a send back."""
+        """The noise during this write: how long a leader that got no CPU time may have held a send back."""
         return max(self.stall_ms, self.leader_read_ms)
 
     @property
     def delayed_ms(self) -> float:
-        """A lower bound of the longest time that a copy took which arrived."""
+        """A lower bound of the time that the slowest copy took, among those that have arrived."""
         return max((copy.absent_ms - self.begun_ms for copy in self.copies if copy.has_arrived), default=0.0)
 
     @property
@@ -74,12 +76,12 @@ class Tracked:
 
     @property
     def is_complete(self) -> bool:
-        """Whether it has its response and all its copies."""
+        """Whether the write has its response and all its copies."""
         return self.put is not None and all(copy.has_arrived for copy in self.copies)
 
     @property
     def acknowledged_ms(self) -> float:
-        """When it was acknowledged; infinite if it was not."""
+        """When the write was acknowledged; infinite if it was not."""
         return self.put.written.ended_ms if self.put and self.put.is_acknowledged else math.inf
 
 
@@ -90,7 +92,8 @@ class Tracker:
     subject: Subject
     writes: list[Tracked] = field(default_factory=list)
     follower_reads_ms: list[float] = field(default_factory=list)
-    """When reads at the followers ended, and in the next field at the leader: the nodes ran at those times."""
+    """When reads at the followers ended, which shows that they ran then. `leader_reads_ms` shows that for the leader.
+    """
     leader_reads_ms: list[float] = field(default_factory=list)
     _polled: Sequence[Tracked] = ()
     _tasks: list[asyncio.Task[Any]] = field(default_factory=list)
@@ -184,7 +187,7 @@ class Tracker:
 
 @asynccontextmanager
 async def tracking(subject: Subject) -> AsyncIterator[Tracker]:
-    """A tracker for the block."""
+    """Yield a new `Tracker`, and close it after the block."""
     tracker = Tracker(subject)
     try:
         yield tracker
@@ -203,13 +206,13 @@ async def idle_noise_ms(subject: Subject) -> float:
 
 
 def ran_between(reads_ms: Iterable[float], begun_ms: float, ended_ms: float) -> bool:
-    """Whether reads ended in at least three quarters of a span, so that its silence is not a stalled machine's."""
+    """Whether reads ended in at least three of the four quarters of a time span, so the machine was not stalled."""
     quarter_ms = (ended_ms - begun_ms) / 4
     return len({int((ms - begun_ms) / quarter_ms) for ms in reads_ms if begun_ms <= ms < ended_ms}) >= 3
 
 
 def by_follower(writes: Sequence[Tracked], caption: str) -> Timeline:
-    """The arrivals at each follower, from the beginning of the first write."""
+    """A timeline with a row of arrivals for each follower, from the beginning of the first write."""
     begun_ms = writes[0].begun_ms
     rows: dict[str, list[Mark]] = {"writes sent": [Mark(write.begun_ms - begun_ms, "neutral") for write in writes]}
     for write in writes:
@@ -219,7 +222,7 @@ def by_follower(writes: Sequence[Tracked], caption: str) -> Timeline:
 
 
 def by_write(writes: Sequence[Tracked], caption: str) -> Timeline:
-    """The arrivals and the response of each write, from its beginning."""
+    """A timeline with a row for each write, which shows its arrivals and its response from its own beginning."""
     rows = {}
     for number, write in enumerate(writes, 1):
         marks = [Mark(copy.present_ms - write.begun_ms, "good") for copy in write.copies if copy.has_arrived]

@@ -7,9 +7,9 @@ from retinue.lab.grader.probes.subject import Put, Subject
 from retinue.lab.grader.probes.tracking import tracking
 
 MARGIN_MS = 800.0
-"""A response that has not come this long after the copies, and the noise, is waiting for something."""
+"""A write counts as waiting if it has no response this long after its copies arrived, beyond the noise."""
 PROMPT_MS = 300.0
-"""One that comes within this time has not waited for a timeout."""
+"""A response within this time after the copies is prompt: it has not waited for a timeout."""
 NOISE_TIMES = 3
 
 
@@ -24,22 +24,22 @@ class Pace(NamedTuple):
 
 
 class Watched(NamedTuple):
-    """A write, and what the running followers had of it."""
+    """The observations of one write while some followers were paused or dead."""
 
     put: Put | None
-    """`None` if it had no response in time."""
+    """The result of the write; `None` if it got no response in time."""
     has_copies: bool
-    """All running followers were seen to have it."""
+    """Whether all running followers were seen to have the write."""
     is_prompt: bool
-    """It was acknowledged without a wait for anything else."""
+    """Whether the write was acknowledged soon after its copies, without waiting for anything else."""
     waited_ms: float
-    """From its beginning to the response, or to when it was abandoned."""
+    """The time from the beginning of the write to its response, or until it was abandoned."""
     unsent_ms: float
-    """For how long no follower had it."""
+    """For how long no follower had the write."""
 
     @property
     def is_acknowledged(self) -> bool:
-        """Whether it succeeded in time."""
+        """Whether the write was acknowledged in time."""
         return self.put is not None and self.put.is_acknowledged
 
 
