@@ -283,7 +283,7 @@ def _delays(arguments: argparse.Namespace, given: Mapping[str, Any]) -> Delays:
 def _on_engine(
     engine: str, experiment: Experiment[Any, Any], values: Mapping[str, Any], given: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """The settings for another engine. `given`: those of the `values` that came from options."""
+    """The settings `values`, adapted to another engine. `given` are the settings that came from options."""
     defaults = experiment.settings_type.on_engines
     if defaults is None:
         raise SettingsError(f"--on={engine} is not possible with {experiment.name}: leave it out.")
@@ -382,7 +382,8 @@ def _advice(arguments: argparse.Namespace) -> int:
         write_report(folder, advice)
         _print_json({"folder": str(folder), **msgspec.to_builtins(advice)})
     else:
-        print_lines(*summary_of(advice))  # first, so that the result is not lost if the report cannot be written
+        # Print before the report is written, so that the result is not lost if that fails.
+        print_lines(*summary_of(advice))
         print_lines(f"Report: {write_report(folder, advice)}")
     return EXIT_DONE
 

@@ -1,4 +1,6 @@
-"""The rule by which the copies of acknowledged writes prove that a leader responds before its quorum.
+"""The rule that proves that a leader acknowledges writes before their quorum has them.
+
+A write's *copies* are the followers that have it.
 
 The copies of a write are counted right after its acknowledgement. A busy machine can only raise that count. Too few
 copies alone prove nothing, though, because a follower may confirm a write before its reads return it, and the user may
@@ -16,15 +18,15 @@ from statistics import mean
 from typing import NamedTuple
 
 EXERCISE_FOLLOWERS = 5
-"""A list of so many followers counts as complete."""
+"""The number of followers in the exercise. A list of this many followers counts as complete."""
 MOST_WRITES = 36
-"""So many writes are made once one of them had too few copies."""
+"""The number of writes to make once one write has had too few copies."""
 FEWEST_WRITES, FEWEST_SHORT = 24, 5
-"""A pattern must hold in so many writes, and so many must still show it after the grace period."""
+"""The number of writes that must show a pattern, and the number that must still show it after the grace period."""
 GRACE_MS = 150.0
-"""A follower has this long to show a write that it has confirmed, and longer if reads are slow."""
+"""The grace period in which a follower must show a write that it has confirmed. It is longer if reads are slow."""
 HASTY_SHARE = 1 / 3
-"""Responses that take this share of the time that the quorum needs on average have not waited for it."""
+"""Responses have not waited for the quorum if they take less than this share of the quorum's expected delay."""
 
 
 class Acknowledged(NamedTuple):
@@ -32,20 +34,23 @@ class Acknowledged(NamedTuple):
 
     latency_ms: float
     holders: Sequence[str]
-    """The followers that had it right after the response."""
+    """The followers that had the write right after the response."""
     later_copies: int
-    """How many had it after the grace period, or at once if they were enough."""
+    """How many followers had the write after the grace period, or right after the response if that met the quorum."""
 
     @property
     def copies(self) -> int:
-        """How many followers had it right after the response."""
+        """How many followers had the write right after the response."""
         return len(self.holders)
 
 
 def proof_of_early_responses(
     writes: Sequence[Acknowledged], quorum: int, followers: int, stated_delay_ms: float
 ) -> list[Acknowledged]:
-    """The writes that prove it; none if the evidence is thin. `stated_delay_ms` is the largest delay, or 0."""
+    """The writes that prove that the leader responds before its quorum; empty if the evidence is too weak.
+
+    `stated_delay_ms` is the largest delay that the server is said to have, or 0 if that is unknown.
+    """
     if len(writes) < FEWEST_WRITES:
         return []
     short = [write for write in writes if write.later_copies < quorum]

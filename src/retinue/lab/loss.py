@@ -22,7 +22,7 @@ from retinue.lab.targets.retinue import local_cluster
 from retinue.lab.tasks import tasks
 
 DISTANCES_MS = (0.0, 2000.0, 4000.0)
-"""Replica delays. The far ones are long enough that no entry arrives before the primary is killed."""
+"""The simulated delay of each replica. The far ones are so long that no entry arrives before the primary is killed."""
 
 TIMEOUT_MS, POLL_S = 30_000.0, 0.01
 
@@ -38,7 +38,7 @@ class Successor(enum.StrEnum):
 
 
 class Fate(enum.StrEnum):
-    """The outcome for the write."""
+    """What becomes of the acknowledged write in a failover."""
 
     KEPT = "kept"
     LOST = "lost"
@@ -101,7 +101,7 @@ async def _fate_at(target: Target, node: str) -> Fate:
 async def _on_engine(
     started: AbstractAsyncContextManager[PromotingTarget], settings: ExperimentSettings
 ) -> tuple[str, dict[Successor, Fate]]:
-    """Promote each replica in turn; none consults the others."""
+    """Run the scenario on another engine, and promote each replica in turn. Returns the engine's name and the fates."""
     fates = {}
     async with started as target:
         primary, near, far, farthest = target.nodes
@@ -120,7 +120,10 @@ async def _on_engine(
 
 
 async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[Successor, Fate], str]:
-    """The most advanced follower is down first, because a take-over replicates the write to all others."""
+    """Run the scenario on retinue. Returns the fates, and the error message if a take-over was refused.
+
+    The case without the most advanced follower comes first, because a take-over replicates the write to all nodes.
+    """
     fates, refusal = {}, ""
     async with local_cluster(ExperimentSettings(followers=settings.followers), parent, write_quorum=1) as target:
         leader, near, far, farthest = target.nodes
@@ -141,7 +144,7 @@ async def _on_retinue(settings: ExperimentSettings, parent: Path) -> tuple[dict[
 
 
 def table_of(losses: Losses) -> ResultTable:
-    """One row per replica that may be promoted."""
+    """The table of the write's fates, with one row for each replica that may be promoted."""
     rows = [
         {
             "then takes over": successor,

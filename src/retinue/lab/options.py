@@ -47,7 +47,7 @@ ENGINES = {
     "postgres": "PostgreSQL's log is one queue for each standby: no commit overtakes another.",
     "etcd": "On etcd a write waits for a majority: you choose the members, not the quorum.",
 }
-"""Other engines that the lab can start, each with its main lesson and a module in `retinue.lab.targets`."""
+"""Other engines that the lab can start, each with its main lesson. Each has a module in `lab/targets/engines/`."""
 
 PROMOTING = ("valkey", "postgres")
 """Engines in which any replica can be promoted. etcd elects its leader, and never one that lacks a write."""
@@ -60,11 +60,11 @@ class NetworkConditions(LinkConditions, frozen=True):
 
     @property
     def delayed(self) -> bool:
-        """Whether delays are simulated at all."""
+        """Whether any delay is simulated."""
         return self.max_delay_ms > 0 or any(self.distances_ms)
 
     def patch(self, followers: Sequence[str]) -> NetworkPatch:
-        """A patch that makes a `Network` simulate exactly this; packet loss is left unchanged."""
+        """A patch that makes a `Network` simulate exactly these conditions. Packet loss is left unchanged."""
         return NetworkPatch(
             delay_distribution=self.delay_distribution,
             min_delay_ms=self.min_delay_ms,
@@ -135,9 +135,9 @@ class ExperimentSettings(msgspec.Struct, frozen=True, kw_only=True):
     other_server: bool = False
     """The target is a running server that reports neither its network nor its storage."""
     delay_known: bool = True
-    """False if the user did not state such a server's delays either. They are then 0, and `delivery` is unknown."""
+    """False if the delays of an `other_server` are unknown. They then count as 0, and `delivery` is unknown."""
     delay_stated: bool = False
-    """True if such a server's largest delay comes from `--max-delay-ms`. That of a preset is only assumed."""
+    """True if the largest delay of an `other_server` comes from `--max-delay-ms`. A preset's delay is only assumed."""
 
     def __post_init__(self) -> None:
         if self.min_delay_ms > self.max_delay_ms:
@@ -265,7 +265,8 @@ _LONGEST_RANGE = 1000
 _UNITS = {"ms": MILLISECONDS, "s": SECONDS, "duration": SECONDS, "bytes": BYTES}
 
 
-# Distances override these defaults and presets. Many clients with near followers would measure the machine.
+# The settings that `--distances-ms` implies, in place of defaults and presets. It uses one client, because many clients
+# with near followers would measure the machine.
 _WITH_DISTANCES = {"distribution": "uniform", "min_delay_ms": 0.0, "max_delay_ms": 0.0, "concurrency": 1}
 
 

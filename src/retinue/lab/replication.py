@@ -24,31 +24,34 @@ from retinue.lab.targets.contract import Target
 from retinue.lab.tasks import tasks
 
 CONCURRENCY = 12
-"""The writes in flight. Keys that are written once get the full load, so that sends lost under load show there."""
+"""The number of writes in flight. Keys that are written once get all of it, which exposes sends lost under load."""
 FEWEST_IN_FLIGHT = 2
 RACERS = 4
 LATE_DELETES = 4
 FEWEST_KEYS = 3
 """A fault needs this many keys as evidence: a single send may be lost to a timeout on a busy machine."""
 FEWEST_RACED_KEYS = 12
-"""Where sends are lost, only some keys prove a wrong order: this many are raced, however slow the machine is."""
+"""The number of keys that get concurrent writes if sends are lost, however slow the machine is.
+
+With lost sends, only some of those keys can prove a wrong order.
+"""
 GAP_S = 0.01
 """The pause between a put and the delete that overlaps it: long enough for them to arrive in order."""
 
 
 class KeyKind(enum.StrEnum):
-    """What is done to a key; part of its name."""
+    """What the probe does to a key. The value is part of the key's name."""
 
     ONCE = "once"
     RACED = "raced"
     RACED_DELETE = "gone"
-    """Deleted while a put is in flight."""
+    """The key is deleted while a put of it is in flight."""
     LATE_DELETE = "late"
-    """Deleted when nothing is in flight."""
+    """The key is deleted when no put of it is in flight."""
 
 
 class ReplicationProbe:
-    """Writes `keys` keys of each kind, with `concurrency` writes in flight.
+    """The workload that exposes incorrect replication: `keys` keys of each kind, with `concurrency` writes in flight.
 
     With a `phase_ms`, a phase begins no further key after that time, and fewer writes are in flight after slow ones.
     """
@@ -74,7 +77,10 @@ class ReplicationProbe:
         self._is_writing = False
         self.racers = min(RACERS, self._concurrency)
         self.fewest_raced = FEWEST_KEYS
-        """The keys that get concurrent writes, and those that get a concurrent delete, even after `phase_ms`."""
+        """The minimum number of keys that get concurrent writes, and of those that get a concurrent delete.
+
+        They are written even after `phase_ms` has passed.
+        """
 
     def client(self) -> RecordingClient:
         """A new client, whose values are unique."""
@@ -90,10 +96,11 @@ class ReplicationProbe:
         with_deletes: bool = True,
         loses: bool = False,
     ) -> None:
-        """Run the phases.
+        """Run the workload, with one phase for each kind of key.
 
-        Where sends may be lost or writes fail, only a value that is seen to be replaced proves a wrong order. So the
-        keys that were raced last are then polled meanwhile. `loses`: lost sends have been seen.
+        If sends may be lost (`may_lose`) or writes fail, only a value that is seen to be replaced proves a wrong order.
+        So the keys that last got concurrent writes are then polled during the workload. `loses` says that lost sends
+        have been seen already.
         """
         deletes = with_deletes and self._target.deletes
         self.watch.keys, self._is_writing = [], True
@@ -124,7 +131,10 @@ class ReplicationProbe:
         width: int = 1,
         fewest: int = FEWEST_KEYS,
     ) -> None:
-        """`width`: the writes in flight for each key. `fewest`: the keys to write even after `phase_ms`."""
+        """Call `write` for up to `count` new keys of one kind.
+
+        `width` is the number of writes in flight for each key. `fewest` keys are written even after `phase_ms`.
+        """
         keys, clients = self.keys[kind], max(self._concurrency // width, 1)
         ends_ms, attempts = self._target.now_ms() + self._phase_ms, len(self._observed.attempts)
 
@@ -170,7 +180,7 @@ class ReplicationProbe:
 
     @property
     def slowest_once_ms(self) -> float:
-        """The longest that the write of a key took which was written once."""
+        """The highest latency among the writes of the keys that are written once."""
         writes = (op for op in self._observed.history if op.key in self.keys[KeyKind.ONCE])
         return max(((op.completed_ms or math.inf) - op.invoked_ms for op in writes), default=0.0)
 
@@ -215,13 +225,13 @@ class ReplicationProbe:
     def facts(
         self, settled: Settled, quorum: int, differences: Mapping[str, Sequence[Difference]] | None = None
     ) -> list[NodeFacts]:
-        """Classify these differences, or all. `quorum` is the write quorum, 0 if unknown."""
+        """Classify each follower's `differences` from the leader, by default all of them. `quorum` is 0 if unknown."""
         known = self._known(settled, quorum)
         chosen = settled.differences if differences is None else differences
         return [node_facts(node, found, known, self.watch.changes[node]) for node, found in chosen.items()]
 
     def _known(self, settled: Settled, quorum: int) -> KnownWrites:
-        """Add the keys whose differences lost sends cannot explain."""
+        """What the history proves about the writes, including the keys whose differences lost sends cannot explain."""
         known = known_from(self._observed.history, settled)
         once = [copies(settled, key) for key in self.acknowledged(KeyKind.ONCE)]
         late = [copies(settled, key) for key in self.acknowledged(KeyKind.LATE_DELETE)]
@@ -239,7 +249,7 @@ class ReplicationProbe:
         return known._replace(confirmed=confirmed, deleted_once=self.keys[KeyKind.RACED_DELETE])
 
     def _saw_a_late_delete(self) -> bool:
-        """Whether a follower had a key that raced with nothing, and then no longer had it."""
+        """Whether a follower was seen to apply a delete that no put overlapped, so deletes are replicated."""
         followers = [changes for node, changes in self.watch.changes.items() if node != self._observed.leader]
         histories = (changes.get(key, []) for changes in followers for key in self.keys[KeyKind.LATE_DELETE])
         return any(any(cells) and cells[-1] is None for cells in histories)

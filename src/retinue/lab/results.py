@@ -78,13 +78,13 @@ class QuorumProbe(msgspec.Struct, frozen=True):
     quorum: int
     latency_ms: float
     read_ms: float
-    """From the acknowledgement until all nodes had responded."""
+    """The time from the acknowledgement until all nodes had responded to the read."""
     copies: int | None
-    """The followers that had the write; `None` if they could not be counted."""
+    """How many followers had the write; `None` if they could not be counted."""
     holders: tuple[str, ...] = ()
-    """Their names."""
+    """The names of the followers that had the write."""
     later_copies: int | None = None
-    """How many had the write after a grace period, or at once if they were enough."""
+    """How many followers had the write after a grace period, or at the first read if that met the quorum."""
 
 
 class ResultTable(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,10 +92,10 @@ class ResultTable(msgspec.Struct, frozen=True, kw_only=True):
 
     title: str
     columns: list[str]
-    """A unit goes in parentheses at the end of the name."""
+    """The titles of the columns. A unit goes in parentheses at the end of a title."""
     rows: list[list[TableCell]]
     notes: list[str] = []
-    """Explanations, one sentence each."""
+    """The explanations below the table, one sentence each."""
     keys: int = 1
     """The number of leading columns that identify a row; `retinue lab compare` matches rows by them."""
     printed: int | None = None
@@ -135,9 +135,9 @@ class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
     """The findings of a run."""
 
     tables: list[ResultTable]
-    """The report shows all. The first is used to compare runs, and its title states what was measured, and how."""
+    """All tables of the report. The first is used to compare runs, and its title states what was measured, and how."""
     analyses: list[Analysis] = []
-    """They open the report. Only the summaries that earlier releases saved lack them."""
+    """The analyses that open the report. Only the summaries that earlier releases saved lack them."""
     workload: str = ""
     """One sentence that states what was sent."""
     key_table: ResultTable | None = None
@@ -145,11 +145,11 @@ class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
     conclusion: str = ""
     """One sentence, which the command prints below the table, on what the table does not show."""
     verdicts: dict[str, Verdict] = {}
-    """By name, such as `replicas_equal`; only the checks that this run made."""
+    """The verdicts of the checks that this run made, by name, such as `replicas_equal`."""
     violations: list[str] = []
     """Violated guarantees, one sentence each. Any violation gives exit code 7."""
     key_figures: dict[str, float | None] = {}
-    """See the module of that name."""
+    """The run's main numbers under stable names, for scripts. See `experiments/key_figures.py`."""
 
 
 class Plot(msgspec.Struct, frozen=True):

@@ -22,7 +22,7 @@ class ReplicaDumps(NamedTuple):
     """The keys of a load on all nodes at one time."""
 
     offset_ms: float
-    """The scheduled time, relative to the last acknowledgement."""
+    """The scheduled time of the dumps, relative to the last acknowledgement."""
     requested_ms: float
     """When the dumps were requested."""
     leading: Dump

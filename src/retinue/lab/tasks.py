@@ -79,7 +79,7 @@ def ignoring_sigint() -> Iterator[None]:
 
 
 async def uninterrupted(clean_up: Callable[[], Awaitable[None]]) -> None:
-    """Finish a short cleanup in spite of signals. It runs again whenever one that came before it cancels it."""
+    """Run a short cleanup to its end with Ctrl-C ignored. If an earlier signal cancels the cleanup, it runs again."""
     with ignoring_sigint():
         try:
             await clean_up()
@@ -90,7 +90,7 @@ async def uninterrupted(clean_up: Callable[[], Awaitable[None]]) -> None:
 
 @asynccontextmanager
 async def tasks() -> AsyncIterator[asyncio.TaskGroup]:
-    """Tasks that end with the block. The first error cancels the others and is raised unwrapped."""
+    """A task group whose first error cancels the other tasks, and is raised without an `ExceptionGroup` around it."""
     try:
         async with asyncio.TaskGroup() as group:
             yield group

@@ -149,9 +149,9 @@ class SimulatedLoad(msgspec.Struct, frozen=True, kw_only=True):
     quorum: int
     followers: int
     in_order: bool = False
-    """No write overtakes another on a link."""
+    """Whether the links deliver in order, so that no write overtakes another."""
     clients: int = 0
-    """Closed-loop clients; 0 for one write every `gap_ms`."""
+    """The number of closed-loop clients; 0 for one write every `gap_ms`."""
     gap_ms: float = 0.0
 
 

@@ -35,7 +35,7 @@ def http_url(option: str, url: str) -> str:
 
 
 def http_urls(option: str, text: str) -> tuple[str, ...]:
-    """Like `http_url`, for comma-separated URLs. A password may contain commas too."""
+    """Split comma-separated URLs, and strip the credentials of each. A password may contain commas too."""
     try:
         urls: list[str] = []
         for part in re.split(r"(?i),\s*(?=https?://)", text):

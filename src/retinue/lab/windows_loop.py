@@ -10,7 +10,7 @@ _TIMER_PERIOD_MS = 1
 
 
 class _Corrected(asyncio.BaseEventLoop):
-    """The corrections that both kinds of loop need."""
+    """A mixin with the corrections that both the proactor loop and the selector loop need."""
 
     async def getaddrinfo(self, host: bytes | str | None, *arguments: Any, **options: Any) -> Any:
         """Order the addresses for libraries that look up names themselves, such as psycopg."""

@@ -8,7 +8,7 @@ from retinue.lab.targets.contract import Target, Written
 
 TIMEOUT_MS = 120_000.0
 LATENCIES_PER_DELAY = 3
-"""A write at a small quorum waits only for the fastest sends; the slowest may take this many times as long."""
+"""The slowest send of a write may take this many times its latency: a small quorum waits only for the fastest sends."""
 
 
 async def snapshots_after(
@@ -19,7 +19,7 @@ async def snapshots_after(
     writes: Sequence[Written],
     offsets_ms: Sequence[float],
 ) -> AsyncIterator[ReplicaDumps]:
-    """Snapshot all nodes at these offsets after the last of the writes. Only their `keys` begin with `prefix`.
+    """Snapshot `keys` on all nodes at these offsets after the last write. No other key may begin with `prefix`.
 
     Another server's delays may be unknown, and its sends may queue. So its last snapshot waits until the replicas are
     equal or have stopped changing, and is left out if they do neither.

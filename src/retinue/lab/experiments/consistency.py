@@ -163,15 +163,16 @@ class CellSample(msgspec.Struct, frozen=True, kw_only=True):
     quorum: int
     round: int
     moment_ms: float
-    """Scheduled time of the comparison, relative to the last acknowledgement."""
+    """The scheduled time of the comparison, relative to the last acknowledgement."""
     taken_ms: float
-    """When the follower responded, on the same scale."""
+    """When the follower responded, relative to the last acknowledgement."""
     node: str
     key: str
     state: str
-    """One of equal, missing, older, newer, different, extra."""
+    """How the follower's value compares with the leader's: equal, missing, older, newer, different or extra."""
     leader_version: int
-    """0 if the key is absent or the server reports no versions. Likewise `node_version`."""
+    """The key's version on the leader; 0 if the key is absent or the server reports no versions, as for `node_version`.
+    """
     node_version: int
     versioned: bool
     unacknowledged: int

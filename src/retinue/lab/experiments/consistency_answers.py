@@ -10,7 +10,7 @@ BEHIND, EQUAL_AFTER, DIVERGED = "cells behind", "equal after (ms)", "different f
 
 
 def explain_lag(rows: Sequence[Row], equality: Verdict, *, compared: bool) -> Iterator[str]:
-    """How many cells were behind at the last acknowledgement. `compared`: the leader had keys to compare."""
+    """The sentences on how many cells were behind at the last acknowledgement. `compared`: the leader had any keys."""
     if not compared:
         yield "This run cannot tell how far the followers are behind."
         yield "The leader showed none of the keys of the bursts."
@@ -26,7 +26,7 @@ def explain_lag(rows: Sequence[Row], equality: Verdict, *, compared: bool) -> It
 
 
 def explain_equality(rows: Sequence[Row], equality: Verdict) -> Iterator[str]:
-    """Whether the replicas ended up equal, and when."""
+    """The sentences on whether the replicas ended up equal, and when."""
     if equality.answer == NO:
         cells = counted(sum(row[DIVERGED] or 0 for row in rows), "cell")
         yield f"No: over all bursts, {cells} still differed after enough time for every write to arrive."

@@ -81,7 +81,7 @@ class Experiment[SettingsT: ExperimentSettings, SampleT: msgspec.Struct](ABC):
     sample_type: type[SampleT]
 
     def unused(self, target: Target, settings: SettingsT) -> dict[str, str]:
-        """The experiment's own settings that have no effect on this target or beside the others, with the reason."""
+        """The experiment's settings without effect on this target or with the other settings, each with the reason."""
         return {}
 
     @abstractmethod

@@ -1,4 +1,7 @@
-"""The delays of `./run.sh perf`. An option wins over a variable of `retinue start`, and that over the preset."""
+"""The simulated delays of `./run.sh perf`, which also come from the environment variables of `retinue start`.
+
+An option takes precedence over a variable, and a variable over the preset.
+"""
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -10,20 +13,20 @@ PERF_PRESET = "classic"
 """The only preset that variables override. A user who names another preset has chosen its delays."""
 
 _FIELDS = {name: name.removeprefix("delay_") for name in (*RANDOM_DELAYS, "distances_ms")}
-"""The experiment's name for each of these settings of a node."""
+"""For each delay setting of a node, the name of the experiment's setting."""
 
 _DEFAULT_SOURCES = {"min_delay_ms": "the default MIN_DELAY", "max_delay_ms": "the default MAX_DELAY"}
 
 
 class Delays(NamedTuple):
-    """What the variables add to the options of a run."""
+    """The delay settings that environment variables add to the options of a run."""
 
     values: Mapping[str, Any] = {}
-    """By field of the experiment's settings."""
+    """The values from the variables, by the name of the experiment's setting."""
     source: str = ""
     """Where the run's delays come from, such as "the variable MIN_DELAY and --max-delay-ms"."""
     notices: tuple[str, ...] = ()
-    """To print before the run, because later messages name only options."""
+    """Messages that say which option each variable sets. They precede the run, whose messages name only options."""
 
     @property
     def options(self) -> list[str]:

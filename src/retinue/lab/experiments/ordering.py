@@ -98,11 +98,11 @@ class OrderingSample(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the links delivered in order."""
     rate_per_s: float
     sent_ms: float
-    """Relative to the first write of the run."""
+    """When the write was scheduled to start, relative to the first write of the run."""
     latency_ms: float
-    """For an unacknowledged write, the time until it failed."""
+    """The write's latency; for an unacknowledged write, the time until it failed."""
     version: int
-    """0 if the server reports none."""
+    """The write's version; 0 if the server reports none."""
     acknowledged: bool
 
 
@@ -116,7 +116,7 @@ class Ordering(Experiment[OrderingSettings, OrderingSample]):
     sample_type = OrderingSample
 
     def unused(self, target: Target, settings: OrderingSettings) -> dict[str, str]:
-        """The delivery order is what this experiment varies."""
+        """Report `delivery` as unused, because this experiment measures both delivery orders."""
         return {"delivery": "this experiment measures both delivery orders"}
 
     async def measure(self, target: Target, settings: OrderingSettings, run: Run[OrderingSample]) -> None:

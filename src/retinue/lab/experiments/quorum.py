@@ -76,7 +76,8 @@ class _Load:
         self._settings = settings
         self._quorum = quorum
         self._run = run
-        # Copies from an earlier quorum or run would hide lost sends, or outrank the writes of a restarted leader.
+        # Another server gets new keys. Values from an earlier quorum or run would hide lost sends, or outrank the
+        # writes of a restarted leader.
         self._prefix = new_key_prefix(target) if settings.other_server else target.key_prefix
         self._keys = [self._prefix + key for key in settings.written_keys()]
         self._origin_ms = target.now_ms()

@@ -15,7 +15,7 @@ from retinue.lab.results import Row, Verdict
 
 
 def explain_latency(settings: QuorumSettings, rows: Sequence[Row], as_theory: Verdict | None) -> Iterator[str]:
-    """What the writes took, why, and how that compares with theory."""
+    """The sentences on how long the writes took, why, and how that compares with theory."""
     yield latency_answer(rows)
     known = [row for row in rows if row["writes"] > row["failed"]]
     if not known:
@@ -79,7 +79,7 @@ def _likely_cause(settings: QuorumSettings, rows: Sequence[Row]) -> list[str]:
 
 
 def explain_replicas(settings: QuorumSettings, rows: Sequence[Row], cells: int) -> Iterator[str]:
-    """How many of the `cells` differed from the leader's, at once and after settling, and why."""
+    """The sentences on how many of the `cells` differed from the leader's, at once and after settling, and why."""
     yield replicas_answer(rows)
     behind = _by_quorum(rows, BEHIND)
     if not behind:

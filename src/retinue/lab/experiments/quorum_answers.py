@@ -17,7 +17,7 @@ MAX_BEND = 1 / 3
 
 
 def latency_answer(rows: Sequence[Row]) -> str:
-    """How the mean latency changes with the quorum."""
+    """The sentence on how the mean latency changes with the quorum."""
     known = [row for row in rows if row["writes"] > row["failed"]]
     if not known:
         return "No write was acknowledged, so the latency is unknown."
@@ -68,7 +68,7 @@ def _is_straight(rows: Sequence[Row]) -> bool:
 
 
 def replicas_answer(rows: Sequence[Row]) -> str:
-    """Whether the replicas match the leader."""
+    """The sentence on whether the replicas match the leader."""
     if any(row[DIVERGED] for row in rows):
         return "No: replicas still differed from the leader after enough time for every write to arrive."
     if any(row[DIVERGED] is None for row in rows):

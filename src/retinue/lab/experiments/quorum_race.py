@@ -19,7 +19,10 @@ PLOT_NAME = "race"
 DRAWN_ARRIVALS = 10
 
 MAX_OVERHEAD_SHARE = 0.05
-"""Writes are timed by their client, so their order is known only if the overhead is small beside the delays' range."""
+"""The largest overhead, as a share of the delays' range, at which the order of arrival counts as known.
+
+Writes are timed by their client, so a larger overhead would blur that order.
+"""
 
 
 class WriteArrival(NamedTuple):
@@ -28,7 +31,7 @@ class WriteArrival(NamedTuple):
     at_ms: float
     number: int
     newest: int
-    """The highest number that the follower has by then, this write included."""
+    """The highest number among the key's writes that the follower has by then, this write included."""
 
     @property
     def is_late(self) -> bool:
@@ -50,7 +53,7 @@ class KeyArrivals(NamedTuple):
 
 
 class Race(NamedTuple):
-    """The cells of the quorums whose order of arrival is known."""
+    """The computed order in which writes reached the followers, at those quorums for which it is known."""
 
     cells: list[KeyArrivals]
     differing: int
@@ -84,7 +87,10 @@ def _is_order_known(settings: QuorumSettings, writes: Sequence[QuorumSample]) ->
 
 
 def _arrivals(writes: Sequence[QuorumSample], follower: int) -> list[WriteArrival]:
-    """The arrivals of one key's writes. Writes that share a version travel as one, once the last of them is there."""
+    """The arrivals of one key's writes at one follower.
+
+    Writes that share a version are sent together, after the last.
+    """
     due = []
     for number, batch in enumerate(grouped(writes, "version").values(), 1):
         sent_ms = max(write.begun_ms for write in batch)
@@ -105,7 +111,7 @@ def old_by_quorum(race: Race) -> dict[int, int]:
 
 
 def race_analysis(race: Race) -> Analysis:
-    """The answer and its explanation, for a race that has cells."""
+    """The analysis "What if the last arrival won?". `race` must have cells."""
     return Analysis("What if the last arrival won?", PLOT_NAME, " ".join(_explain(race)))
 
 
@@ -136,7 +142,7 @@ def _explain(race: Race) -> Iterator[str]:
 
 
 def race_plot(race: Race) -> Plot:
-    """The last arrivals of the cell that would have ended furthest behind, for a race in which one would."""
+    """Plot the last arrivals at the cell that would have ended furthest behind. At least one cell must be behind."""
     cell = max(race.cells, key=lambda cell: cell.writes_behind)
     arrivals = cell.arrivals[-DRAWN_ARRIVALS:]
     first, last = arrivals[0], arrivals[-1]

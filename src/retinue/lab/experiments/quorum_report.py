@@ -74,7 +74,7 @@ Clients that are acknowledged together also write together, whereas theory assum
 
 
 def report_of(settings: QuorumSettings, samples: Sequence[QuorumSample]) -> Report:
-    """One row per quorum; verdicts and plots are derived from the rows."""
+    """Build the report of a `quorum` run. Its verdicts and plots are derived from a table with one row per quorum."""
     race = race_of(settings, samples)
     old = old_by_quorum(race)
     rows = [_row(settings, quorum, here, old.get(quorum)) for quorum, here in grouped(samples, "quorum").items()]
@@ -129,7 +129,7 @@ def _key_row(row: Row) -> Row:
 
 
 def _violations(rows: Sequence[Row]) -> list[str]:
-    """Replicas that stay different are one violation, however many quorums show it."""
+    """The violations of a run: one message if any replicas stayed different, however many quorums show it."""
     diverged = sum(row[DIVERGED] or 0 for row in rows)
     return [f"{counted(diverged, 'cell')} still differed from the leader's after settling."] if diverged else []
 

@@ -109,7 +109,7 @@ class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
     kind: str
     quorum: int
     begun_ms: float
-    """Relative to the first write."""
+    """When the request began, relative to the first measured write at this quorum."""
     latency_ms: float
     key: str = ""
     node: str = ""
@@ -121,16 +121,16 @@ class QuorumSample(msgspec.Struct, frozen=True, kw_only=True):
     """The followers that had the write when it was acknowledged; `acked_ms` has their times."""
     acked_ms: list[float] = []
     moment: str = ""
-    """Of a comparison: `AT_ONCE` (after the last acknowledgement) or `SETTLED` (every entry must have arrived)."""
+    """When a comparison was made: `AT_ONCE` after the last acknowledgement, or `SETTLED` once all entries are due."""
     cells: int = 0
-    """Of a comparison: the leader's keys."""
+    """In a comparison, the number of the leader's keys."""
     differing: int = 0
-    """Of a comparison: how many of those are missing or different on the follower."""
+    """In a comparison, the number of keys on which the follower differs from the leader."""
     pieces: int = 0
-    """Of `PASSED_ON`: chunks sent to each replica during this quorum's `latency_ms`; see `Target.chunks`."""
+    """In a `PASSED_ON` sample, the number of chunks sent to each replica within `latency_ms`; see `Target.chunks`."""
     detail: str = ""
     delays_ms: list[float] = []
-    """Of a write: its simulated delay to each follower, in the order of their names; empty if they are unknown."""
+    """A write's simulated delay to each follower, in the order of their names; empty if the delays are unknown."""
 
 
 def acknowledged(samples: Sequence[QuorumSample]) -> list[QuorumSample]:

@@ -26,17 +26,20 @@ WRITES = 20
 CONCURRENCY = 5
 MIN_WRITES = 10
 MIN_SHORT_WRITES = 2
-"""So many writes with too few copies put a quorum in doubt."""
+"""A quorum is in doubt once this many writes have had too few copies."""
 SIGNIFICANCE = 0.001
 MIN_RISE_MS = 50.0
 READS_PER_RISE = 5
-"""A difference in latency counts from `MIN_RISE_MS`, and from this many read times, which show the machine's load."""
+"""A rise in latency counts only above `MIN_RISE_MS` and above this many read latencies, which reflect the load."""
 
 Probes = Sequence[QuorumProbe]
 
 
 async def switch_quorum(target: Target, settings: ExperimentSettings, quorum: int, run: Run[Any]) -> None:
-    """Set the write quorum. If a command of the user's does that, add evidence of its effect to `run`."""
+    """Set the write quorum.
+
+    If the user's `--restart` command does that, record writes in `run` that test its effect.
+    """
     await choose_quorum(target, quorum)
     if target.settings is None or not settings.other_server:
         return

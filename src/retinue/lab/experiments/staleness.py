@@ -90,7 +90,7 @@ class StalenessSettings(SeveralQuorums, frozen=True, kw_only=True):
 
     @property
     def default_quorums(self) -> tuple[int, ...]:
-        """The smallest, the middle and the largest."""
+        """The smallest, the middle and the largest write quorum."""
         return some_quorums(self.followers)
 
     @property
@@ -109,7 +109,7 @@ class ReadSample(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the read carried the session token."""
     node: str
     due_ms: float
-    """The scheduled start."""
+    """The scheduled start of the read."""
     begun_ms: float
     ended_ms: float
     stale: bool
@@ -128,7 +128,7 @@ class Staleness(Experiment[StalenessSettings, ReadSample]):
     sample_type = ReadSample
 
     def unused(self, target: Target, settings: StalenessSettings) -> dict[str, str]:
-        """Only retinue has sessions."""
+        """Report `session_reads` as unused on a server without sessions, which only retinue has."""
         return {} if target.sessions or not settings.session_reads else {"session_reads": "only retinue has sessions"}
 
     async def measure(self, target: Target, settings: StalenessSettings, run: Run[ReadSample]) -> None:
@@ -403,7 +403,10 @@ def _freshness(waits: Sequence[Row]) -> Verdict:
 
 
 def _explain_times(by_time: Sequence[Row], failed: int, verdicts: Mapping[str, Verdict]) -> Iterator[str]:
-    """How many reads were stale at the earliest time, and how to avoid them. `failed`: the reads without a response."""
+    """The sentences on how many reads were stale at the earliest time, and how to avoid stale reads.
+
+    `failed` is the number of reads that got no response.
+    """
     if by_time:
         first_ms = min(row["time (ms)"] for row in by_time)
         earliest = ends([row for row in by_time if row["time (ms)"] == first_ms])
@@ -422,7 +425,7 @@ def _explain_times(by_time: Sequence[Row], failed: int, verdicts: Mapping[str, V
 
 
 def _readers_analysis(readers: Sequence[Row]) -> Iterator[Analysis]:
-    """How many followers a client had to read to find every write; nothing if they were not all read at once."""
+    """The analysis of how many followers a client must read to find every write; none unless all were read at once."""
     if not readers:
         return
     quorums = [*dict.fromkeys(row["quorum"] for row in readers)]

@@ -53,7 +53,10 @@ FAILURE_PAUSE_S = 0.01
 MAX_OPEN_LOOP_WRITES = 200_000
 MAX_VIRTUAL_REQUESTS = 1000
 VIRTUAL_REQUESTS_PER_CLIENT = 8
-"""Simulated requests cost real time, so a measurement ends after the larger of these two counts."""
+"""A simulated measurement ends after `MAX_VIRTUAL_REQUESTS` requests, or this many per client if that is more.
+
+Simulated requests cost real time.
+"""
 
 BUSY = 0.85
 """From this fraction of a CPU on, the load generator may be the bottleneck."""
@@ -105,7 +108,7 @@ class ThroughputSettings(SeveralQuorums, frozen=True, kw_only=True):
 
     @property
     def default_quorums(self) -> tuple[int, ...]:
-        """The smallest, the middle and the largest; only the middle one with `quick`."""
+        """The smallest, the middle and the largest write quorum; only the middle one with `quick`."""
         usual = some_quorums(self.followers)
         return (_middle(usual),) if self.quick else usual
 
@@ -138,7 +141,7 @@ class Case(msgspec.Struct, frozen=True):
 
     kind: str
     quorum: int = 0
-    """0 for reads."""
+    """The write quorum; 0 for reads."""
     door: ClientProtocol = HTTP
     """The protocol; named after the option `--door`."""
     pipeline: int = 1
@@ -155,7 +158,7 @@ class Case(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """A short label."""
+        """A short label for this kind of request, such as "writes, quorum 3"."""
         return ", ".join([f"{self.kind}s", *self.details])
 
 
@@ -168,12 +171,12 @@ class LoadSample(Case, frozen=True, kw_only=True):
 
     mode: str
     clients: int = 0
-    """0 in the open loop."""
+    """The number of clients of the closed loop; 0 in the open loop."""
     rate_per_s: float = 0.0
-    """0 in the closed loop."""
+    """The offered rate of the open loop; 0 in the closed loop."""
     duration_s: float
     count: int = 0
-    """Successful requests."""
+    """The number of successful requests."""
     failures: int = 0
     first_failure: str = ""
     """The error message of the first failure."""
@@ -221,7 +224,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
     sample_type = LoadSample
 
     def unused(self, target: Target, settings: ThroughputSettings) -> dict[str, str]:
-        """Pipelines need the Redis protocol, and the open loop needs HTTP."""
+        """The settings without effect, and why: pipelines need the Redis protocol, and the open loop needs HTTP."""
         reasons = (
             {} if RESP in settings.door else {"pipeline": "only the Redis protocol has pipelines: add --door=resp"}
         )
@@ -261,7 +264,7 @@ class Throughput(Experiment[ThroughputSettings, LoadSample]):
                 run.samples.append(await meter.open(settings.open_case, fraction * capacity))
 
     def report(self, settings: ThroughputSettings, samples: Sequence[LoadSample]) -> Report:
-        """The highest rate of each kind of request, then all measurements."""
+        """Build a report with the highest rate of each kind of request, followed by all measurements."""
         closed = {name: [_row(sample) for sample in results] for name, results in _closed(samples).items()}
         opened = [_row(sample) for sample in samples if sample.mode == OPEN]
         virtual = any(sample.virtual for sample in samples)

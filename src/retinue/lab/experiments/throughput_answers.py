@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def explain_rates(samples: Sequence[LoadSample]) -> Iterator[str]:
-    """The highest rates of writes and of reads, and what they mean."""
+    """The sentences on the highest rates of writes and of reads, and what they mean."""
     best = _best_of_each_kind(samples)
     if not best:
         yield "No request succeeded, so the rate is unknown."
@@ -34,7 +34,7 @@ def explain_rates(samples: Sequence[LoadSample]) -> Iterator[str]:
 
 
 def explain_latencies(samples: Sequence[LoadSample]) -> Iterator[str]:
-    """How the p99 latency of the writes with the highest rate changes with the load."""
+    """The sentences on how the p99 latency of the fastest kind of write changes with the load."""
     best = _best_of_each_kind(samples)
     if not best:
         yield "No request succeeded, so the latency is unknown."

@@ -1,4 +1,4 @@
-"""The options that a run cannot apply to its target, each with the reason. None is dropped in silence."""
+"""The options that a run cannot apply to its target. Each is reported with the reason, so none is silently ignored."""
 
 from collections.abc import Mapping
 from typing import Any

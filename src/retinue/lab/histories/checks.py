@@ -114,9 +114,9 @@ def _must_be_current(op: Operation, linearizable: Collection[Level]) -> bool:
 
 
 def _check_contents(operations: Sequence[Operation]) -> Iterator[Violation]:
-    """Every version has one value, and no value is read before a client writes it.
+    """Check that every version has one value, and that no value is read before a client writes it.
 
-    Local reads are left out of the first: they may show a value that never commits.
+    Local reads are exempt from the first rule: they may show a value that never commits.
     """
     by_version: dict[int, str | None] = {}
     written_at: dict[str, float] = {}

@@ -30,7 +30,7 @@ class OperationKind(enum.Enum):
     PUT = "put"
     DELETE = "delete"
     SCAN = "scan"
-    """Its `key` is the prefix, and `observed` is a JSON object of keys and values."""
+    """A scan. The operation's `key` is the prefix, and `observed` is a JSON object of keys and values."""
 
 
 class OperationOutcome(enum.Enum):
@@ -38,11 +38,11 @@ class OperationOutcome(enum.Enum):
 
     OK = "ok"
     FAILED = "failed"
-    """It definitely had no effect."""
+    """The operation definitely had no effect."""
     CONDITION_FAILED = "condition_failed"
-    """It had no effect, because the key did not meet the condition."""
+    """The operation had no effect, because the key did not meet the condition."""
     UNKNOWN = "unknown"
-    """It may take effect at any time after its invocation, or never."""
+    """The operation may take effect at any time after its invocation, or never."""
 
 
 class Level(enum.Enum):
@@ -64,7 +64,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: str
     invoked_ms: float
     completed_ms: float | None = None
-    """`None` if the outcome is unknown."""
+    """When the final response arrived; `None` if the outcome is unknown."""
     outcome: OperationOutcome = OperationOutcome.OK
     value: str | None = None
     """The value of a put. It should be unique in the history, so that a checker can match reads to writes."""
@@ -82,22 +82,22 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def ok(self) -> bool:
-        """Whether it succeeded."""
+        """Whether the operation succeeded."""
         return self.outcome is OperationOutcome.OK
 
     @property
     def is_read(self) -> bool:
-        """Whether it is a read of one key."""
+        """Whether the operation is a read of one key."""
         return self.kind is OperationKind.READ
 
     @property
     def is_write(self) -> bool:
-        """Whether it is a put or a delete."""
+        """Whether the operation is a put or a delete."""
         return self.kind is OperationKind.PUT or self.kind is OperationKind.DELETE
 
     @property
     def may_have_effect(self) -> bool:
-        """Whether it is a write that took effect, or may have."""
+        """Whether the operation is a write that took effect, or may have."""
         return self.is_write and (self.outcome is OperationOutcome.OK or self.outcome is OperationOutcome.UNKNOWN)
 
     def brief(self) -> str:

@@ -4,9 +4,9 @@ A history is linearizable if each operation can take effect atomically between i
 the key had a single replica. An operation with an unknown outcome may take effect at any time after its invocation, or
 never.
 
-At each step the search tries the operations that may come next: those that began before any remaining operation ended.
+In each state the search tries the operations that may come next: those that began before any remaining operation ended.
 It memoizes the (completed operations, key state) pairs that failed. The problem is NP-complete, so the search gives up
-after a number of steps, and the key is "undecided".
+after a number of states, and the key is "undecided".
 
 There are three optimizations. Versions suggest which write to try first, so that most correct histories need one
 attempt. Reads that match the state are taken immediately, because they do not change it. Of several equivalent writes
@@ -24,13 +24,13 @@ STEP_CAP = 20_000
 """States to visit for one key before the search gives up. Ten times as many decide few more keys."""
 
 State = tuple[str | None, int]
-"""Value of the key (`None`: absent) and the version that wrote it, or one of the two below."""
+"""A key's value (`None`: absent) and the version that wrote it, which may be `_ANY_VERSION` or `_NO_KNOWN_VERSION`."""
 
 _ANY_VERSION = 0
-"""No response reports the version of this write. It may be any version that a client has named."""
+"""Stands for the version of a write that no response reports. It may be any version that a client has named."""
 
 _NO_KNOWN_VERSION = -1
-"""No response reports the version of this write, and every version that a client has named belongs to another write."""
+"""Stands for the version of a write that no response reports, if every named version belongs to another write."""
 
 _UNSEEN_VALUE = "\0unseen"
 
@@ -39,7 +39,7 @@ class Search(msgspec.Struct, frozen=True):
     """The result of a search."""
 
     linearizable: bool | None
-    """`None` if the search gave up."""
+    """Whether the history is linearizable; `None` if the search gave up."""
     stuck: Operation | None = None
     """An operation that no order explains."""
 
@@ -70,7 +70,7 @@ class _Searcher:
                 self.definite |= 1 << index
 
     def run(self) -> Search:
-        """Depth first, with an explicit stack of (operations done, state)."""
+        """Search depth first for a linearization, with an explicit stack of (operations done, state)."""
         seen: set[tuple[int, State]] = set()
         stack: list[tuple[int, State]] = [(0, (None, 0))]
         steps = 0

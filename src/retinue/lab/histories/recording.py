@@ -67,7 +67,7 @@ class RecordingClient:
     ) -> None:
         self.name = name
         self.history = history
-        self.timeout_ms = timeout_ms  # of each write
+        self.timeout_ms = timeout_ms  # the timeout of each write
         self.session = ""  # the newest session token received
         self._system = system
         self._count = 0

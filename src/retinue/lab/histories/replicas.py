@@ -17,7 +17,7 @@ class Cell(msgspec.Struct, frozen=True, gc=False):
 
     value: str
     version: int
-    """0 if the server reports no versions."""
+    """The key's version; 0 if the server reports no versions."""
 
 
 Dump = Mapping[str, Cell]
@@ -138,19 +138,19 @@ class NodeFacts(msgspec.Struct, frozen=True, kw_only=True):
 
     node: str
     missing: int = 0
-    """The leader has the key, and nothing suggests that the follower ever had it."""
+    """The number of keys that the leader has, and that nothing suggests the follower ever had."""
     missing_once: int = 0
-    """Those of `missing` that were written only once."""
+    """How many of the `missing` keys were written only once."""
     outdated: int = 0
-    """The follower has another value than the leader, or has lost the key."""
+    """The number of keys for which the follower has another value than the leader, or which it has lost."""
     went_back: int = 0
-    """Those of `outdated` for which the follower is known to have had a newer value."""
+    """How many of the `outdated` keys are known to have had a newer value on the follower."""
     undeleted: int = 0
-    """The follower has a key that the leader lacks, usually because it has deleted it."""
+    """The number of keys that the follower has and the leader lacks, usually because the leader has deleted them."""
     came_back: int = 0
-    """Those of `undeleted` that the follower is known to have deleted before."""
+    """How many of the `undeleted` keys the follower is known to have deleted before."""
     missing_keys: str = ""
-    """A few example keys, as in the next two fields."""
+    """A few examples of the `missing` keys. `outdated_keys` and `undeleted_keys` have examples of their kinds."""
     outdated_keys: str = ""
     undeleted_keys: str = ""
 

@@ -26,13 +26,13 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
     connection: str
     invoked_ms: float
     completed_ms: float | None
-    """`None` if the outcome is unknown; `writes` is then what it writes if it takes effect."""
+    """When the response arrived; `None` if the outcome is unknown. `writes` is then what the transaction may write."""
     reads: Mapping[str, str | None] = {}
     writes: Mapping[str, str | None] = {}
 
     @property
     def values(self) -> list[str]:
-        """The values that it puts."""
+        """The values that the transaction puts."""
         return [value for value in self.writes.values() if value is not None]
 
 
@@ -62,7 +62,10 @@ def check_transactions(
 
 
 def _check_replay(history: Sequence[Transaction], events: Sequence[KeyEvent]) -> Iterator[Violation]:
-    """The watch has each acknowledged put once and no other, a transaction in one version, a connection in order."""
+    """Check that the watch shows each acknowledged put exactly once, and no put that was never sent.
+
+    The puts of one transaction must share a version, and those of one connection must be in order.
+    """
     places = {event.value: place for place, event in enumerate(events) if event.value is not None}
     written = {value for each in history for value in each.values}
     for value, count in Counter(event.value for event in events if event.value is not None).items():
@@ -81,7 +84,7 @@ def _check_replay(history: Sequence[Transaction], events: Sequence[KeyEvent]) ->
 
 
 def _check_watch_order(history: Sequence[Transaction], events: Sequence[KeyEvent]) -> Iterator[Violation]:
-    """Versions never go back, and no put is shown after one that began when it had been acknowledged."""
+    """Check that the watch's versions never go back, and that its puts respect the real-time order of their writes."""
     writers = {value: each for each in history for value in each.values}
     version, invoked_ms = 0, -math.inf
     for event in events:
@@ -95,7 +98,7 @@ def _check_watch_order(history: Sequence[Transaction], events: Sequence[KeyEvent
 
 
 class _State(NamedTuple):
-    """A prefix of the order."""
+    """A state of the search: how far a linearization has got."""
 
     done: tuple[int, ...]
     """For each connection, how many of its transactions have happened."""
@@ -172,7 +175,7 @@ class _Search:
             if each.invoked_ms <= until_ms:
                 after = self._apply(state._replace(done=_increment(state.done, number)), each, until_ms)
                 if after is not None and after[1:] == state[1:]:
-                    return [after]  # It changes nothing, so taking it first excludes no order.
+                    return [after]  # The transaction changes nothing, so taking it first excludes no order.
                 found.append(after)
         return [after for after in found if after is not None]
 

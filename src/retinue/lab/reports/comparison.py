@@ -24,11 +24,11 @@ LINEAR_RANGE = 50
 
 
 class MainFigure(NamedTuple):
-    """What the conclusion and the plot compare."""
+    """An experiment's main measure, which the conclusion and the plot of a comparison use."""
 
     name: str
     columns: str
-    """A regular expression for its columns in the first table."""
+    """A regular expression that matches the measure's columns in a run's first table."""
 
 
 MAIN_FIGURES = {
@@ -39,7 +39,7 @@ MAIN_FIGURES = {
     "faults": MainFigure("availability", r"available \(%\)"),
     "ordering": MainFigure("mean latency", r"mean \(ms\)"),
 }
-"""By experiment."""
+"""The main measure of each experiment, by the experiment's name."""
 
 FAILURES = ("writes_acknowledged", "requests_answered")
 """The verdicts that are `NO` if the figures leave out failed requests."""
@@ -54,24 +54,24 @@ class Compared(NamedTuple):
 
     @property
     def rows(self) -> dict[tuple[TableCell, ...], dict[str, Any]]:
-        """The rows of its first table by their keys."""
+        """The rows of the run's first table, by their keys."""
         first = self.record.summary.tables[0]
         return {tuple(row[: first.keys]): dict(zip(first.columns, row, strict=True)) for row in first.rows}
 
     @property
     def main_figure(self) -> MainFigure:
-        """The main figure of its experiment."""
+        """The main figure of the run's experiment."""
         return MAIN_FIGURES[self.record.experiment]
 
     @property
     def main_columns(self) -> list[str]:
-        """The columns of its first table that have the main figure."""
+        """The columns of the run's first table that have the main figure."""
         columns = self.record.summary.tables[0].columns
         return [column for column in columns if re.fullmatch(self.main_figure.columns, column)]
 
     @property
     def flaw(self) -> str:
-        """The clause that says why its figures cannot be taken at face value; empty if they can."""
+        """The clause that says why the run's figures cannot be taken at face value; empty if they can."""
         summary = self.record.summary
         if summary.violations:
             return f"{self.label} violated a guarantee"
@@ -86,7 +86,7 @@ class Pair(NamedTuple):
     """One value of the main figure in both runs."""
 
     place: str
-    """Its row, such as "quorum 3"."""
+    """The table row that has the value, in words such as "quorum 3"."""
     unit: str
     a: float
     b: float
@@ -188,18 +188,18 @@ def _pairs(a: Compared, b: Compared) -> Iterator[Pair]:
 
 
 def _key_name(column: str, cell: TableCell) -> str:
-    """A key as a sentence has it, such as "quorum 3" or "time 100 ms"."""
+    """A row's key in words, such as "quorum 3" or "time 100 ms"."""
     name, unit = name_and_unit(column)
     return f"{name} {cell:,g} {unit}".strip() if isinstance(cell, int | float) else str(cell)
 
 
 def _column_name(run: Compared, column: str) -> list[str]:
-    """The name of a column of the main figure, if that has several."""
+    """A list with the name of a column of the main figure; empty if the main figure has only one column."""
     return [name_and_unit(column)[0]] if len(run.main_columns) > 1 else []
 
 
 def _explanation(a: Compared, b: Compared) -> Iterator[str]:
-    """In which settings the runs differ."""
+    """The sentences on the settings in which the two runs differ."""
     ours, theirs = shown_settings(a.record), shown_settings(b.record)
     settings = [
         f"{name} ({format_value(value)} in A, {format_value(theirs[name])} in B)"

@@ -124,11 +124,11 @@ class PlotSeries(NamedTuple):
     intervals: Points = ()
     """The confidence interval of each point."""
     joined: bool = False
-    """Connect the points; for data without a theory."""
+    """Whether to connect the points, as for data without a theory."""
     steps: bool = False
-    """Each value is a whole number that holds until the next point."""
+    """Whether to draw a step function: each value is a whole number that holds until the next point."""
     hollow: bool = False
-    """Draw only the outline of each point, so that a point of another series shows through."""
+    """Whether to draw only the outline of each point, so that a point of another series shows through."""
 
 
 class Panel(NamedTuple):
@@ -145,7 +145,7 @@ class Panel(NamedTuple):
     bottom: float = 0
     top: float | None = None
     bars: bool = False
-    """Draw the points as bars with their values; for counts."""
+    """Whether to draw the points as bars with their values, as for counts."""
 
 
 def plot(name: str, caption: str, *panels: Panel) -> Plot:
@@ -166,7 +166,7 @@ def plot(name: str, caption: str, *panels: Panel) -> Plot:
 
 
 def _wrapped(heading: str) -> str:
-    """A heading that is too long for its panel is broken at its first comma, and then between words."""
+    """Wrap a heading that is too long for its panel: at its first comma, and then between words."""
     parts = heading.split(", ", 1) if len(heading) > HEADING_CHARACTERS else [heading]
     return ",\n".join(textwrap.fill(part, HEADING_CHARACTERS) for part in parts)
 
@@ -226,7 +226,7 @@ def _draw(axes: Any, series: PlotSeries, index: int) -> None:
 
 
 def _scale(axes: Any, panel: Panel) -> None:
-    """Linear axes start at 0. Tick labels avoid exponents, also on logarithmic axes."""
+    """Set the scales, limits and ticks of a panel. Linear axes start at 0, and no tick label has an exponent."""
     for name, axis in (("x", axes.xaxis), ("y", axes.yaxis)):
         if name in panel.log:
             axes.set(**{f"{name}scale": "log"})

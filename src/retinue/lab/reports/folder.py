@@ -56,15 +56,15 @@ class RunRecord(msgspec.Struct, kw_only=True):
     seed: int
     target: str
     begun: str
-    """UTC, ISO 8601. Likewise `ended`."""
+    """When the run began, in UTC as ISO 8601. `ended` has the same format."""
     ended: str
     state: str
-    """`complete`, `interrupted` or `failed`."""
+    """How the run ended: `complete`, `interrupted` or `failed`."""
     samples: Samples
     versions: dict[str, str]
     host: Mapping[str, str | int | None]
     summary: RunSummary = RunSummary(tables=[])
-    """Empty until the samples have been summarized."""
+    """The findings of the run; empty until the samples have been summarized."""
     preset: str = ""
     note: str = ""
     """How far an incomplete run got, and why it ended."""
@@ -74,7 +74,7 @@ class RunRecord(msgspec.Struct, kw_only=True):
     not_applied: dict[str, str] = {}
     """The reason for each option that had no effect."""
     delay_source: str = ""
-    """Of a run with a preset: the options, variables or defaults that gave its delays."""
+    """For a run with a preset, the options, variables or defaults that gave its delays."""
     format: int = FORMAT
 
     def __post_init__(self) -> None:

@@ -6,5 +6,5 @@ PROGRAM = "retinue"
 
 
 def as_typed(command: str) -> str:
-    """A command that begins with `retinue`, as this user types it. run.sh and docker-compose.yml name themselves."""
+    """Replace the leading `retinue` of a command by `RETINUE_COMMAND`, which run.sh and docker-compose.yml set."""
     return (os.environ.get("RETINUE_COMMAND") or PROGRAM) + command.removeprefix(PROGRAM)

@@ -32,7 +32,7 @@ class Column(NamedTuple):
 
     @property
     def style(self) -> str:
-        """The CSS class of its cells."""
+        """The CSS class of the column's cells."""
         if self.is_numeric:
             return "number"
         return "sentences" if any(len(cell) > TEXT_CHARACTERS for cell in self.cells) else "words"
@@ -56,7 +56,7 @@ def parts_of(table: ResultTable) -> list[list[Column]]:
 
 
 def environment(*folders: Path) -> jinja2.Environment:
-    """The templates of this package and of these folders. Text from a server stays text."""
+    """A Jinja environment with the templates of this package and of these folders. It escapes all inserted text."""
     loader = jinja2.FileSystemLoader([*folders, Path(__file__).parent])
     templates = jinja2.Environment(
         autoescape=True, undefined=jinja2.StrictUndefined, loader=loader, finalize=_printable

@@ -8,9 +8,9 @@ from retinue.plumbing.escaping import escape_controls
 
 WIDTH = 80
 MAX_LINES = 18
-"""The output limit of a run without `--details`."""
+"""The most lines that a run prints without `--details`."""
 SCREEN_LINES = 23
-"""The limit with wrapped findings: a terminal of 24 lines, less the prompt."""
+"""The most lines that a run prints if its findings wrap: a terminal of 24 lines, less the prompt."""
 
 SIMULATED = "This run is simulated: it used virtual time, and no real process or disk."
 
@@ -75,7 +75,7 @@ def lines_of(table: ResultTable, width: int | None = None) -> list[str]:
 
 
 def _title_lines(title: str, width: int | None) -> list[str]:
-    """A title that is too long is broken after its colon."""
+    """The lines of a table's title. A title that is too long is broken after its colon."""
     if width is None or len(title) <= width:
         return [title]
     subject, colon, setup = title.partition(": ")
