@@ -148,8 +148,8 @@ def test_a_failed_condition_shows_the_state_where_the_leader_is_fixed() -> None:
 
 def test_the_search_gives_up_at_its_cap() -> None:
     history = [put(f"{number}", 0, 100, number + 1) for number in range(12)] + [read("gone", 200, 201)]
-    assert search_key(history, step_cap=50).linearizable is None
-    assert check_history(history, step_cap=50).undecided == 1
+    assert search_key(history, max_states=50).linearizable is None
+    assert check_history(history, max_states=50).undecided == 1
 
 
 @settings(max_examples=60, deadline=None)

@@ -24,7 +24,7 @@ from typing import NamedTuple
 import msgspec
 
 from retinue.lab.histories.history import Level, Operation, OperationKind, OperationOutcome, by_key
-from retinue.lab.histories.linearizability import STEP_CAP, search_key
+from retinue.lab.histories.linearizability import MAX_STATES, search_key
 from retinue.lab.histories.replicas import Cell
 
 STRONG_ONLY = frozenset({Level.STRONG})
@@ -81,7 +81,7 @@ class CheckResult(msgspec.Struct, frozen=True):
 
 
 def check_history(
-    history: Sequence[Operation], linearizable: Collection[Level] = STRONG_ONLY, step_cap: int = STEP_CAP
+    history: Sequence[Operation], linearizable: Collection[Level] = STRONG_ONLY, max_states: int = MAX_STATES
 ) -> CheckResult:
     """Run all per-key and per-client checks.
 
@@ -96,7 +96,7 @@ def check_history(
         violations += _check_conditions(operations)
         ordered = [op for op in operations if op.may_have_effect or _must_be_current(op, linearizable)]
         others = [op for op in operations if op.is_read and op.level is not Level.LOCAL]
-        found = search_key(ordered, step_cap, others)
+        found = search_key(ordered, max_states, others)
         if found.linearizable is None:
             undecided += 1
         elif not found.linearizable:

@@ -20,7 +20,7 @@ import msgspec
 
 from retinue.lab.histories.history import ABSENT, PRESENT, Operation, OperationKind, OperationOutcome
 
-STEP_CAP = 20_000
+MAX_STATES = 20_000
 """States to visit for one key before the search gives up. Ten times as many decide few more keys."""
 
 State = tuple[str | None, int]
@@ -44,7 +44,9 @@ class Search(msgspec.Struct, frozen=True):
     """An operation that no order explains."""
 
 
-def search_key(operations: Iterable[Operation], step_cap: int = STEP_CAP, others: Iterable[Operation] = ()) -> Search:
+def search_key(
+    operations: Iterable[Operation], max_states: int = MAX_STATES, others: Iterable[Operation] = ()
+) -> Search:
     """Search for a linearization of the operations on one key, ignoring failed writes and reads without a result.
 
     `others` are reads that need not fit the order. They only reveal the versions of values, which saves attempts with
@@ -52,13 +54,13 @@ def search_key(operations: Iterable[Operation], step_cap: int = STEP_CAP, others
     """
     relevant = [op for op in operations if op.ok or (op.is_write and op.outcome is not OperationOutcome.FAILED)]
     relevant.sort(key=lambda op: op.invoked_ms)
-    return _Searcher(relevant, step_cap, others).run()
+    return _Searcher(relevant, max_states, others).run()
 
 
 class _Searcher:
-    def __init__(self, operations: Sequence[Operation], step_cap: int, others: Iterable[Operation]) -> None:
+    def __init__(self, operations: Sequence[Operation], max_states: int, others: Iterable[Operation]) -> None:
         self.operations = operations
-        self.step_cap = step_cap
+        self.max_states = max_states
         self.invoked = [op.invoked_ms for op in operations]
         self.ends = [math.inf if op.completed_ms is None else op.completed_ms for op in operations]
         self.versions = _versions_of_writes(operations, others)
@@ -73,7 +75,7 @@ class _Searcher:
         """Search depth first for a linearization, with an explicit stack of (operations done, state)."""
         seen: set[tuple[int, State]] = set()
         stack: list[tuple[int, State]] = [(0, (None, 0))]
-        steps = 0
+        visited = 0
         furthest = 0
         while stack:
             done, state = stack.pop()
@@ -83,8 +85,8 @@ class _Searcher:
             if (done, state) in seen:
                 continue
             seen.add((done, state))
-            steps += 1
-            if steps > self.step_cap:
+            visited += 1
+            if visited > self.max_states:
                 return Search(None)
             if (done & self.definite).bit_count() > (furthest & self.definite).bit_count():
                 furthest = done

@@ -17,7 +17,7 @@ import msgspec
 from retinue.lab.histories.checks import LINEARIZABILITY, CheckResult, Violation
 
 REPLAY = "watch replays the history"
-STEP_CAP = 200_000
+MAX_STATES = 200_000
 
 
 class Transaction(msgspec.Struct, frozen=True, eq=False):
@@ -151,7 +151,7 @@ class _Search:
         end = tuple(map(len, self._connections)), tuple(len(values) - 1 for values in self._values)
         stack = [_State((0,) * len(self._connections), zeros, frozenset(), zeros)]
         seen, furthest = set(stack), -1
-        while stack and len(seen) < STEP_CAP:
+        while stack and len(seen) < MAX_STATES:
             state = stack.pop()
             if (state.done, state.written) == end:
                 return True

@@ -24,7 +24,7 @@ LINGER_S = 1.0
 LINGERING_LIMIT = 32
 """How many connections of a port may finish their handshake after they were closed, so that the client learns why."""
 
-_LAST_LOOK_S = 0.05
+_LAST_POLL_S = 0.05
 _FIRST_BYTES = (b"\x15", b"\x16")  # the record types of an alert and a handshake
 
 
@@ -143,7 +143,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def _on_silence(self) -> None:
         """Refuse a silent client after one more poll of the socket: this process may have stalled."""
-        self._set_timer(_LAST_LOOK_S, self._refuse_plain_text)
+        self._set_timer(_LAST_POLL_S, self._refuse_plain_text)
 
     def _refuse_plain_text(self) -> None:
         self._has_input, self._error = True, NotTls()

@@ -53,7 +53,7 @@ LONG_TIMEOUT_S = 32.0
 """The timeout of a second write without followers, if the first got no response."""
 SLOW_LEADER_MS = 400.0
 """A leader that each write blocks for this long is too slow: no practical delay separates the waves of its bursts."""
-SECOND_LOOKS = 2
+RERUNS = 2
 NOISE_TIMES = 5
 LARGEST_SCALE = 5.0
 """A rerun's range of delays is `NOISE_TIMES` the noise, but at most `LARGEST_SCALE` times the first range."""
@@ -242,7 +242,7 @@ class ProjectCheck:
                 subject.withdraw(defects.WAITS_FOR_FIXED, ProbeOutcome.UNDECIDED, why, queues.READ_THE_CODE)
         if probe is not None:
             with self._undecided_on_error():
-                await self._look_again(writes)
+                await self._rerun_undecided(writes)
         return None
 
     @contextmanager
@@ -353,16 +353,16 @@ class ProjectCheck:
             put = await subject.put()
             await failures.probe_quorum_changed(self._quorum, max(put.written.latency_ms, subject.max_delay_ms or 0))
 
-    # --- a second look ---
+    # --- reruns ---
 
-    async def _look_again(self, writes: SingleWrites) -> None:
+    async def _rerun_undecided(self, writes: SingleWrites) -> None:
         """Rerun the undecided probes that need random delays, with delays that stand out from the noise.
 
         At quorum 1 a leader that takes the writes of a key in turn reorders the most sends, and one that counts itself
         may send nothing. One that loses the sends beyond its quorum loses none at the full quorum.
         """
         subject, first, scale = self._subject, self._first, 0.0
-        for number in range(SECOND_LOOKS):
+        for number in range(RERUNS):
             loses = subject.has(defects.LOST_SENDS)
             times = self._control_ms is not None and _is_open(subject, defects.DELAY_NOT_RANDOM)
             may_be_random = times or (writes.can_overtake and not subject.has(defects.DELAY_NOT_RANDOM))
