@@ -38,11 +38,11 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 def _conclusive_survey(home: Home) -> MemberSurvey:
     for number, _ in enumerate(Polls(_POLL_S, SURVEY_TIMEOUT_S)):
-        if (standing := survey(home)).is_conclusive:
+        if (surveyed := survey(home)).is_conclusive:
             break
         if number == 0:
             output.note("Waiting for a leader.")
-    return standing
+    return surveyed
 
 
 def _leave(parsed: argparse.Namespace) -> int:
@@ -82,50 +82,50 @@ def _leave_cluster(parsed: argparse.Namespace, home: Home) -> tuple[bool, str]:
     if home.identity().is_joining and not home.data_dir.exists():
         output.confirm(f"{name} has not finished joining. {clean_up}", yes=parsed.yes)
         return False, f"{name} has not finished joining, so no member was removed."
-    standing = _conclusive_survey(home)
-    if reason := standing.why_not_member or _why_in_doubt(standing):
+    surveyed = _conclusive_survey(home)
+    if reason := surveyed.why_not_member or _why_in_doubt(surveyed):
         output.confirm(f"{name} {reason}. {clean_up}", yes=parsed.yes)
-        if not standing.identity.is_joining or standing.member or not stop_node(home):
+        if not surveyed.identity.is_joining or surveyed.member or not stop_node(home):
             return False, f"{name} {reason}, so no member was removed."
-        standing = _conclusive_survey(home)  # The node may have been admitted just before it stopped.
-        if not standing.member:
+        surveyed = _conclusive_survey(home)  # The node may have been admitted just before it stopped.
+        if not surveyed.member:
             return False, f"{name} {reason}, so no member was removed."
     else:
-        _check_may_leave(standing)
+        _check_may_leave(surveyed)
         output.confirm(f"This removes {name} from the cluster. {clean_up}", yes=parsed.yes)
-    _remove(parsed, home, standing)
+    _remove(parsed, home, surveyed)
     return True, f"{name} has left the cluster."
 
 
-def _why_in_doubt(standing: MemberSurvey) -> str:
+def _why_in_doubt(surveyed: MemberSurvey) -> str:
     """The reason to suspect that the member with this node's name is another machine; empty if there is none."""
-    if standing.leader and not standing.is_conclusive:
+    if surveyed.leader and not surveyed.is_conclusive:
         return "has no contact with the leader, while another machine responds as that member"
-    if standing.leader and addresses.is_address_gone(standing.identity):
+    if surveyed.leader and addresses.is_address_gone(surveyed.identity):
         return (
-            f"no longer has the address {standing.identity.address} and may be a clone (if that member is gone, "
-            f"run `retinue member remove {standing.identity.name}` on another)"
+            f"no longer has the address {surveyed.identity.address} and may be a clone (if that member is gone, "
+            f"run `retinue member remove {surveyed.identity.name}` on another)"
         )
     return ""
 
 
-def _check_may_leave(standing: MemberSurvey) -> None:
-    name = standing.identity.name
-    own = {} if blocking_damage(standing.own) else standing.own  # A damaged node may have forgotten the members.
-    if len((standing.leader or own).get("members") or standing.urls) == 1:
+def _check_may_leave(surveyed: MemberSurvey) -> None:
+    name = surveyed.identity.name
+    own = {} if blocking_damage(surveyed.own) else surveyed.own  # A damaged node may have forgotten the members.
+    if len((surveyed.leader or own).get("members") or surveyed.urls) == 1:
         raise Conflict(
             f"{name} is the last member, so the cluster would end. Take a backup, then run `retinue leave --force`."
         )
-    if not standing.leader:
+    if not surveyed.leader:
         raise NoLeader(
-            f"No leader responds at {', '.join(standing.urls)}, so {name} cannot be removed. Nothing was changed. "
+            f"No leader responds at {', '.join(surveyed.urls)}, so {name} cannot be removed. Nothing was changed. "
             "Start the other members, or clean up only this machine with `retinue leave --force`."
         )
 
 
-def _remove(parsed: argparse.Namespace, home: Home, standing: MemberSurvey) -> None:
-    urls = tuple(dict.fromkeys([standing.leader["leader_url"], *standing.urls]))
-    removal = argparse.Namespace(member=standing.member, write_quorum=parsed.write_quorum)
+def _remove(parsed: argparse.Namespace, home: Home, surveyed: MemberSurvey) -> None:
+    urls = tuple(dict.fromkeys([surveyed.leader["leader_url"], *surveyed.urls]))
+    removal = argparse.Namespace(member=surveyed.member, write_quorum=parsed.write_quorum)
     try:
         output.note(members.remove_member(removal, replace(destination.of_home(home), urls=urls))["message"])
     except NotFound:
@@ -156,17 +156,17 @@ def _resync(parsed: argparse.Namespace) -> int:
     return output.result(parsed, document, lambda: output.print_line(f"{name} has caught up.") if is_ours else None)
 
 
-def _check_may_resync(standing: MemberSurvey) -> None:
-    name = standing.identity.name
-    if reason := standing.why_not_member:
-        cure = "`retinue start`" if standing.identity.is_joining else "`retinue leave`, and join anew"
+def _check_may_resync(surveyed: MemberSurvey) -> None:
+    name = surveyed.identity.name
+    if reason := surveyed.why_not_member:
+        cure = "`retinue start`" if surveyed.identity.is_joining else "`retinue leave`, and join anew"
         raise Conflict(f"{name} {reason}, so it would get no data: run {cure}.")
-    if not standing.leader and blocking_damage(standing.own):
+    if not surveyed.leader and blocking_damage(surveyed.own):
         raise NoLeader(
             "No other member leads, so the damaged files may be needed, and they stay: run `retinue doctor`."
         )
-    if not standing.leader or standing.leader["node"] == standing.member:
-        state = f"{name} leads" if standing.leader else "No other member leads"
+    if not surveyed.leader or surveyed.leader["node"] == surveyed.member:
+        state = f"{name} leads" if surveyed.leader else "No other member leads"
         raise NoLeader(
             f"{state}, so this data may be the only replica, and it stays. Run `retinue promote` on another member; "
             "if none is left, restore a backup."
@@ -187,10 +187,10 @@ def _await_data(home: Home) -> None:
         if waited_s > noted_s + _NOTE_S:
             noted_s = waited_s
             output.note(why)
-            standing = survey(home)
+            surveyed = survey(home)
             if any(
-                each["name"] == standing.member and each["state"] in ("snapshot", "catching_up")
-                for each in standing.leader.get("followers", ())
+                each["name"] == surveyed.member and each["state"] in ("snapshot", "catching_up")
+                for each in surveyed.leader.get("followers", ())
             ):
                 fetching_s = waited_s
         if waited_s > fetching_s + RESYNC_S:
