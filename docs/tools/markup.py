@@ -1,14 +1,6 @@
 """Markdown for the generated parts of the manual."""
 
-import textwrap
 from collections.abc import Iterable, Sequence
-
-_COLUMNS = 120
-
-
-def paragraph(text: str) -> str:
-    """Prose, wrapped between words only."""
-    return textwrap.fill(text, _COLUMNS, break_on_hyphens=False)
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -2,11 +2,11 @@
 
 import msgspec
 
-from docs.tools.markup import paragraph
+from docs.tools.markup import table
 from retinue.plumbing.status import Summary
 
 
 def render() -> str:
-    """A sentence that names the fields."""
-    *most, last = (f"`{field.encode_name}`" for field in msgspec.structs.fields(Summary))
-    return paragraph(f"The summary has the fields {', '.join(most)} and {last}. The page `/docs` describes each.")
+    """The table of fields."""
+    fields = msgspec.json.schema(Summary)["$defs"][Summary.__name__]["properties"]
+    return table(["field", "meaning"], ([f"`{name}`", field["description"]] for name, field in fields.items()))

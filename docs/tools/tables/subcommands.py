@@ -4,10 +4,13 @@ This reads the parsers' actions, because argparse's own text varies with the Pyt
 """
 
 import argparse
+import textwrap
 from collections.abc import Iterator
 
-from docs.tools.markup import paragraph, table
+from docs.tools.markup import table
 from retinue.cli import HEADINGS, LABORATORY, build_parser
+
+_COLUMNS = 120
 
 
 def render() -> str:
@@ -18,7 +21,7 @@ def render() -> str:
     for heading, names in HEADINGS.items():
         rows = [row for name in names for row in _rows(name, *subcommands[name])]
         parts += [f"## {heading}", table(["subcommand", "purpose", "options"], rows)]
-    return "\n\n".join([*parts, "## Exit codes", paragraph(parser.epilog or "")])
+    return "\n\n".join([*parts, "## Exit codes", textwrap.fill(parser.epilog or "", _COLUMNS)])
 
 
 def _subcommands(parser: argparse.ArgumentParser) -> dict[str, tuple[str, argparse.ArgumentParser]]:
