@@ -48,37 +48,37 @@ def _node(name: str) -> Replica:
     return Replica(name, NAMES, Image(HardState(name, name=name), {}, []), write_quorum=3)
 
 
-def _time_steps(node: Replica, events: list[Event]) -> float:
+def _time_events(node: Replica, events: list[Event]) -> float:
     began_s = time.perf_counter()
     for event in events:
-        node.step(event, 1.0)
+        node.handle(event, 1.0)
     return time.perf_counter() - began_s
 
 
 def follower_s(group: int) -> float:
     """A follower accepts and trusts all writes; seconds."""
     node = _node("follower1")
-    node.step(Received("leader", Seal(1, "c", node.node_id, False, 3)), 0)
-    return _time_steps(node, [Received("leader", Append(1, 1, each.version - 1, [each])) for each in _entries(group)])
+    node.handle(Received("leader", Seal(1, "c", node.node_id, False, 3)), 0)
+    return _time_events(node, [Received("leader", Append(1, 1, each.version - 1, [each])) for each in _entries(group)])
 
 
 def leader_s(group: int) -> float:
     """A leader proposes all writes, and five followers acknowledge them; seconds."""
     node = _node("leader")
-    node.step(Started(True, "c"), 0)
+    node.handle(Started(True, "c"), 0)
     for name in NAMES[1:]:
-        node.step(LinkUp(name, name, "", 0), 0)
+        node.handle(LinkUp(name, name, "", 0), 0)
     for _ in range(2):  # The take-over ends with the third promise, and the leader requests promises again.
         for name in NAMES[1:]:
-            node.step(Received(name, Promise(1, name, True, 0, 0, 0, 0, {}, None, [])), 0)
+            node.handle(Received(name, Promise(1, name, True, 0, 0, 0, 0, {}, None, [])), 0)
     for name in NAMES[1:]:
-        node.step(Received(name, Ack(1, [], node.log.last, 0)), 0)
+        node.handle(Received(name, Ack(1, [], node.log.last, 0)), 0)
     assert node.serving
     events: list[Event] = []
     for version, change in enumerate(_groups(group), node.log.last + 1):
         events.append(Proposed([Write(version, change, 1e9)]))
         events += [Received(name, Ack(1, [], version, version - 1)) for name in NAMES[1:]]
-    return _time_steps(node, events)
+    return _time_events(node, events)
 
 
 def store_s(group: int) -> float:

@@ -5,13 +5,13 @@ from tests.test_ci import run_pytest
 
 DEFECT = """
 from retinue.core.replica import Replica
-real_step = Replica.step
+real_handle = Replica.handle
 
-def step(self, event, now_ms):
+def handle(self, event, now_ms):
     assert type(event).__name__ != "Proposed", "the planted defect"
-    return real_step(self, event, now_ms)
+    return real_handle(self, event, now_ms)
 
-Replica.step = step
+Replica.handle = handle
 """
 
 TESTS = """
@@ -70,4 +70,4 @@ def test_each_test_whose_node_has_stopped_fails_and_no_other(tmp_path_factory):
     assert "7 passed, 5 errors" in done.stdout
     assert "ERROR test_some.py::test_before_a_reset" not in done.stdout
     assert "ERROR test_some.py::test_without_a_write" not in done.stdout
-    assert done.stdout.count("in _step_through") >= 5, "each error quotes the node's traceback"
+    assert done.stdout.count("in _handle_events") >= 5, "each error quotes the node's traceback"

@@ -106,7 +106,7 @@ class Cluster:
         for name in started:
             image = self.disks[name].load()
             self.nodes[name] = self.replica(name, self.names, image, write_quorum=self.write_quorum, limits=self.limits)
-            self.step(name, Started(lead, "c", quorum))
+            self.handle(name, Started(lead, "c", quorum))
             if not self._has_leased:  # Then a test need not wait until the node is sure of that.
                 self.nodes[name].follower.bound_until_ms = 0.0
             for dialer in sorted(self._dialers - {name}):
@@ -119,7 +119,7 @@ class Cluster:
             self.in_flight = deque(item for item in self.in_flight if name not in item[:2])
             self._close_links(name)
             for dialer in sorted(self._dialers):
-                self.step(dialer, LinkDown(name))
+                self.handle(dialer, LinkDown(name))
 
     def restart(self, name: str, *, lead: bool = False, quorum: int | None = None) -> None:
         self.stop(name)
@@ -183,7 +183,7 @@ class Cluster:
         for sender, to, message in held:
             if isinstance(message, Append) and to in self.nodes:
                 entries = [entry for entry in message.entries if entry.version == version]
-                self.step(to, Received(sender, msgspec.structs.replace(message, entries=entries)))
+                self.handle(to, Received(sender, msgspec.structs.replace(message, entries=entries)))
         self.run()
 
     def lose(self) -> None:
@@ -212,20 +212,20 @@ class Cluster:
         reached = self.nodes.keys() - self._cut - {dialer} if dialer in self._dialers - self._cut else ()
         self._dialers.discard(dialer)
         for peer in sorted(reached):
-            self.step(peer, InboundLinkDown(dialer))
+            self.handle(peer, InboundLinkDown(dialer))
 
     def relink(self, dialer: str, peer: str) -> None:
         """The link breaks and comes up again."""
-        self.step(dialer, LinkDown(peer))
+        self.handle(dialer, LinkDown(peer))
         self._link(dialer, peer)
         self.run()
 
     # --- stepping ---
 
-    def step(self, name: str, event: Event) -> list[Effect]:
+    def handle(self, name: str, event: Event) -> list[Effect]:
         """One event into one node; saves are durable before anything else is performed."""
         self._has_leased |= isinstance(event, StrongRead) and event.by_lease
-        effects = self.nodes[name].step(event, self.now)
+        effects = self.nodes[name].handle(event, self.now)
         for listener in self.after_cycle:
             listener()
         kinds = [isinstance(effect, SAVES) for effect in effects]
@@ -250,11 +250,11 @@ class Cluster:
             entries = self.disks[name].read_range(effect.after, effect.upto, self.range_bytes)
             self.send(name, effect.to, effect.message_with(entries))
             if entries and (cut := effect.cut_after(entries)):
-                self.step(name, cut)
+                self.handle(name, cut)
         elif isinstance(effect, SendSnapshot):
             self.send(name, effect.to, msgspec.structs.replace(effect.head, slices=[effect.state]))
             if self.links_are_fast:
-                self.step(name, SnapshotLeft(effect.to, effect.head.trusted, whole=True))
+                self.handle(name, SnapshotLeft(effect.to, effect.head.trusted, whole=True))
         elif isinstance(effect, Reply):
             assert effect.call_id not in self.replies, "every request gets one result"
             self.replies[effect.call_id] = effect.result
@@ -267,7 +267,7 @@ class Cluster:
             self._close_links(name)
         elif isinstance(effect, ResetLinks):
             for dialer in sorted(self._dialers - {name}):
-                self.step(dialer, LinkDown(name))
+                self.handle(dialer, LinkDown(name))
                 self._link(dialer, name)
 
     def run(self) -> None:
@@ -278,34 +278,34 @@ class Cluster:
                 self.held.append((sender, to, message))
             elif to in self.nodes and sender in self.nodes and not {sender, to} & self._cut:
                 self.delivered.append((sender, to, message))
-                self.step(to, message if isinstance(message, LinkUp) else Received(sender, message))
+                self.handle(to, message if isinstance(message, LinkUp) else Received(sender, message))
 
     def advance(self, ms: float, times: int = 1) -> None:
         """Let time pass: every node ticks once, at the end of it."""
         for _ in range(times):
             self.now += ms
             for name in sorted(self.nodes):
-                self.step(name, Tick())
+                self.handle(name, Tick())
             self.run()
 
     # --- common actions ---
 
     def propose(self, *writes: Write, to: str = L) -> None:
-        self.step(to, Proposed([*writes]))
+        self.handle(to, Proposed([*writes]))
         self.run()
 
     def promote(self, name: str, call_id: int = 70, *, accept_loss: bool = False, within: float = 1e9) -> None:
-        self.step(name, PromoteRequested(call_id, accept_loss, self.now + within))
+        self.handle(name, PromoteRequested(call_id, accept_loss, self.now + within))
         self.run()
 
     def configure(self, call_id: int, write_quorum: int, *, within: float = 1e9, to: str = L) -> None:
-        self.step(to, ConfigureRequested(call_id, write_quorum, self.now + within))
+        self.handle(to, ConfigureRequested(call_id, write_quorum, self.now + within))
         self.run()
 
     def ack(self, senders: str | tuple[str, ...], *versions: int, contiguous: int = 0, to: str = L) -> None:
         """Inject fabricated acknowledgements."""
         for sender in (senders,) if isinstance(senders, str) else senders:
-            self.step(to, Received(sender, Ack(self[to].promised, [*versions], contiguous, 0)))
+            self.handle(to, Received(sender, Ack(self[to].promised, [*versions], contiguous, 0)))
 
     # --- common queries ---
 

@@ -110,7 +110,7 @@ def follower(*entries: Entry, promised: int = OWN, trusted: int = 0, limits: Lim
 
 
 def receive(node: Replica, message: Message, sender: str = L) -> list[Effect]:
-    return node.step(Received(sender, message), 10.0)
+    return node.handle(Received(sender, message), 10.0)
 
 
 def append(*entries: Entry, epoch: int = OWN, start: int = 1, commit: int = 0) -> Append:
@@ -138,24 +138,24 @@ class Candidate:
         self.node = replica(name, image, limits=limits)
         self.now = 0.0
 
-    def step(self, event: msgspec.Struct) -> list[Effect]:
-        return self.node.step(event, self.now)  # type: ignore[arg-type]
+    def handle(self, event: msgspec.Struct) -> list[Effect]:
+        return self.node.handle(event, self.now)  # type: ignore[arg-type]
 
     def start(self, lead: bool = True) -> list[Effect]:
-        return self.step(Started(lead, "c"))
+        return self.handle(Started(lead, "c"))
 
     def promote(self, *, accept_loss: bool = False, deadline: float = 5000.0) -> list[Effect]:
-        return self.step(PromoteRequested(7, accept_loss, deadline))
+        return self.handle(PromoteRequested(7, accept_loss, deadline))
 
     def link(self, *peers: str, promised: int = 1, cluster_id: str = "c", incarnation: int = 1) -> list[Effect]:
-        return [e for peer in peers for e in self.step(LinkUp(peer, f"{peer}.{incarnation}", cluster_id, promised))]
+        return [e for peer in peers for e in self.handle(LinkUp(peer, f"{peer}.{incarnation}", cluster_id, promised))]
 
     def tick(self, at: float) -> list[Effect]:
         self.now = at
-        return self.step(Tick())
+        return self.handle(Tick())
 
     def receive(self, sender: str, message: Message) -> list[Effect]:
-        return self.step(Received(sender, message))
+        return self.handle(Received(sender, message))
 
     def promise_from(self, sender: str, *entries: Entry, incarnation: int = 1, **rest: Any) -> list[Effect]:
         takeover = self.node.takeover

@@ -159,7 +159,7 @@ def wait(node: Candidate, ms: float) -> list[Effect]:
 def test_which_events_reset_the_election_timer(event: Request | SnapshotArriving, ends: bool) -> None:
     node = member()
     wait(node, 1400)
-    node.step(event if isinstance(event, SnapshotArriving) else Received(L, event))
+    node.handle(event if isinstance(event, SnapshotArriving) else Received(L, event))
     assert (only(wait(node, 1400), OpenLinks) == []) == ends
 
 
@@ -178,21 +178,21 @@ def test_clients_are_not_sent_to_a_leader_that_is_silent_or_gone() -> None:
     assert node.node.heard_leader is None, "a third of the time after which it is replaced"
     node.receive(L, beat(0))
     assert node.node.heard_leader == L
-    node.step(InboundLinkDown(F1))
+    node.handle(InboundLinkDown(F1))
     assert node.node.heard_leader == L, "that was not the leader"
-    node.step(InboundLinkDown(L))
+    node.handle(InboundLinkDown(L))
     assert node.node.heard_leader is None
 
 
 def test_clients_rediscover_the_leader_when_it_cannot_write() -> None:
     nodes = cluster()
-    nodes.step(L, DiskLow(True))
+    nodes.handle(L, DiskLow(True))
     nodes.advance(TICK_MS, 4)
     assert not nodes[L].election.doubts_leader
     nodes.advance(TICK_MS)
     assert nodes[L].election.doubts_leader
     assert nodes[L].heard_leader == L, "it has not been replaced yet"
-    nodes.step(L, DiskLow(False))
+    nodes.handle(L, DiskLow(False))
     nodes.advance(TICK_MS)
     assert not nodes[L].election.doubts_leader
 
@@ -234,7 +234,7 @@ def test_a_client_of_a_leader_that_is_cut_off_does_not_wait_for_its_deadline() -
 
 def test_a_leader_whose_disk_is_nearly_full_is_replaced() -> None:
     nodes = cluster()
-    nodes.step(L, DiskLow(True))
+    nodes.handle(L, DiskLow(True))
     nodes.advance(TICK_MS, 20)
     assert leaders(nodes) == [F1]
     nodes.propose(write(1), to=F1)
@@ -324,8 +324,8 @@ def test_a_pre_vote_response_counts_only_in_its_own_round() -> None:
 def test_a_pre_vote_response_stays_valid_when_its_link_is_lost() -> None:
     node = pre_voting(F1, F3, F4)
     support(node, F1)
-    node.step(LinkDown(F1))
-    node.step(LinkDown(F4))
+    node.handle(LinkDown(F1))
+    node.handle(LinkDown(F4))
     support(node, F4)
     support(node, F3)
     assert node.role == "follower", "a response over a lost link is stale"
@@ -357,7 +357,7 @@ def test_a_node_supports_others_only_while_it_misses_a_leader_itself() -> None:
     assert grants(node, F1)
     node.receive(L, beat(0))
     assert not grants(node, F1)
-    node.step(InboundLinkDown(L))
+    node.handle(InboundLinkDown(L))
     assert grants(node, F1)
 
 
@@ -533,13 +533,13 @@ def test_too_few_nodes_repeat_the_pre_vote_until_another_one_is_back() -> None:
 )
 def test_which_nodes_are_eligible_to_lead(image: Image, event: Event, tries: bool) -> None:
     node = member(image)
-    node.step(event)
+    node.handle(event)
     assert (only(wait(node, 10_000), OpenLinks) != []) == tries
 
 
 def test_a_node_cancels_its_pre_vote_when_its_disk_is_nearly_full() -> None:
     node = pre_voting(F1, F3, F4)
-    node.step(DiskLow(True))
+    node.handle(DiskLow(True))
     assert only(wait(node, 100), CloseLinks)
     support(node, F1, F3, F4)
     assert node.role == "follower"

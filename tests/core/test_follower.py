@@ -111,7 +111,7 @@ def test_an_epoch_binds_only_if_it_comes_from_its_owner(sender: str) -> None:
 
 def test_a_higher_epoch_ends_a_leadership() -> None:
     node = replica(F2, member_image("f2.1", write_quorum=5, promised=3))
-    node.step(Started(False, ""), 0.0)
+    node.handle(Started(False, ""), 0.0)
     assert node.role == "leader"
     effects = receive(node, Seal(14, "c", "", True, 5), F1)
     assert (node.role, node.promised) == ("follower", 14)
@@ -130,7 +130,7 @@ def test_a_blank_node_joins_the_cluster_that_seals_it_and_votes_only_as_the_firs
 ) -> None:
     node = replica(F2, blank_image("f2.2"))
     assert receive(node, append(put(1, OWN))) == [], "it responds only to a seal"
-    node.step(Started(True, "d"), 0.0)
+    node.handle(Started(True, "d"), 0.0)
     assert node.role == "candidate", "it wants to bootstrap a cluster"
     effects = receive(node, Seal(OWN, "c", first_node_id, True, 2))
     assert only(effects, CloseLinks)
@@ -152,7 +152,7 @@ def test_a_node_of_another_cluster_promises_nothing() -> None:
 
 def test_a_node_that_does_not_know_its_members_yet_ignores_all_messages() -> None:
     node = replica("", blank_image("x.1"), members=())
-    assert node.step(Received(L, Seal(1, "c", "x.1", True, 3)), 0.0) == []
+    assert node.handle(Received(L, Seal(1, "c", "x.1", True, 3)), 0.0) == []
 
 
 @pytest.mark.parametrize("message", [Ack(OWN, [], 1, 1), Confirmed(OWN, 1), Diverged(OWN, 1), Fetched(OWN, 0, [])])
@@ -330,7 +330,7 @@ def test_a_snapshot_replaces_what_is_below_it_and_keeps_what_was_accepted_above(
 
 
 def inject(node: Replica, version: int) -> Reason:
-    result = replies(node.step(Injected(7, version, Change(Kind.PUT, "k", b"i", expires_ms=5)), 10.0))[7]
+    result = replies(node.handle(Injected(7, version, Change(Kind.PUT, "k", b"i", expires_ms=5)), 10.0))[7]
     assert isinstance(result, Result)
     assert (result.outcome is Outcome.ACCEPTED) == (result.reason is Reason.OK)
     return result.reason
@@ -377,14 +377,14 @@ def test_an_injected_entry_is_neither_acknowledged_nor_trusted() -> None:
 
 def test_an_injected_entry_of_a_trusted_version_changes_nothing() -> None:
     node = follower(put(1, OWN), trusted=1)
-    assert [type(effect) for effect in node.step(Injected(7, 1, Change(Kind.PUT, "k", b"i")), 10.0)] == [Reply]
+    assert [type(effect) for effect in node.handle(Injected(7, 1, Change(Kind.PUT, "k", b"i")), 10.0)] == [Reply]
 
 
 def test_a_new_leader_drops_injected_entries_and_takes_no_more() -> None:
     node = replica(L, member_image("l.1", write_quorum=5))
     inject(node, 1)
-    effects = node.step(Started(True, ""), 0.0)
-    node.step(LinkUp(F1, "f1.1", "c", OWN), 0.0)
+    effects = node.handle(Started(True, ""), 0.0)
+    node.handle(LinkUp(F1, "f1.1", "c", OWN), 0.0)
     assert node.role == "leader"
     assert only(effects, SaveEntries) == [SaveEntries([], [1])]
     assert node.log.last == 0
@@ -392,4 +392,4 @@ def test_a_new_leader_drops_injected_entries_and_takes_no_more() -> None:
 
 
 def test_a_write_that_reaches_a_follower_is_refused() -> None:
-    assert outcome(follower().step(Proposed([write(7)]), 0.0)) == (Outcome.NOT_WRITTEN, Reason.NOT_LEADER)
+    assert outcome(follower().handle(Proposed([write(7)]), 0.0)) == (Outcome.NOT_WRITTEN, Reason.NOT_LEADER)

@@ -54,7 +54,7 @@ class Forger:
 
     def inject(self):
         node = self.cluster[self.name()]
-        self.cluster.step(node.name, Injected(next(self.call_ids), change=write(0).change, version=self.number(node)))
+        self.cluster.handle(node.name, Injected(next(self.call_ids), change=write(0).change, version=self.number(node)))
 
     def wait(self):
         self.cluster.advance(self.random.choice([50, 250]), times=3)
@@ -75,7 +75,7 @@ class Forger:
 
     def remove_member(self):
         founders = {name: Location(name, name) for name in self.cluster.names}
-        self.cluster.step(self.leader(), MembersRequested(next(self.call_ids), self.name(), None, 0, founders, 500))
+        self.cluster.handle(self.leader(), MembersRequested(next(self.call_ids), self.name(), None, 0, founders, 500))
         self.cluster.run()
 
     def restart(self):
@@ -89,7 +89,7 @@ class Forger:
         message = kind(*[self.field(node, field.name, field.type) for field in msgspec.structs.fields(kind)])
         sender = self.random.choice([name for name in self.cluster.names if name != node.name])
         self.received.add((node.role, kind))
-        self.cluster.step(node.name, Received(sender, message))
+        self.cluster.handle(node.name, Received(sender, message))
         self.cluster.run()
 
     def number(self, node):
@@ -157,5 +157,5 @@ def test_a_leader_whose_number_of_founders_is_corrected_steps_down():
     cluster = Cluster(1, 1)
     cluster.restart(L)
     seal = messages.RosterSeal(1, "c", "", False, 1, founders=4)
-    cluster.step(L, Received(F1, seal))
+    cluster.handle(L, Received(F1, seal))
     assert (cluster[L].nodes, cluster[L].role) == (4, "follower")

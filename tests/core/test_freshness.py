@@ -34,7 +34,7 @@ def keep_writing(cluster, seconds, delay_ms, kind=object):
         on_the_way += [(cluster.now + delay_ms, message) for _, _, message in cluster.held]
         cluster.held.clear()
         while on_the_way and on_the_way[0][0] <= cluster.now:
-            cluster.step(F5, Received(L, on_the_way.pop(0)[1]))
+            cluster.handle(F5, Received(L, on_the_way.pop(0)[1]))
         stale_at += [tenth / 10] * is_stale(cluster)
         assert not is_stale(cluster, F1)
     cluster.held += [(L, F5, message) for _, message in on_the_way]
@@ -59,7 +59,7 @@ def test_a_distant_follower_is_not_stale():
 def test_a_simulated_delay_makes_no_follower_stale():
     cluster = running()
     for name in L, F5:
-        cluster.step(name, Paced(6200.0))
+        cluster.handle(name, Paced(6200.0))
     assert keep_writing(cluster, 30, 5000, Append) == []
 
 
@@ -74,7 +74,7 @@ def test_a_long_step_of_the_leader_makes_no_follower_stale():
 
 def test_the_heartbeats_of_a_leader_that_cannot_write_prove_nothing():
     cluster = running()
-    cluster.step(L, DiskLow(True))
+    cluster.handle(L, DiskLow(True))
     cluster.advance(100, times=50)
     assert is_stale(cluster)
 
@@ -82,7 +82,7 @@ def test_the_heartbeats_of_a_leader_that_cannot_write_prove_nothing():
 def hear(cluster, passed_ms, **fields):
     beat = next(message for _, _, message in cluster.delivered if isinstance(message, Heartbeat))
     cluster.now += passed_ms
-    cluster.step(F5, Received(L, msgspec.structs.replace(beat, **fields)))
+    cluster.handle(F5, Received(L, msgspec.structs.replace(beat, **fields)))
     assert not is_stale(cluster)
 
 

@@ -49,7 +49,7 @@ def test_a_node_is_not_idle_while_a_request_waits_or_something_has_failed():
         (F1, Received(L, LongStep(1, 1, 1000))),
     ]:
         nodes = idle_cluster()
-        nodes.step(name, event)
+        nodes.handle(name, event)
         assert not idle_ms(nodes[name], nodes.now), event
     nodes = idle_cluster()
     nodes.hold_appends(F2)
@@ -80,9 +80,9 @@ def test_an_idle_follower_campaigns_three_ticks_after_a_heartbeat_if_the_link_cl
     nodes = idle_cluster()
     election = nodes[F1].election
     election.next_idle_ms = 200
-    nodes.step(F1, Tick())
+    nodes.handle(F1, Tick())
     nodes.stop(L)
-    nodes.step(F1, InboundLinkDown(L))
+    nodes.handle(F1, InboundLinkDown(L))
     nodes.advance(50, 2)
     assert not election.round
     nodes.advance(50)

@@ -25,7 +25,7 @@ def test_a_restart_at_any_point_of_a_checkpoint_gives_the_same_state(seed):
         entry = encode_batch(contents).at(version, 1)
         log.accept(entry)
         log.trust_next()
-        saves = compaction.step()
+        saves = compaction.advance()
         disk.commit([SaveEntries([entry]), *saves, SaveState(HardState("d.1", trusted=version, floor=log.floor))])
         assert Log(disk.as_of_now().load()).rows == log.rows
     assert log.floor > 200
@@ -41,12 +41,12 @@ def large_image():
 def test_a_large_snapshot_or_table_is_handled_outside_the_step(image, kind):
     node, slices = replica(F1, image), kind([Slice({"a": Row(5, 1, b"new")}), Slice({}, {"id": (5, 7)})])
     snapshot = Snapshot(1, 1, 5, 99, Configuration(3), 0, slices)
-    effects = node.step(Received(L, snapshot), 0)
+    effects = node.handle(Received(L, snapshot), 0)
     assert only(effects, LoadSnapshot) == [LoadSnapshot(L, snapshot)]
     assert (only(effects, Install), sent(effects, Ack), node.log.trusted) == ([], [], image.hard.trusted)
     state = LoadedState(slices)
     assert len(list(state.load())) == len(state) == 2
-    effects = node.step(Received(L, msgspec.structs.replace(snapshot, slices=state)), 0)
+    effects = node.handle(Received(L, msgspec.structs.replace(snapshot, slices=state)), 0)
     assert node.log.rows is state.rows
     assert (dict(node.log.rows), node.log.requests) == ({"a": Row(5, 1, b"new")}, {"id": (5, 7)})
     assert list(only(effects, Install)[0].slices) == list(slices)

@@ -69,7 +69,7 @@ from tests.core.parts import (
 
 def test_batched_writes_get_their_versions_in_one_transaction_and_one_message() -> None:
     cluster = Cluster()
-    effects = cluster.step(L, Proposed([write(1, "a"), write(2, "b")]))
+    effects = cluster.handle(L, Proposed([write(1, "a"), write(2, "b")]))
     rows = [put(1, 1, "a"), put(2, 1, "b")]
     assert only(effects, SaveEntries) == [SaveEntries(rows)]
     assert only(effects, SaveEpoch) == [SaveEpoch(1, 1)]
@@ -129,8 +129,8 @@ def test_an_acknowledgement_of_another_epoch_or_without_a_promise_does_not_count
     cluster = silent()
     cluster.propose(write(1))
     for follower in FOLLOWERS:
-        cluster.step(L, Received(follower, Ack(7, [1], 1, 0)))
-        cluster.step(L, LinkUp(follower, f"{follower}.1", "c", 1))
+        cluster.handle(L, Received(follower, Ack(7, [1], 1, 0)))
+        cluster.handle(L, LinkUp(follower, f"{follower}.1", "c", 1))
         cluster.ack(follower, 1)
         assert not cluster.leading().progress[follower].holds(1)
     assert 1 not in cluster.replies
@@ -159,7 +159,7 @@ def test_with_a_quorum_of_zero_the_leader_alone_commits(followers: int) -> None:
 def test_acknowledgements_of_a_disk_that_is_gone_are_forgotten() -> None:
     cluster = silent()
     cluster.propose(write(1))
-    cluster.step(F1, Received(L, cluster.held[0][2]))
+    cluster.handle(F1, Received(L, cluster.held[0][2]))
     cluster.run()
     cluster.ack(F2, 1)
     cluster.relink(L, F1)  # the same disk: it counts on, and once
@@ -188,10 +188,10 @@ def test_a_write_is_refused_before_it_has_a_version_when_too_few_followers_can_b
 
 def test_a_write_is_refused_only_while_the_disk_is_low() -> None:
     cluster = Cluster()
-    cluster.step(L, DiskLow(True))
+    cluster.handle(L, DiskLow(True))
     cluster.propose(write(1))
     cluster.assert_refused(1, Reason.DISK_LOW)
-    cluster.step(L, DiskLow(False))
+    cluster.handle(L, DiskLow(False))
     cluster.propose(write(2))
     cluster.assert_committed(2)
 
@@ -227,11 +227,11 @@ def test_a_deposed_leader_gives_every_request_the_most_precise_result_it_can() -
     cluster = silent()
     cluster.propose(write(1), write(2, "j", acks=5))
     cluster.ack(QUORUM, 2)
-    cluster.step(L, StrongRead(4, "j", 1e9))
-    cluster.step(L, ConfigureRequested(5, 4, 1e9))
-    cluster.step(L, Received(F1, Rejected(1, 99, foreign=True)))
+    cluster.handle(L, StrongRead(4, "j", 1e9))
+    cluster.handle(L, ConfigureRequested(5, 4, 1e9))
+    cluster.handle(L, Received(F1, Rejected(1, 99, foreign=True)))
     assert cluster[L].role == "leader", "another cluster deposes no leader"
-    effects = cluster.step(L, Received(F1, Rejected(1, 8)))
+    effects = cluster.handle(L, Received(F1, Rejected(1, 8)))
     assert only(effects, CloseLinks)
     assert (cluster[L].role, cluster[L].leader) == ("follower", None)
     assert cluster.result(1).outcome is Outcome.UNKNOWN
@@ -246,7 +246,7 @@ def test_a_deposed_leader_gives_every_request_the_most_precise_result_it_can() -
 def test_a_leader_requests_a_promise_from_each_reachable_follower() -> None:
     cluster = Cluster()
     cluster.hold(lambda sender, to, message: isinstance(message, Seal))
-    assert sent(cluster.step(L, LinkUp(F5, "follower5.1", "c", 1)), Seal) == [
+    assert sent(cluster.handle(L, LinkUp(F5, "follower5.1", "c", 1)), Seal) == [
         (F5, Seal(1, "c", f"{F5}.1", False, 3, mode="found"))
     ]
     cluster.run()
@@ -264,9 +264,9 @@ def test_a_follower_that_trusts_what_its_leader_does_not_have_diverged(trusted: 
     cluster = silent()
     cluster.propose(write(1))
     for follower in FOLLOWERS:
-        cluster.step(L, LinkUp(follower, f"{follower}.1", "c", 1))
+        cluster.handle(L, LinkUp(follower, f"{follower}.1", "c", 1))
         promise = Promise(1, f"{follower}.1", True, trusted, 0, 0, trusted, epochs, Configuration(3), [])
-        cluster.step(L, Received(follower, promise))
+        cluster.handle(L, Received(follower, promise))
         assert progress_of(cluster, follower).diverged
     assert 1 not in cluster.replies
     assert cluster.leading().reachable == 0
@@ -274,30 +274,30 @@ def test_a_follower_that_trusts_what_its_leader_does_not_have_diverged(trusted: 
 
 def test_stale_promises_are_ignored() -> None:
     cluster, known = Cluster(), Configuration(3)
-    cluster.step(L, LinkUp(F1, "follower1.1", "c", 1))
+    cluster.handle(L, LinkUp(F1, "follower1.1", "c", 1))
     for late in (
         Promise(7, "follower1.1", True, 0, 0, 0, 0, {}, known, []),
         Promise(1, "follower1.0", True, 0, 0, 0, 0, {}, known, []),
     ):
-        cluster.step(L, Received(F1, late))
+        cluster.handle(L, Received(F1, late))
         assert not progress_of(cluster, F1).promised
     cluster.run()
     assert progress_of(cluster, F1).promised
-    cluster.step(L, Received(F1, Promise(1, "follower1.1", False, 0, 0, 0, 9, {}, known, [])))
+    cluster.handle(L, Received(F1, Promise(1, "follower1.1", False, 0, 0, 0, 9, {}, known, [])))
     assert progress_of(cluster, F1).voter
 
 
 def test_a_quarantined_follower_gets_heartbeats_but_is_neither_counted_nor_sent_entries() -> None:
     cluster = silent()
     cluster.propose(write(1))
-    cluster.step(L, Received(F1, Diverged(7, 0)))
+    cluster.handle(L, Received(F1, Diverged(7, 0)))
     assert cluster.leading().reachable == 5, "that was about another epoch"
-    cluster.step(L, Received(F1, Diverged(1, 0)))
+    cluster.handle(L, Received(F1, Diverged(1, 0)))
     assert cluster.leading().reachable == 4
     cluster.ack(QUORUM, 1)
     assert 1 not in cluster.replies
     cluster.lose()
-    cluster.step(L, LinkFull(F1))
+    cluster.handle(L, LinkFull(F1))
     cluster.hold_appends(F1)
     cluster.advance(5000)
     assert any(to == F1 and isinstance(message, Heartbeat) for _, to, message in cluster.delivered)
@@ -453,7 +453,7 @@ def test_an_acknowledgement_that_arrives_after_its_link_is_lost_starts_no_range(
     cluster.hold(lambda sender, to, message: sender == F5 and isinstance(message, Ack))
     cluster.start(F5)
     cluster.run()
-    cluster.step(L, LinkDown(F5))
+    cluster.handle(L, LinkDown(F5))
     cluster.release()
     assert (progress_of(cluster, F5).contiguous, ranges(cluster)) == (2, [(0, 2)])
 
@@ -490,15 +490,15 @@ def test_the_response_to_a_probe_confirms_no_strong_read() -> None:
     cluster.advance(1000)
     probed = [each for each in cluster.held if isinstance(each[2], Confirmed)]
     assert len(probed) == len(FOLLOWERS)
-    cluster.step(L, StrongRead(2, "k", 1e9))
+    cluster.handle(L, StrongRead(2, "k", 1e9))
     for sender, _, response in probed:
-        cluster.step(L, Received(sender, response))
+        cluster.handle(L, Received(sender, response))
     assert 2 not in cluster.replies
 
 
 def test_a_slow_simulated_network_makes_the_leader_wait_longer() -> None:
     cluster = Cluster()
-    cluster.step(L, Paced(3000.0))
+    cluster.handle(L, Paced(3000.0))
     cluster.hold_appends(F5)
     fill(cluster, 1)
     cluster.advance(2999)
@@ -525,7 +525,7 @@ def test_a_dropped_send_queue_is_recovered_from_the_last_acknowledgement() -> No
     cluster.hold_appends(F5)
     fill(cluster, 3)
     cluster.lose()
-    cluster.step(L, LinkFull(F5))
+    cluster.handle(L, LinkFull(F5))
     assert not progress_of(cluster, F5).live
     fill(cluster, 1)
     cluster.advance(1000)
@@ -594,7 +594,7 @@ def test_a_snapshot_may_take_as_long_as_the_link_and_the_follower_need() -> None
     cluster = needing_a_snapshot()
     cluster.advance(10_000, times=20)
     cluster.hold(lambda sender, to, message: sender == F5)  # it is storing the snapshot and does not respond
-    cluster.step(L, SnapshotLeft(F5, 12, whole=True))
+    cluster.handle(L, SnapshotLeft(F5, 12, whole=True))
     cluster.advance(10_000, times=20)
     cluster.release()
     cluster.advance(100)
@@ -605,10 +605,10 @@ def test_a_snapshot_may_take_as_long_as_the_link_and_the_follower_need() -> None
 def test_a_follower_gets_no_probe_while_its_snapshot_is_streaming() -> None:
     cluster = needing_a_snapshot()
     cluster.now += 5000
-    assert sent(cluster.step(L, Tick()), Confirm) == []
-    cluster.step(L, SnapshotLeft(F5, 12, whole=True))
+    assert sent(cluster.handle(L, Tick()), Confirm) == []
+    cluster.handle(L, SnapshotLeft(F5, 12, whole=True))
     cluster.now += 1000
-    assert [to for to, _ in sent(cluster.step(L, Tick()), Confirm)] == [F5]
+    assert [to for to, _ in sent(cluster.handle(L, Tick()), Confirm)] == [F5]
 
 
 def test_a_follower_that_knows_no_leader_yet_responds_while_a_message_arrives() -> None:
@@ -616,7 +616,7 @@ def test_a_follower_that_knows_no_leader_yet_responds_while_a_message_arrives() 
     cluster = needing_a_snapshot(links_are_fast=True)
     assert cluster[F5].leader is None
     progress_of(cluster, F5).silent = True
-    effects = cluster.step(F5, FrameArriving(L))
+    effects = cluster.handle(F5, FrameArriving(L))
     assert [type(effect.message) for effect in effects] == [Ack]
     cluster.run()
     assert not progress_of(cluster, F5).silent
@@ -627,8 +627,8 @@ def test_a_node_that_is_sent_a_snapshot_has_a_leader() -> None:
     """So no accepted loss makes it lead beside that leader, though no heartbeat comes for minutes."""
     cluster = needing_a_snapshot(wiped=True)
     cluster.advance(5000)
-    cluster.step(F5, SnapshotArriving(L))
-    cluster.step(F5, PromoteRequested(95, True, cluster.now + 1000))
+    cluster.handle(F5, SnapshotArriving(L))
+    cluster.handle(F5, PromoteRequested(95, True, cluster.now + 1000))
     cluster.assert_refused(95, Reason.NOT_VOTER)
 
 
@@ -638,7 +638,7 @@ def test_an_aborted_snapshot_is_restarted(ended: str) -> None:
     cluster.lose()
     cluster.links_are_fast = True
     if ended == "broken off":
-        cluster.step(L, SnapshotLeft(F5, 12, whole=False))
+        cluster.handle(L, SnapshotLeft(F5, 12, whole=False))
         cluster.advance(100)
     else:
         cluster.relink(L, F5)
@@ -664,11 +664,11 @@ def test_a_live_follower_that_fell_below_the_floor_gets_a_snapshot(ticks: int) -
 
 def test_what_a_link_reports_too_late_changes_nothing() -> None:
     cluster = needing_a_snapshot()
-    cluster.step(L, RangeCut(F5, 3))
-    cluster.step(L, SnapshotLeft(F5, 11, whole=False))
+    cluster.handle(L, RangeCut(F5, 3))
+    cluster.handle(L, SnapshotLeft(F5, 11, whole=False))
     assert (progress_of(cluster, F5).snapshot, progress_of(cluster, F5).sent) == (True, 12)
     for late in (RangeCut(F5, 3), SnapshotLeft(F5, 12, whole=True), SnapshotArriving(L), LinkFull(L)):
-        assert cluster.step(F1, late) == []
+        assert cluster.handle(F1, late) == []
 
 
 # --- heartbeats ---
@@ -679,23 +679,23 @@ def test_an_idle_follower_gets_the_commit_point_and_the_chain_periodically() -> 
     cluster.advance(300)
     fill(cluster, 1)
     cluster.now += 1
-    assert len(sent(cluster.step(L, Tick()), Heartbeat)) == 5, "a new commit point is sent at the next tick"
+    assert len(sent(cluster.handle(L, Tick()), Heartbeat)) == 5, "a new commit point is sent at the next tick"
     cluster.run()
     chain = cluster[L].log.chain
     assert chain == cluster[F1].log.chain != 0
     cluster.now += 99
-    assert cluster.step(L, Tick()) == []
+    assert cluster.handle(L, Tick()) == []
     cluster.now += 1
-    beats = sent(cluster.step(L, Tick()), Heartbeat)
+    beats = sent(cluster.handle(L, Tick()), Heartbeat)
     assert beats == [(follower, Heartbeat(1, 1, 1, chain, sent_ms=int(cluster.now))) for follower in FOLLOWERS]
 
 
 def test_a_follower_that_cannot_be_reached_is_sent_nothing() -> None:
     cluster = Cluster()
     cluster.stop(F5)
-    assert only(cluster.step(L, Proposed([write(1)])), Replicate)[0].to == [F1, F2, F3, F4]
+    assert only(cluster.handle(L, Proposed([write(1)])), Replicate)[0].to == [F1, F2, F3, F4]
     cluster.now += 5000
-    assert receivers(cluster.step(L, Tick()), Heartbeat) == [F1, F2, F3, F4]
+    assert receivers(cluster.handle(L, Tick()), Heartbeat) == [F1, F2, F3, F4]
 
 
 def test_a_key_is_undecided_while_a_write_to_it_is_pending() -> None:

@@ -14,7 +14,7 @@ from tests.core.parts import F1, F2, F3, F4, F5, FOLLOWERS, FOREVER, PROMOTED, L
 
 def read(cluster, call_id, deadline=FOREVER):
     """Request a committed read, and return the confirmation requests that the leader sends for it."""
-    effects = cluster.step(L, StrongRead(call_id, "", deadline, by_lease=True))
+    effects = cluster.handle(L, StrongRead(call_id, "", deadline, by_lease=True))
     cluster.run()
     return sent(effects, Confirm)
 
@@ -66,7 +66,7 @@ def test_a_read_is_refused_at_once_if_too_few_followers_are_linked():
     cluster.stop(F1, F2, F3)
     read(cluster, 1)
     assert is_served(cluster, 1)
-    cluster.step(L, LinkDown(F4))
+    cluster.handle(L, LinkDown(F4))
     cluster.advance(LEASE_MS)
     assert not read(cluster, 2)
     assert cluster.read(2).reason is Reason.NO_QUORUM
@@ -81,7 +81,7 @@ def test_a_round_that_outlasts_the_lease_serves_only_the_reads_from_before_it(is
     read(cluster, 2)
     late, cluster.held = cluster.held, []
     for sender, to, message in late:
-        cluster.step(to, Received(sender, message))
+        cluster.handle(to, Received(sender, message))
     assert (is_served(cluster, 1), is_served(cluster, 2)) == (True, is_mutant)
     cluster.release()
     assert is_served(cluster, 2)
@@ -145,14 +145,14 @@ def test_a_bound_candidate_confirms_no_further_lease():
     cluster.stop(L)
     cluster.promote(F1)
     assert cluster[F1].takeover.waits_for_lease
-    assert not sent(cluster.step(F1, Received(L, Confirm(1, LEASE_ROUNDS + 2))), Confirmed)
-    assert sent(cluster.step(F1, Received(L, Confirm(1, 2))), Confirmed)
+    assert not sent(cluster.handle(F1, Received(L, Confirm(1, LEASE_ROUNDS + 2))), Confirmed)
+    assert sent(cluster.handle(F1, Received(L, Confirm(1, 2))), Confirmed)
 
 
 def test_a_bound_follower_ignores_any_request_of_a_later_epoch():
     cluster = Cluster()
     read(cluster, 1)
-    assert not cluster.step(F2, Received(F1, Confirm(PROMOTED, 1)))
+    assert not cluster.handle(F2, Received(F1, Confirm(PROMOTED, 1)))
     assert cluster[F2].promised == 1
 
 
@@ -203,7 +203,7 @@ def test_a_transfer_does_not_wait_for_a_slow_follower_that_confirms_old_rounds()
     ((_, latest), *_) = read(cluster, 2)
     cluster.promote(F1)
     cluster.advance(BOUND_MS - 1)
-    cluster.step(L, Received(F5, Confirmed(latest.epoch, latest.round - 1)))
+    cluster.handle(L, Received(F5, Confirmed(latest.epoch, latest.round - 1)))
     cluster.advance(1)
     assert cluster[F1].serving
 
@@ -232,8 +232,8 @@ def test_followers_learn_the_commit_point_at_once_if_a_client_waits_for_that():
     cluster = Cluster()
     cluster.propose(write(1))
     assert cluster.value(F5) is None
-    cluster.step(L, CommitAwaited())
+    cluster.handle(L, CommitAwaited())
     cluster.run()
     assert cluster.value(F5) == b"v"
-    assert not cluster.step(L, CommitAwaited())
-    assert not cluster.step(F5, CommitAwaited())
+    assert not cluster.handle(L, CommitAwaited())
+    assert not cluster.handle(F5, CommitAwaited())

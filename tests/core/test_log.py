@@ -102,7 +102,7 @@ class LogModel(RuleBasedStateMachine):
     @rule(times=st.integers(1, 4))
     def compact(self, times: int) -> None:
         for _ in range(times):
-            self.disk.commit([*self.compaction.step(), self.state()])
+            self.disk.commit([*self.compaction.advance(), self.state()])
 
     def state(self) -> SaveState:
         log = self.log
@@ -273,7 +273,7 @@ def written(versions: int) -> Log:
 
 def test_the_log_is_dropped_only_when_all_slices_are_saved() -> None:
     compaction = Compaction(written(10), retention=2, log_bytes=500, slice_bytes=1)
-    steps = [compaction.step() for _ in range(30)]
+    steps = [compaction.advance() for _ in range(30)]
     saved = [(len(save.slice.rows), save.is_last) for step in steps for save in only(step, SaveSlice)]
     assert saved == [(1, False), (1, False), (0, False), (0, True)]
     floors = [save.floor for step in steps for save in only(step, DropLog)]
@@ -283,7 +283,7 @@ def test_the_log_is_dropped_only_when_all_slices_are_saved() -> None:
 
 
 def test_a_small_log_is_left_alone() -> None:
-    assert Compaction(written(10), retention=0, log_bytes=10_000, slice_bytes=100).step() == []
+    assert Compaction(written(10), retention=0, log_bytes=10_000, slice_bytes=100).advance() == []
 
 
 def test_no_checkpoint_is_saved_while_it_would_be_larger_than_what_it_replaces() -> None:
@@ -292,12 +292,12 @@ def test_no_checkpoint_is_saved_while_it_would_be_larger_than_what_it_replaces()
     log = Log(member_image("d.1", *once, trusted=10))
     assert log.rows.size_bytes == 10 * 1002
     compaction = Compaction(log, retention=0, log_bytes=500, slice_bytes=100)
-    assert compaction.step() == []
+    assert compaction.advance() == []
     for version, key in enumerate(keys, 11):
         log.accept(put(version, 1, key, bytes(1000)))
         log.trust_next()
     assert log.rows.size_bytes == 10 * 1002
-    assert only(compaction.step(), SaveSlice)
+    assert only(compaction.advance(), SaveSlice)
 
 
 def test_a_restart_applies_only_the_log_that_the_last_checkpoint_lacks() -> None:
@@ -309,14 +309,14 @@ def test_a_restart_applies_only_the_log_that_the_last_checkpoint_lacks() -> None
 
 def test_a_node_in_memory_drops_the_log_without_a_checkpoint() -> None:
     compaction = Compaction(written(10), retention=4, log_bytes=10_000, slice_bytes=0)
-    assert [save for _ in range(10) for save in compaction.step()] == [DropLog(floor) for floor in range(1, 7)]
+    assert [save for _ in range(10) for save in compaction.advance()] == [DropLog(floor) for floor in range(1, 7)]
 
 
 def test_no_checkpoint_is_saved_while_the_disk_is_low() -> None:
     compaction = Compaction(written(10), retention=2, log_bytes=500, slice_bytes=1)
-    assert only(compaction.step(), SaveSlice)
-    assert [compaction.step(disk_low=True) for _ in range(10)] == [[]] * 10
-    assert only(compaction.step(), SaveSlice)
+    assert only(compaction.advance(), SaveSlice)
+    assert [compaction.advance(disk_low=True) for _ in range(10)] == [[]] * 10
+    assert only(compaction.advance(), SaveSlice)
 
 
 def test_the_log_that_a_snapshot_needs_is_kept_unless_it_grows_too_large() -> None:
@@ -324,7 +324,7 @@ def test_the_log_that_a_snapshot_needs_is_kept_unless_it_grows_too_large() -> No
     for log_bytes in (500, 100):
         compaction = Compaction(log := written(10), retention=0, log_bytes=log_bytes, slice_bytes=0)
         for _ in range(20):
-            compaction.step(snapshot_version=3)
+            compaction.advance(snapshot_version=3)
         floors.append(log.floor)
     assert floors == [3, 7]
 

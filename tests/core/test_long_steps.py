@@ -37,7 +37,7 @@ def run_for(cluster: Cluster, ms: int, *stalled: str) -> None:
     for _ in range(ms // 50):
         cluster.now += 50
         for name in sorted(cluster.nodes.keys() - set(stalled)):
-            cluster.step(name, Tick())
+            cluster.handle(name, Tick())
         cluster.run()
 
 
@@ -60,10 +60,10 @@ def test_a_step_causes_no_election_timeout_or_retransmission(busy):
     cluster = three()
     run_for(cluster, 0, *busy)
     cluster.propose(write(1, deadline=4000))
-    cluster.step(L, StrongRead(2, "k", 4000))
-    cluster.step(F1, SessionRead(3, "other", 0, 1, 4000))
+    cluster.handle(L, StrongRead(2, "k", 4000))
+    cluster.handle(F1, SessionRead(3, "other", 0, 1, 4000))
     work_for(cluster, 9000, *busy)
-    cluster.step(L, Tick())
+    cluster.handle(L, Tick())
     cluster.release()
     run_for(cluster, 2000)
     cluster.assert_committed(1)
@@ -128,7 +128,7 @@ def test_a_leader_that_cannot_write_does_not_keep_its_place_by_announcing():
 def test_a_followers_step_ends_with_the_leaders_link_and_not_with_its_own():
     cluster = three()
     announce(cluster, F1)
-    cluster.step(L, InboundLinkDown(F1))
+    cluster.handle(L, InboundLinkDown(F1))
     assert cluster[L].long_steps.is_busy(F1)
     cluster.stop(F1)
     assert not cluster[L].long_steps.is_busy(F1)
@@ -137,7 +137,7 @@ def test_a_followers_step_ends_with_the_leaders_link_and_not_with_its_own():
 def test_the_step_of_a_leader_that_cannot_write_ends_with_its_link():
     cluster = three()
     cluster[F1].long_steps.received(L, LongStep(1, 0, 10_000))
-    cluster.step(F1, InboundLinkDown(L))
+    cluster.handle(F1, InboundLinkDown(L))
     assert not cluster[F1].long_steps.is_busy(L)
 
 
@@ -156,7 +156,7 @@ def test_a_frame_that_is_arriving_counts_as_a_heartbeat():
     cluster = three()
     cluster.hold(lambda sender, to, message: to == F1 and isinstance(message, Heartbeat))
     for _ in range(50):
-        cluster.step(F1, FrameArriving(L))
+        cluster.handle(F1, FrameArriving(L))
         run_for(cluster, 100)
     assert not has_pre_vote(cluster)
     assert cluster.leading().reach.able == (F1, F2)
@@ -170,7 +170,7 @@ def test_an_election_outlasts_a_promise_that_arrives_slowly():
     while not cluster.held:
         run_for(cluster, 50)
     for _ in range(100):
-        cluster.step(F1, FrameArriving(F2))
+        cluster.handle(F1, FrameArriving(F2))
         run_for(cluster, 100)
     assert len(cluster.held) == 1
     cluster.release()
@@ -235,10 +235,10 @@ def test_other_stalls_replace_no_leader(ms, pause_ms, stalled):
 
 def test_arriving_frames_do_not_excuse_a_leader_that_cannot_write():
     cluster = three()
-    cluster.step(L, DiskLow(True))
+    cluster.handle(L, DiskLow(True))
     for _ in range(25):
         for name in F1, F2:
-            cluster.step(name, FrameArriving(L))
+            cluster.handle(name, FrameArriving(L))
         run_for(cluster, 100)
     assert cluster[F1].serving
 
@@ -274,7 +274,7 @@ def test_a_node_that_finds_itself_late_holds_the_deadlines_that_have_passed_mean
     cluster.hold_appends(F1, F2)
     cluster.propose(write(1, deadline=4000))
     work_for(cluster, 9000, L)
-    cluster.step(L, Tick())
+    cluster.handle(L, Tick())
     cluster.release()
     cluster.assert_committed(1)
 

@@ -129,6 +129,6 @@ def test_a_forced_promotion_keeps_what_reachable_nodes_hold_whenever_it_is_outbi
         nodes = with_missed_quorum_change(F1, F3)
         acknowledged = nodes.value(F2)
         advance_with_latency(nodes, before_ms)
-        nodes.step(F1, PromoteRequested(70, True, nodes.now + timeout_ms))
+        nodes.handle(F1, PromoteRequested(70, True, nodes.now + timeout_ms))
         advance_with_latency(nodes, timeout_ms + 3000)
         assert (nodes.result(70).reason, nodes.value(F1)) == (Reason.OK, acknowledged), before_ms

@@ -74,7 +74,7 @@ def test_a_follower_that_has_missed_more_than_a_range_is_not_ready() -> None:
 
 def test_a_follower_that_needs_a_snapshot_is_not_ready() -> None:
     nodes = filled()
-    nodes.step(F5, SnapshotArriving(L))
+    nodes.handle(F5, SnapshotArriving(L))
     assert unready(nodes) == [F5]
     nodes.advance(100)
     assert unready(nodes) == []

@@ -36,7 +36,7 @@ def test_a_follower_in_quarantine_does_not_cover_what_a_smaller_p_needs() -> Non
     cluster = silent()
     cluster.propose(write(1))
     cluster.ack((*QUORUM, F4), 1)
-    cluster.step(L, Received(F4, Diverged(1, 1)))
+    cluster.handle(L, Received(F4, Diverged(1, 1)))
     cluster.configure(2, 4)
     assert cluster[L].log.last == 1
     cluster.ack(F5, 1)
@@ -222,7 +222,7 @@ def test_only_learners_that_agree_are_admitted() -> None:
     for follower in (F4, F5):
         progress = cluster.leading().progress[follower]
         progress.voter, progress.admit_at = False, 0
-    cluster.step(L, Received(F4, Diverged(1, 0)))
+    cluster.handle(L, Received(F4, Diverged(1, 0)))
     cluster.ack(F5)
     change = cluster.leading().reconfiguration.change
     assert change is not None

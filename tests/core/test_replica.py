@@ -55,7 +55,7 @@ def test_a_trusted_prefix_that_grew_is_saved_after_a_while() -> None:
     hard = cluster.disks[F1].hard
     assert (hard.trusted, hard.chain) == (2, cluster[F1].log.chain)
     cluster.now += 5000
-    assert cluster.step(F1, Tick()) == [], "nothing has changed, so nothing is saved"
+    assert cluster.handle(F1, Tick()) == [], "nothing has changed, so nothing is saved"
     cluster.advance(100)
     cluster.assert_converged()
 
@@ -76,7 +76,7 @@ def test_a_hard_state_that_was_saved_does_not_change_afterwards() -> None:
 def test_the_log_is_dropped_with_the_floor_that_belongs_to_it() -> None:
     cluster = Cluster(0, 0, Limits(retention=1, log_bytes=0))
     cluster.propose(*(write(call_id) for call_id in range(1, 8)))
-    effects = cluster.step(L, Tick())
+    effects = cluster.handle(L, Tick())
     assert only(effects, DropLog) == [DropLog(7)]
     assert only(effects, SaveState)[0].hard.floor == 7
     assert cluster.disks[L].log == {}
@@ -97,10 +97,10 @@ def test_a_deletion_leaves_nothing_behind_below_the_floor() -> None:
 
 def test_a_node_learns_its_name_and_the_members_from_its_leader() -> None:
     node = replica("", blank_image("x.1"), members=())
-    (state,) = only(node.step(Joined(F2, NAMES), 0.0), SaveState)
+    (state,) = only(node.handle(Joined(F2, NAMES), 0.0), SaveState)
     assert (node.name, node.members, state.hard.name) == (F2, NAMES, F2)
-    assert node.step(Joined(F2, NAMES), 0.0) == []
-    node.step(Received(L, Seal(1, "c", "x.1", True, 3)), 0.0)
+    assert node.handle(Joined(F2, NAMES), 0.0) == []
+    node.handle(Received(L, Seal(1, "c", "x.1", True, 3)), 0.0)
     assert node.hard_state().nodes == 6
 
 
@@ -112,7 +112,7 @@ def test_roles() -> None:
     assert [cluster[name].role for name in (L, F1, F2)] == ["leader", "follower", "candidate"]
     assert [cluster[name].serving for name in (L, F1, F2)] == [True, False, False]
     assert [(cluster[name].epoch, cluster[name].leader) for name in (L, F1)] == [(1, L), (1, L)]
-    effects = cluster[F1].step(ConfigureRequested(7, 2, 1e9), cluster.now)
+    effects = cluster[F1].handle(ConfigureRequested(7, 2, 1e9), cluster.now)
     assert outcome(effects) == (Outcome.NOT_WRITTEN, Reason.NOT_LEADER)
 
 
@@ -201,7 +201,7 @@ def found(cluster: Cluster, call_id: int) -> tuple[int, bytes] | None:
 def test_what_a_follower_shows_a_session(epoch: int, version: int, shown: bytes | None) -> None:
     rows = [put(1, 1, value=b"1"), put(3, 1, value=b"3"), put(4, 0, value=b"4"), put(5, 1, value=b"5")]
     node = replica(F1, member_image("f1.1", *rows, trusted=1))
-    result = replies(node.step(session(1, version, epoch=epoch), 0.0)).get(1)
+    result = replies(node.handle(session(1, version, epoch=epoch), 0.0)).get(1)
     assert (None if result is None else value(result.row)) == shown  # type: ignore[union-attr]
 
 
@@ -209,8 +209,8 @@ def test_a_session_read_waits_until_its_version_is_here_or_its_deadline_has_come
     cluster = Cluster()
     cluster.hold_appends(F1)
     cluster.propose(write(1, value=b"1"))
-    cluster.step(F1, session(2, 1))
-    cluster.step(F1, session(3, 1, deadline=50))
+    cluster.handle(F1, session(2, 1))
+    cluster.handle(F1, session(3, 1, deadline=50))
     cluster.advance(49)
     assert {2, 3}.isdisjoint(cluster.replies)
     cluster.advance(1)
@@ -225,7 +225,7 @@ def test_session_reads_on_the_leader_are_monotonic_while_versions_commit_out_of_
     seen = []
     for version in (2, 5, 4, 3, 1):
         cluster.ack(QUORUM, version)
-        cluster.step(L, session(10 + version, 2))
+        cluster.handle(L, session(10 + version, 2))
         seen.append(found(cluster, 10 + version) if 10 + version in cluster.replies else None)
     assert seen == [None, *[(5, b"5")] * 4]
     assert cluster.read(11).session == (1, 5)
@@ -237,10 +237,10 @@ def test_a_session_continues_on_another_node_from_what_it_has_read() -> None:
     cluster.propose(write(1, value=b"1"))
     cluster.hold_appends(F2)
     cluster.propose(write(2, value=b"2"))
-    cluster.step(L, session(3, 1))
+    cluster.handle(L, session(3, 1))
     assert (found(cluster, 3), cluster.read(3).session) == ((2, b"2"), (1, 2))
-    cluster.step(F1, session(4, 2))
-    cluster.step(F2, session(5, 2))
+    cluster.handle(F1, session(4, 2))
+    cluster.handle(F2, session(5, 2))
     assert (found(cluster, 4), cluster.read(4).session) == ((2, b"2"), None)
     assert 5 not in cluster.replies
     cluster.release()
@@ -254,7 +254,7 @@ def test_a_client_that_has_found_a_key_deleted_does_not_see_its_value_again() ->
     cluster.hold(lambda sender, to, message: to == F1)
     cluster.propose(write(2, kind=Kind.DELETE))
     assert cluster[L].read_now("k", local=False) == ReadResult(Reason.OK, None, (1, 2))
-    cluster.step(F1, session(3, 2))
+    cluster.handle(F1, session(3, 2))
     assert 3 not in cluster.replies
     cluster.release()
     assert cluster.read(3).row is not None
@@ -263,14 +263,14 @@ def test_a_client_that_has_found_a_key_deleted_does_not_see_its_value_again() ->
 
 def test_a_quarantined_node_serves_no_session_read_and_reports_nothing_as_committed() -> None:
     node = replica(F1, member_image("f1.1", put(1, 1), trusted=1, quarantined=True))
-    assert replies(node.step(session(1, 1), 0.0)) == {}
+    assert replies(node.handle(session(1, 1), 0.0)) == {}
     assert node.read_now("k", local=True) == ReadResult(Reason.OK, Row(1, 1, b"v"))
 
 
 def test_a_session_read_on_the_leader_shows_only_what_is_committed_also_above_a_hole() -> None:
     cluster = silent()
     cluster.propose(write(1, "j"), write(2, value=b"2"))
-    cluster.step(L, session(3, 2))
+    cluster.handle(L, session(3, 2))
     for follower in QUORUM:
         cluster.send(L, follower, Heartbeat(1, 1, 0, 0))
     cluster.run()
@@ -282,7 +282,7 @@ def test_a_session_read_on_the_leader_shows_only_what_is_committed_also_above_a_
 
 def test_a_session_read_on_a_new_leader_waits_for_the_recovery_barrier() -> None:
     cluster = recovering()
-    cluster.step(F2, session(3, 0))
+    cluster.handle(F2, session(3, 0))
     assert 3 not in cluster.replies
     cluster.release()
     assert found(cluster, 3) == (1, b"tail")

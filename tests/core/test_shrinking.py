@@ -38,7 +38,7 @@ class Node:
         return saves
 
     def tick(self):
-        saves = self.compaction.step()
+        saves = self.compaction.advance()
         self.disk.commit([*saves, SaveState(HardState("d.1", trusted=self.log.trusted, floor=self.log.floor))])
         return saves
 

@@ -119,14 +119,14 @@ def test_a_member_that_has_found_the_original_is_believed_unless_its_roster_is_o
 
 def test_a_node_that_is_shut_out_steps_down_and_leads_again_only_when_it_is_let_in():
     cluster = three()
-    cluster.step(L, ShutOut(True))
+    cluster.handle(L, ShutOut(True))
     cluster.promote(L)
     cluster.assert_refused(70, Reason.NOT_VOTER)
     cluster.stop(F2)
-    cluster.step(L, Started(True, "c"))
+    cluster.handle(L, Started(True, "c"))
     cluster.advance(100, 60)
     assert (cluster[L].role, cluster[F1].serving) == ("follower", True), "it still votes"
-    cluster.step(L, ShutOut(False))
+    cluster.handle(L, ShutOut(False))
     cluster.promote(L, 71)
     cluster.assert_committed(71)
 
@@ -195,7 +195,7 @@ def test_a_leader_that_was_set_back_does_not_elect_itself_past_a_write():
     cluster.start(L, F2)
     assert not was_rolled_back(cluster[L], standing_of(cluster[F2], {}))
     assert was_rolled_back(cluster[L], standing_of(cluster[F1], {}))
-    cluster.step(L, Renounced("new"))
+    cluster.handle(L, Renounced("new"))
     assert not was_rolled_back(cluster[L], standing_of(cluster[F1], {}))
     cluster.heal()
     cluster.advance(100, 60)
@@ -222,13 +222,13 @@ def test_a_blank_node_takes_the_founders_from_the_node_that_seals_it():
         Received(F1, Seal(2, OLD, "", True, 1)),
         Joined(F2, names(3), L),
     ):
-        blank.step(event, 0)
+        blank.handle(event, 0)
     assert (blank.nodes, blank.promised) == (3, 2)
 
 
 def test_a_wrong_number_of_founders_is_corrected_by_a_leader_but_not_by_a_candidate():
     wrong, seal = node(F2, 3, voter=False), RosterSeal(4, OLD, "", True, 1, founders=3, roster=GROWN)
-    wrong.step(Received(L, seal), 0)
+    wrong.handle(Received(L, seal), 0)
     assert (wrong.nodes, wrong.promised) == (4, 0)
-    wrong.step(Received(L, replace(seal, tail=False)), 0)
+    wrong.handle(Received(L, replace(seal, tail=False)), 0)
     assert (wrong.hard_state().nodes, wrong.promised, wrong.healed) == (3, 4, "founders")

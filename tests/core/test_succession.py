@@ -11,7 +11,7 @@ from tests.core.test_transfer import cluster
 
 
 def stop(nodes: Cluster, name: str = L, candidates: tuple[str, ...] = tuple(FOLLOWERS)) -> None:
-    nodes.step(name, Stopping(candidates))
+    nodes.handle(name, Stopping(candidates))
     nodes.run()
 
 
@@ -44,7 +44,7 @@ def test_the_most_advanced_candidate_is_chosen() -> None:
 @pytest.mark.parametrize("obstacle", [Stopping(()), DiskLow(low=True)])
 def test_a_follower_that_cannot_lead_is_passed_over(obstacle: Stopping | DiskLow) -> None:
     nodes = cluster()
-    nodes.step(F1, obstacle)
+    nodes.handle(F1, obstacle)
     stop(nodes)
     assert leaders(nodes) == [L]
     stop(nodes)

@@ -111,7 +111,7 @@ def test_a_retry_gets_its_result_even_when_a_new_write_would_be_refused() -> Non
     cluster = Cluster()
     cluster.propose(write(1, request_id="x"))
     cluster.stop(*QUORUM)
-    cluster.step(L, DiskLow(True))
+    cluster.handle(L, DiskLow(True))
     cluster.propose(write(2, request_id="x"), write(3))
     cluster.assert_committed(2)
     cluster.assert_refused(3, Reason.DISK_LOW)
@@ -147,14 +147,14 @@ def quiet() -> Cluster:
 def strong_read(
     cluster: Cluster, call_id: int, key: str = "k", deadline: float = 1e9, to: str = L
 ) -> list[tuple[str, Confirm]]:
-    effects = cluster.step(to, StrongRead(call_id, key, deadline))
+    effects = cluster.handle(to, StrongRead(call_id, key, deadline))
     cluster.run()
     return sent(effects, Confirm)
 
 
 def confirm(cluster: Cluster, number: int, *followers: str, epoch: int = 1) -> None:
     for follower in followers:
-        cluster.step(L, Received(follower, Confirmed(epoch, number)))
+        cluster.handle(L, Received(follower, Confirmed(epoch, number)))
 
 
 def shown(cluster: Cluster, call_id: int) -> bytes | None:
@@ -197,9 +197,9 @@ def test_one_round_serves_all_reads_that_waited_when_it_began() -> None:
 
 def test_only_followers_that_can_be_reached_and_may_vote_count() -> None:
     cluster = quiet()
-    cluster.step(L, LinkDown(F5))
+    cluster.handle(L, LinkDown(F5))
     assert [to for to, _ in strong_read(cluster, 2)] == [F1, F2, F3, F4]
-    cluster.step(L, LinkUp(F1, "another disk", "c", 1))
+    cluster.handle(L, LinkUp(F1, "another disk", "c", 1))
     confirm(cluster, 1, *QUORUM)
     assert 2 not in cluster.replies
     cluster.stop(F2, F3)

@@ -8,7 +8,7 @@ import sys
 import pytest
 import yaml
 
-from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, STEP_BYTES, Trimmer, trim_step
+from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, TRIM_BYTES, Trimmer, trim_step
 from retinue.node.driver.addresses import members_of, with_own_url
 from retinue.node.links.handshake import Member
 from retinue.node.memory import (
@@ -130,14 +130,14 @@ def test_a_step_returns_a_bounded_amount_of_memory():
     printed = subprocess.run([sys.executable, "-c", TRIM], capture_output=True, check=True).stdout
     steps = [int(line) for line in printed.split()]
     assert sum(steps) > 170_000_000
-    assert max(steps) < STEP_BYTES * 1.1
+    assert max(steps) < TRIM_BYTES * 1.1
 
 
 def test_the_heap_is_trimmed_while_data_shrinks_and_then_left_alone():
     while not trim_step():  # Earlier tests may have left free memory.
         pass
     trimmer = Trimmer()
-    sizes = [4 * STEP_BYTES - number * STEP_BYTES // 2 for number in range(5)]
+    sizes = [4 * TRIM_BYTES - number * TRIM_BYTES // 2 for number in range(5)]
     assert [trimmer.tick(size, now_s) for now_s, size in enumerate(sizes)] == [False, False, True, False, True]
     later = [now_s - 4 for now_s in range(5, 200) if trimmer.tick(sizes[-1], now_s)]
     assert later == list(FOLLOW_UPS_S)
@@ -145,4 +145,4 @@ def test_the_heap_is_trimmed_while_data_shrinks_and_then_left_alone():
 
 def test_steady_data_is_never_trimmed():
     trimmer = Trimmer()
-    assert not any(trimmer.tick(STEP_BYTES + now_s % 2 * (MIN_BYTES - 1), now_s) for now_s in range(100))
+    assert not any(trimmer.tick(TRIM_BYTES + now_s % 2 * (MIN_BYTES - 1), now_s) for now_s in range(100))

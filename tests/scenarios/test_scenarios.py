@@ -82,7 +82,7 @@ class Stage(Cluster):
         self.propose(write, to=given.get("at", "leader"))
 
     def do_read(self, label: str, key: str, at: str = "at=leader") -> None:
-        self.step(at.removeprefix("at="), StrongRead(self.call_id(label), key, FOREVER))
+        self.handle(at.removeprefix("at="), StrongRead(self.call_id(label), key, FOREVER))
 
     def do_hold(self, kind: str, *options: str) -> None:
         chosen: dict[str, set[str]] = {"from": set(), "to": set(), "with": set()}
@@ -108,7 +108,7 @@ class Stage(Cluster):
         self.start("leader", lead=True, quorum=int(quorum.removeprefix("quorum=")) if quorum else None)
 
     def do_foreign(self, *names: str) -> None:
-        self.step("leader", ForeignMembers(names))
+        self.handle("leader", ForeignMembers(names))
 
     def do_deliver(self, version: str) -> None:
         self.deliver_only(int(version))

@@ -56,7 +56,7 @@ from the nodes that promise.
 
 Design
 ------
-Events go in, effects come out: `Replica.step(event, now_ms)` returns a list of effects, and a driver performs them in
+Events go in, effects come out: `Replica.handle(event, now_ms)` returns a list of effects, and a driver performs them in
 order, saves first and durably. The core has no I/O, threads, randomness or logging. So a simulator can drive the same
 code as a real node, a thousand times faster and with every kind of fault. A broken invariant fails an assertion: the
 node stops rather than guess.

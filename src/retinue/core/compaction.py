@@ -50,7 +50,7 @@ _VERSION, _BYTES = 0, 1  # The fields of a mark.
 
 
 class Compaction:
-    """Incremental checkpointing and log truncation for one node. `step` is called on every tick.
+    """Incremental checkpointing and log truncation for one node. `advance` is called on every tick.
 
     `retention` and `log_bytes` bound the retained log, in versions and in approximate bytes. `slice_bytes` is the size
     of a slice; 0 for an in-memory node, which never restarts from its store and needs no checkpoints.
@@ -79,7 +79,7 @@ class Compaction:
         self._is_shrinking = self._begun_bytes > 2 * log_bytes  # A restart interrupted the truncation.
         self._low_bytes = self._falling_ticks = 0
 
-    def step(self, snapshot_version: int | None = None, *, disk_low: bool = False) -> list[Save]:
+    def advance(self, snapshot_version: int | None = None, *, disk_low: bool = False) -> list[Save]:
         """Return what to save and delete now. The amount keeps pace with writes, so that no backlog builds up.
 
         `snapshot_version`: a follower is receiving a snapshot at this version, and will need the log after it. Nothing
@@ -107,8 +107,8 @@ class Compaction:
         self._slices, self._is_shrinking = None, False
 
     def _paced(self, budget: int) -> int:
-        step_bytes = SHRINK_SLICES * self._slice_bytes or self._log_bytes // KEPT_FRACTION
-        return max(budget, step_bytes) if self._is_shrinking else budget
+        shrink_bytes = SHRINK_SLICES * self._slice_bytes or self._log_bytes // KEPT_FRACTION
+        return max(budget, shrink_bytes) if self._is_shrinking else budget
 
     def _save(self, budget: int) -> Iterator[Save]:
         """Yield the next slices of the checkpoint in progress, or start one that is due."""

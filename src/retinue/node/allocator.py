@@ -11,7 +11,7 @@ import time
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
 KEPT_FREE_BYTES, MAPPED_BYTES = 64 << 20, 5 << 20
 
-STEP_BYTES = 64 << 20
+TRIM_BYTES = 64 << 20
 """The heap is trimmed each time this much data is gone. One tick returns this much of its large free blocks."""
 
 BLOCK_SIZES = (4 << 20, 512 << 10)
@@ -60,7 +60,7 @@ def trim_step() -> bool:
     """Return some free memory to the system. True if that was the last of it.
 
     `malloc_trim` cannot be interrupted, and takes about 0.1 s for each GB. So the large free blocks go first,
-    `STEP_BYTES` at a time: they are found by allocating them, which touches almost none of their pages.
+    `TRIM_BYTES` at a time: they are found by allocating them, which touches almost none of their pages.
     """
     if not _IS_GLIBC:
         return True
@@ -68,7 +68,7 @@ def trim_step() -> bool:
     heap_end, returned_bytes = _LIBRARY.sbrk(0), 0
     try:
         for size_bytes in BLOCK_SIZES:
-            while returned_bytes < STEP_BYTES:
+            while returned_bytes < TRIM_BYTES:
                 blocks.append(address := _LIBRARY.malloc(size_bytes))
                 if address is None or address + size_bytes > heap_end:  # No free block was large enough.
                     break
@@ -76,7 +76,7 @@ def trim_step() -> bool:
     finally:
         for address in blocks:
             _LIBRARY.free(address)
-    if returned_bytes >= STEP_BYTES:
+    if returned_bytes >= TRIM_BYTES:
         return False
     _LIBRARY.malloc_trim(0)
     return True
@@ -117,7 +117,7 @@ class Trimmer:
             self._follow_ups_s = [now_s + delay_s for delay_s in FOLLOW_UPS_S]
         if self.is_idle or now_s < self._paused_until_s:
             return False
-        if self._freed_bytes < STEP_BYTES and now_s < self._follow_ups_s[0]:
+        if self._freed_bytes < TRIM_BYTES and now_s < self._follow_ups_s[0]:
             return False
         began_s = time.thread_time()
         if now_s >= self._follow_ups_s[0] and data_bytes < COLLECTED_BYTES:

@@ -59,14 +59,14 @@ def resolve(future: asyncio.Future[CoreResult], result: CoreResult) -> None:
 
 
 class Requests:
-    """The requests in flight in the core. Call ids count from 0 in steps of `call_id_step`."""
+    """The requests in flight in the core. Call ids count from 0 in steps of `call_id_stride`."""
 
-    def __init__(self, call_id_step: int = 1) -> None:
+    def __init__(self, call_id_stride: int = 1) -> None:
         self.on_result: Callable[[int, CoreResult, int], None] | None = None
         """If set, called with each request's call id, result and number of writes."""
         self._waiting: dict[int, _Waiting] = {}
         self._call_id = 0
-        self._call_id_step = call_id_step
+        self._call_id_stride = call_id_stride
 
     def enter(
         self, callback: Callback, deadline: float = math.inf, timeout_result: CoreResult = UNKNOWN, count: int = 1
@@ -75,7 +75,7 @@ class Requests:
 
         `callback` is called once; with `timeout_result` if the core is stalled at `deadline` (ms).
         """
-        self._call_id += self._call_id_step
+        self._call_id += self._call_id_stride
         self._waiting[self._call_id] = _Waiting(callback, deadline, timeout_result, count)
         return self._call_id
 

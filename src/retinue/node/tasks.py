@@ -69,9 +69,9 @@ class SlicedTasks:
 
     def _schedule(self) -> None:
         if self._queue and self._handle is None:
-            self._handle = asyncio.get_running_loop().call_soon(self._run_slice)
+            self._handle = asyncio.get_running_loop().call_soon(self._run_slices)
 
-    def _run_slice(self) -> None:
+    def _run_slices(self) -> None:
         self._handle = None
         queue, ends_s = self._queue, clock.node_s() + SLICE_S
         while queue and clock.node_s() < ends_s:

@@ -103,7 +103,7 @@ class Watches:
         """A cache of the last versions up to `_durable`."""
         self._recent_bytes = 0
         self._turns = Turns(SLICE_S)
-        self._stepped = asyncio.Event()
+        self._cycle_ended = asyncio.Event()
         self._advanced = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         """They run while there are watchers."""
@@ -157,7 +157,7 @@ class Watches:
         """Register a watcher. The log is tailed as long as there is one."""
         self.count += 1
         if not self._tasks:
-            self._driver.after_cycle.add(self._stepped.set)
+            self._driver.after_cycle.add(self._cycle_ended.set)
             self._tasks = [asyncio.create_task(self._tail_log()), asyncio.create_task(self._check_staleness())]
         try:
             yield
@@ -241,8 +241,8 @@ class Watches:
     async def _tail_log(self) -> None:
         """Read newly trusted versions, once for all watchers, and wake them."""
         while True:
-            await self._stepped.wait()
-            self._stepped.clear()
+            await self._cycle_ended.wait()
+            self._cycle_ended.clear()
             with suppress(NotServing):  # The disk is full: another step follows when there is space.
                 upto = await self._driver.durable_prefix()
                 while self._durable < upto:
@@ -326,7 +326,7 @@ class Watches:
     def _end_reading(self) -> None:
         while self._tasks:
             self._tasks.pop().cancel()
-        self._driver.after_cycle.discard(self._stepped.set)
+        self._driver.after_cycle.discard(self._cycle_ended.set)
         self._forget_recent()
 
     def _forget_recent(self) -> None:

@@ -16,7 +16,7 @@ ARGUMENTS_PER_ITEM, COPIES_PER_ITEM, COMPARISONS_PER_ITEM = 10, 100, 1000
 
 # --- budgets ---
 
-STEP_ITEMS = 8192
+PASS_ITEMS = 8192
 """A step of the executor starts no further command after so much, so that it does not block the event loop."""
 
 LONG_ITEMS = 10_000

@@ -24,7 +24,7 @@ from retinue.core.keyspace.collection import (
     own_bytes_of,
 )
 from retinue.core.keyspace.containers import SMALL_ELEMENTS, PlaceIndex
-from retinue.core.keyspace.garbage import FREED_PER_STEP, Garbage
+from retinue.core.keyspace.garbage import FREED_PER_SLICE, Garbage
 from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from retinue.core.keyspace.table import SMALL_SCAN_KEYS, Table
 from retinue.core.log import Log
@@ -222,7 +222,7 @@ def test_a_large_collection_is_freed_in_steps(type_):
     table.apply(Change(Kind.DELETE, "k").at(3, 1))
     left = [sum(map(len, parts))] + [sum(map(len, parts)) for _ in garbage.free()]
     assert left[0] > 3000
-    assert all(before - after <= FREED_PER_STEP for before, after in pairwise(left))
+    assert all(before - after <= FREED_PER_SLICE for before, after in pairwise(left))
     assert not any(parts)
 
 

@@ -76,5 +76,5 @@ def test_a_broken_invariant_ends_a_run():
     def damage(node, event, effects):
         node.replica.log.flushes.add(0)
 
-    simulation.cluster.on_step = damage
+    simulation.cluster.on_event = damage
     assert [violation.check for violation in simulation.run().violations] == ["the log knows its untrusted flushes"]

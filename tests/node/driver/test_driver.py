@@ -18,7 +18,7 @@ from retinue.core.messages import Confirm
 from retinue.node.driver.driver import Driver, _share_a_peer
 from retinue.node.requests import CoreResult, new_future, resolve
 from retinue.node.writes.commands import Lane, SoloWrite
-from retinue.node.writes.step import STEP_BYTES
+from retinue.node.writes.passes import PASS_BYTES
 from tests.serving import Cluster, Host, lone_leader, wait_until
 
 
@@ -44,7 +44,7 @@ def test_a_failing_step_listener_does_not_stop_replication(host: Host, caplog: p
     assert [cluster.leader("PUT", "/kv/a", {"value": number}).status for number in range(5)] == [200] * 5
     cluster.stop()
     errors = {record.getMessage() for record in caplog.records if record.levelname == "ERROR"}
-    assert errors == {"a step listener failed"}
+    assert errors == {"a cycle listener failed"}
 
 
 def test_drawn_delays_are_dropped_even_if_no_receipt_reads_them(host: Host) -> None:
@@ -103,7 +103,7 @@ async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[in
     futures, lasts = [new_future() for _ in range(count)], [driver.replica.log.last]
     driver.after_cycle.add(lambda: lasts.append(driver.replica.log.last))
     for future in futures:
-        put_large(driver, STEP_BYTES // 2, partial(resolve, future))
+        put_large(driver, PASS_BYTES // 2, partial(resolve, future))
     results = [result for result in await asyncio.gather(*futures) if isinstance(result, Result)]
     return results, [after - before for before, after in pairwise(lasts) if after > before]
 
@@ -119,7 +119,7 @@ def test_large_writes_get_their_versions_in_several_steps_and_keep_their_order(h
 
 
 def test_a_burst_above_the_limit_of_pending_bytes_is_refused_and_not_queued(host: Host) -> None:
-    driver = lone_leader(host, max_pending_bytes=2 * STEP_BYTES).node.driver
+    driver = lone_leader(host, max_pending_bytes=2 * PASS_BYTES).node.driver
     results, _ = host.run(write_large(driver, 7))
     assert [result.reason for result in results] == [Reason.OK] * 4 + [Reason.OVERLOADED] * 3
 
@@ -131,7 +131,7 @@ def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
     async def refused_after_three_turns() -> int:
         refusals: list[CoreResult] = []
         for _ in range(5):
-            put_large(driver, STEP_BYTES // 2 + 1, refusals.append)
+            put_large(driver, PASS_BYTES // 2 + 1, refusals.append)
         for _ in range(3):
             await asyncio.sleep(0)
         return len(refusals)

@@ -75,7 +75,7 @@ def history(directory, rng):
                 for _ in range(rng.choice([1, 3, 20, 70])):
                     store.commit(next(saves))
                     if next(scrub, None) is None:
-                        scrub = Scrub(store).steps()
+                        scrub = Scrub(store).run()
                 moments.append(read_files(directory))
             scrub.close()
         if rng.random() < 0.3:

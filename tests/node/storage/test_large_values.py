@@ -15,4 +15,4 @@ def test_large_rows_stay_near_their_size_and_the_scrub_reads_them(tmp_path):
     with closing(Store(tmp_path, synchronous="OFF")) as store:
         store.load()
         store.commit([SaveEntries(entries), SaveSlice(0, Slice({"k": Row(2, 0, value)}), is_last=True)])
-        assert 2 * LARGE_BYTES < sum(Scrub(store).steps()) < 3 * LARGE_BYTES
+        assert 2 * LARGE_BYTES < sum(Scrub(store).run()) < 3 * LARGE_BYTES

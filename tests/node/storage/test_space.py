@@ -14,7 +14,7 @@ from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveSt
 from retinue.errors import SyncFailed
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.storage.directory import SqliteConnection, connect_sqlite
-from retinue.node.storage.space import KEPT_BYTES, STEP_BYTES
+from retinue.node.storage.space import KEPT_BYTES, RECLAIM_BYTES
 from retinue.node.storage.store import Store
 from tests.node.storage.samples import load, puts, state
 from tests.node.storage.test_power import Disk
@@ -73,7 +73,7 @@ def test_the_files_shrink_in_bounded_steps(tmp_path: Path) -> None:
     with closing(filled(tmp_path)) as store:
         empty(store, shrink=True)
         assert store.is_behind
-        assert max(reclaim(store, tmp_path)) < STEP_BYTES * 1.01
+        assert max(reclaim(store, tmp_path)) < RECLAIM_BYTES * 1.01
         assert not store.is_behind
         assert size(tmp_path) < SMALL_BYTES
     image = load(tmp_path)
@@ -146,12 +146,12 @@ def test_a_database_of_an_earlier_release_shrinks_at_a_start_that_has_room(tmp_p
 
 def test_space_is_reclaimed_without_further_commits(tmp_path: Path) -> None:
     async def run(store: Store) -> None:
-        commits, stepped = GroupCommit(store, pytest.fail), asyncio.Event()
+        commits, reclaimed = GroupCommit(store, pytest.fail), asyncio.Event()
         commits.start()
-        commits.reclaim(stepped.set)
+        commits.reclaim(reclaimed.set)
         while store.can_reclaim or commits.busy:
-            await asyncio.wait_for(stepped.wait(), 30)
-            stepped.clear()
+            await asyncio.wait_for(reclaimed.wait(), 30)
+            reclaimed.clear()
         await commits.stop()
 
     with closing(filled(tmp_path)) as store:

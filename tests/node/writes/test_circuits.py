@@ -13,7 +13,7 @@ from tests.node.writes.test_executor import Harness, put
 def test_messages_count_as_gone_once_their_deletion_is_committed_although_it_is_not_trusted():
     def move_horizon(version):
         harness.submit(put(HORIZONS_NAME, internal_content(msgspec.msgpack.encode(Horizons(0, version)))))
-        harness.step()
+        harness.run_pass()
 
     harness = Harness(cluster := Cluster())
     move_horizon(0)
@@ -21,7 +21,7 @@ def test_messages_count_as_gone_once_their_deletion_is_committed_although_it_is_
     assert harness.executor.circuits.has_messages_after(cursor)
     cluster.hold_appends(*FOLLOWERS)
     harness.submit(put("hole"))
-    harness.step()
+    harness.run_pass()
     move_horizon(cursor + 1)
     cluster.deliver_only(cluster[L].log.last)
     assert cluster[L].log.trusted == cursor

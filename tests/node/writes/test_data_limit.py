@@ -178,7 +178,7 @@ def test_pending_writes_count():
     commands = []
     for number in range(3):
         commands.append(harness.submit(put(f"k{number:02}", VALUE)))
-        harness.step()
+        harness.run_pass()
         harness.executor.tick()
     assert [command.result and command.result.reason for command in commands] == [None, None, Reason.DATA_LIMIT]
 
@@ -187,7 +187,7 @@ def test_a_refused_command_leaves_the_rest_of_its_batch():
     harness = limited(2 * KEY_BYTES)
     contents = [VALUE, VALUE * 2, RichValue(VALUE, expires_ms=1 << 50), VALUE]
     commands = [harness.submit(put(f"k{number:02}", content)) for number, content in enumerate(contents)]
-    assert harness.step() == [[("k00", VALUE), ("k03", VALUE)]]
+    assert harness.run_pass() == [[("k00", VALUE), ("k03", VALUE)]]
     assert [command.result.reason for command in commands] == [Reason.OK, *[Reason.DATA_LIMIT] * 2, Reason.OK]
     assert harness.executor.queue.pending == 0
 
@@ -197,7 +197,7 @@ def test_a_retry_in_the_step_of_its_first_attempt_gets_that_result():
     first = harness.solo("k00", value=VALUE.encode(), request_id="once")
     harness.solo("k01", value=VALUE.encode())
     retry = harness.solo("k00", value=VALUE.encode(), request_id="once")
-    harness.step()
+    harness.run_pass()
     assert (retry[0].outcome, retry[0].version) == (Outcome.COMMITTED, first[0].version)
 
 
@@ -210,9 +210,9 @@ def test_the_fast_path_closes_only_near_the_limit_and_opens_again():
     assert not harness.executor.fast_paths.try_put("new", VALUE, len(VALUE), lambda _: None), (
         "the open batch still counts"
     )
-    harness.step()
+    harness.run_pass()
     harness.submit(*[put(key, None) for key in taken])
-    harness.step()
+    harness.run_pass()
     harness.executor.tick()
     harness.fast("new")
 
@@ -220,9 +220,9 @@ def test_the_fast_path_closes_only_near_the_limit_and_opens_again():
 def test_a_full_leader_without_a_quorum_reports_the_quorum():
     harness = limited(1)
     for name in FOLLOWERS:
-        harness.cluster.step(L, LinkDown(name))
+        harness.cluster.handle(L, LinkDown(name))
     results = harness.solo("k")
-    harness.step()
+    harness.run_pass()
     assert results[0].reason is Reason.NO_QUORUM
 
 

@@ -24,7 +24,7 @@ class Expiring(Harness):
 
     def fill(self, count, content=BRIEF):
         change = encode_batch({f"k{number}": content for number in range(count)})
-        self.cluster.step(self.name, Proposed([Write(1, change, 1e9)]))
+        self.cluster.handle(self.name, Proposed([Write(1, change, 1e9)]))
         self.cluster.run()
 
     def commit(self):
@@ -32,7 +32,7 @@ class Expiring(Harness):
         for timer in self.timers[:]:
             timer.fire()
         writes, _ = self.executor.take()
-        self.cluster.step(self.name, Proposed(writes))
+        self.cluster.handle(self.name, Proposed(writes))
         self.cluster.run()
         self.deliver()
         return len(writes)
@@ -91,10 +91,10 @@ def test_values_written_after_their_keys_were_taken_stay_and_expire_later():
 def test_a_refused_delete_is_repeated_after_a_pause():
     harness = Expiring()
     harness.fill(3)
-    harness.cluster.step(L, DiskLow(True))
+    harness.cluster.handle(L, DiskLow(True))
     harness.expiry.tick()
     harness.commit()
-    harness.cluster.step(L, DiskLow(False))
+    harness.cluster.handle(L, DiskLow(False))
     harness.expiry.tick()
     assert not harness.executor.queue.pending
     harness.cluster.advance(RETRY_MS)

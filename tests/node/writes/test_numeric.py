@@ -30,8 +30,8 @@ def outcome(command):
 def test_increments_share_an_entry_and_a_duplicate_in_that_step_does_not_count():
     harness = Harness(Cluster())
     commands = [incr(harness, request_id) for request_id in ("a", "b", "", "a")]
-    assert harness.step() == [[("n", "1"), ("n", "2"), ("n", "3")]]
-    harness.step()
+    assert harness.run_pass() == [[("n", "1"), ("n", "2"), ("n", "3")]]
+    harness.run_pass()
     assert [outcome(each)[1:] for each in commands] == [(1, False), (2, False), (3, False), (1, True)]
     assert (harness.cluster[L].log.last, harness.cluster.value(L, "n")) == (1, b"3")
 
@@ -41,16 +41,16 @@ def test_a_new_leader_knows_the_number_from_a_snapshot_alone(number):
     harness = Harness(Cluster())
     cluster = harness.cluster
     incr(harness, "first", number)
-    harness.step()
+    harness.run_pass()
     harness.solo("n", value=b"replaced")
-    harness.step()
+    harness.run_pass()
     cluster.promote(F1)
     log = cluster[F1].log
     state = log.state()
     log.install(log.trusted, log.chain, [Slice(dict(state.rows), state.requests)])
     successor = Harness(cluster, F1)
     retry = incr(successor, "first", number)
-    successor.step()
+    successor.run_pass()
     assert (outcome(retry), retry.error) == ((Outcome.COMMITTED, number, True), None)
     assert cluster.value(F1, "n") == b"replaced"
 
@@ -58,9 +58,9 @@ def test_a_new_leader_knows_the_number_from_a_snapshot_alone(number):
 def test_a_retry_gets_no_number_before_the_first_attempt_commits():
     harness = Harness(silent())
     incr(harness, "a")
-    harness.step()
+    harness.run_pass()
     retry = incr(harness, "a")
-    harness.step()
+    harness.run_pass()
     assert not retry.results
     harness.cluster.ack(QUORUM, 1)
     harness.deliver()
@@ -71,10 +71,10 @@ def test_another_request_with_the_id_is_refused():
     harness = Harness(Cluster())
     incr(harness, "a")
     harness.solo("k", request_id="put")
-    harness.step()
+    harness.run_pass()
     others = [incr(harness, "a", by=2), incr(harness, "a", key="m"), incr(harness, "put")]
     put = harness.solo("n", request_id="a")
-    harness.step()
+    harness.run_pass()
     assert {results[0].reason for results in (*(each.results for each in others), put)} == {Reason.REQUEST_ID_REUSED}
     assert harness.cluster[L].log.last == 2
 
@@ -82,10 +82,10 @@ def test_another_request_with_the_id_is_refused():
 def test_a_refused_increment_leaves_its_id_free():
     harness = Harness(Cluster())
     harness.solo("n", value=b"text")
-    harness.step()
+    harness.run_pass()
     refused = incr(harness, "a")
     incr(harness, "b", key="other")
-    harness.step()
+    harness.run_pass()
     assert "no counter" in refused.error.detail
     assert harness.cluster[L].log.request("a") is None
 
@@ -93,27 +93,27 @@ def test_a_refused_increment_leaves_its_id_free():
 def test_a_page_without_keys_is_logged_so_that_its_retry_deletes_nothing():
     harness = Harness(Cluster())
     submit(harness, PageDelete("k", [], "a", 0, has_more=False))
-    harness.step()
+    harness.run_pass()
     harness.solo("k")
-    harness.step()
+    harness.run_pass()
     retry = submit(harness, PageDelete("k", ["k"], "a", 0, has_more=False))
-    harness.step()
+    harness.run_pass()
     assert (retry.results[0].replayed, retry.words, harness.cluster.value(L)) == (True, (0, 0), b"v")
 
 
 def test_a_page_skips_a_key_that_has_gone():
     harness = Harness(Cluster())
     harness.solo("k")
-    harness.step()
+    harness.run_pass()
     page = submit(harness, PageDelete("k", ["k", "k2"], "", 0, has_more=True))
-    assert (harness.step(), page.words) == ([[("k", None)]], (1, 1))
+    assert (harness.run_pass(), page.words) == ([[("k", None)]], (1, 1))
 
 
 def test_a_flush_in_the_step_of_a_retry_lists_only_real_keys():
     harness, results = Harness(Cluster()), []
     incr(harness, "a")
-    harness.step()
+    harness.run_pass()
     incr(harness, "a")
     harness.submit(Flush(results.append, 0, TIMEOUT_MS))
-    assert harness.step() == [[], [("n", None)]]
+    assert harness.run_pass() == [[], [("n", None)]]
     assert results[0].outcome is Outcome.COMMITTED

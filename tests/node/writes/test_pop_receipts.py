@@ -26,18 +26,18 @@ def begin_pop(harness, element=b"a"):
 
 
 def keys_of_entries(harness):
-    return [{key for key, _ in entry} for entry in harness.step()]
+    return [{key for key, _ in entry} for entry in harness.run_pass()]
 
 
 @pytest.fixture
 def harness():
     """A worker has emptied the queue, and holds a pop receipt."""
     harness = Harness(cluster := Cluster())
-    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
+    cluster.handle(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
     cluster.run()
     harness.submit(put("q", one_element()))
     begin_pop(harness)
-    harness.step()
+    harness.run_pass()
     assert cluster[L].log.has_pop_receipts
     return harness
 
@@ -45,7 +45,7 @@ def harness():
 @pytest.mark.parametrize("is_fast", [False, True])
 def test_a_drop_joins_the_next_entry_and_nobody_lingers_for_it(harness, is_fast):
     begin_pop(harness)
-    assert harness.step() == []
+    assert harness.run_pass() == []
     harness.fast("n") if is_fast else harness.submit(incr("n"))
     assert keys_of_entries(harness) == [{"n", POP_RECEIPTS_NAME}]
     assert not harness.cluster[L].log.has_pop_receipts
@@ -54,7 +54,7 @@ def test_a_drop_joins_the_next_entry_and_nobody_lingers_for_it(harness, is_fast)
 
 def test_without_another_write_a_drop_waits_for_a_tick(harness):
     begin_pop(harness)
-    assert harness.step() == []
+    assert harness.run_pass() == []
     assert harness.executor.pop_receipts.is_busy, "else the node would stop ticking"
     harness.executor.tick()
     assert keys_of_entries(harness) == [{POP_RECEIPTS_NAME}]
@@ -64,9 +64,9 @@ def test_without_another_write_a_drop_waits_for_a_tick(harness):
 def test_a_pop_that_fills_its_entry_still_replaces_the_last_pop_receipt(harness):
     (first,) = harness.executor.pop_receipts.inherited()
     harness.submit(put("q", one_element()))
-    harness.step()
+    harness.run_pass()
     begin_pop(harness, bytes(FULL_BYTES))
-    assert len(harness.step()) == 1
+    assert len(harness.run_pass()) == 1
     (second,) = harness.executor.pop_receipts.inherited()
     assert second != first
 
@@ -80,9 +80,9 @@ def test_elements_are_given_back_without_a_tick(harness):
 def test_a_result_that_arrives_after_the_leadership_leaves_the_pop_receipt_to_the_next_leader(harness, is_committed):
     cluster = harness.cluster
     harness.submit(put("q", one_element()))
-    harness.step()
+    harness.run_pass()
     begin_pop(harness)
-    cluster.step(L, Proposed(harness.executor.take()[0]))
+    cluster.handle(L, Proposed(harness.executor.take()[0]))
     if is_committed:
         cluster.run()
     else:

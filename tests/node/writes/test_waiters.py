@@ -22,7 +22,7 @@ from tests.waiting import wait_until
 @pytest.fixture
 def harness():
     harness = Harness(cluster := Cluster())
-    cluster.step(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
+    cluster.handle(L, flag_request(cluster[L], 1, cluster.now + TIMEOUT_MS))
     cluster.run()
     return harness
 
@@ -31,10 +31,10 @@ def test_a_push_wakes_no_pop_while_the_pop_receipts_are_drained(harness):
     attempts = []
     pop = SimpleNamespace(is_abandoned=False, attempt=attempts.append, end=lambda result: None)
     harness.executor.waiters.begin(Lane(), pop, "worker", ["jobs"], LIST).is_pop = True
-    harness.step()
+    harness.run_pass()
     harness.executor.pop_receipts.is_stopping = True
     harness.submit(put("jobs", one_element()))
-    harness.step()
+    harness.run_pass()
     assert len(attempts) == 1
 
 
@@ -43,7 +43,7 @@ def test_a_pipeline_does_not_pass_the_waiter_that_it_has_woken(harness):
     pop = SimpleNamespace(is_abandoned=False, end=lambda result: None)
     pop.attempt = lambda state: state.get("jobs") and Found(["jobs"], [("jobs", "x" * FULL_BYTES)])
     harness.executor.waiters.begin(Lane(), pop, "worker", ["jobs", "other"], LIST)
-    harness.step()
+    harness.run_pass()
 
     harness.separates_writes = True
     harness.submit(put("other"))

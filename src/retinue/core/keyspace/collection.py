@@ -39,7 +39,7 @@ POSITION_GAP = 1 << 16
 DRAIN_MS = 1500.0
 """How long a planned transfer or stop waits for pop receipts to be removed."""
 
-DIGEST_STEP = 2000
+DIGEST_CHUNK = 2000
 
 Changes = dict[Any, Any]
 """Fields with their new values; `None` removes."""
@@ -181,7 +181,7 @@ class Collection:
         total = 0
         for number, element in enumerate(self.elements(), 1):
             total += crc32(encode_patch(element))
-            if not number % DIGEST_STEP:
+            if not number % DIGEST_CHUNK:
                 yield
         return total
 

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Generator, Iterable
 from typing import Any
 
-FREED_PER_STEP = 1000
+FREED_PER_SLICE = 1000
 
 Parts = Iterable[list[Any] | dict[Any, Any]]
 
@@ -35,8 +35,8 @@ class Garbage:
             for part in self.unused.popleft():
                 while part:
                     if isinstance(part, dict):
-                        for _ in range(min(len(part), FREED_PER_STEP)):
+                        for _ in range(min(len(part), FREED_PER_SLICE)):
                             part.popitem()
                     else:
-                        del part[-FREED_PER_STEP:]
+                        del part[-FREED_PER_SLICE:]
                     yield

@@ -40,7 +40,7 @@ class CircuitWorkload:
         self.proxies: list[_Proxy] = []
         self.links: dict[Executor, list[SimulatedLink]] = {}
         if plan.proxies:
-            cluster.on_step = self._stepped
+            cluster.on_event = self._on_event
 
     @property
     def busy(self) -> bool:
@@ -62,7 +62,7 @@ class CircuitWorkload:
             if not proxy.has_ended:
                 proxy.check(leader)
 
-    def _stepped(self, node: SimulatedNode, event: Event, effects: Sequence[Effect]) -> None:
+    def _on_event(self, node: SimulatedNode, event: Event, effects: Sequence[Effect]) -> None:
         executor = node.executor
         if type(event) is Started and self.plan.circuit_keep_ms:
             executor.circuits.keep_ms = executor.messages.keep_ms = self.plan.circuit_keep_ms
@@ -196,8 +196,8 @@ class _Proxy:
         self._is_subscribed = True
         return OK
 
-    def _counted(self, step: int, reply: bytes) -> bytes:
-        self._counter += step
+    def _counted(self, amount: int, reply: bytes) -> bytes:
+        self._counter += amount
         return b"%d" % self._counter
 
     def _flushed(self, reply: bytes) -> bytes:

@@ -12,8 +12,8 @@ from retinue.node.writes.batch import State
 from retinue.node.writes.circuits import Circuits, Fence, LeaderCircuit
 from retinue.node.writes.commands import Command, Lane, LaneOwner, Writes
 from retinue.node.writes.messages import MessageLog
+from retinue.node.writes.passes import PassRunner
 from retinue.node.writes.pop_receipts import Popped, PopReceipts
-from retinue.node.writes.step import StepRunner
 from retinue.server.proxy.circuit import Circuit as ProxyCircuit
 from retinue.server.proxy.rounds import RequestKind, Rounds
 from retinue.server.resp.connections.leader_end import Fill, LeaderEnd
@@ -99,7 +99,7 @@ class _LaneGoesOn(LeaderCircuit):
 
 
 @mutant("nothing more of a link runs once it is cut", draw_circuits)
-class _CutLinksRun(StepRunner):
+class _CutLinksRun(PassRunner):
     def _run_command(self, lane: Lane, state: State, leadership: Leadership, is_first: bool) -> Command | None:
         if not isinstance(circuit := lane.circuit, LeaderCircuit) or circuit.is_live:
             return super()._run_command(lane, state, leadership, is_first)

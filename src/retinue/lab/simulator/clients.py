@@ -56,7 +56,7 @@ class _Request(NamedTuple):
     request_id: str = ""
 
 
-_Steps = Generator[_Request | float, Any]
+_Flow = Generator[_Request | float, Any]
 
 
 class SimulatedClient:
@@ -96,20 +96,22 @@ class SimulatedClient:
             kind = self.time.random.choices(self.KINDS, self.workload.mix)[0]
             self.do(getattr(self, f"_{kind}")())
 
-    def do(self, steps: _Steps, response: CallResult | None = None) -> None:
+    def do(self, flow: _Flow, response: CallResult | None = None) -> None:
         """Resume these steps. After the last one, wait for a think time and start the next operation."""
         try:
-            step = steps.send(response)
+            yielded = flow.send(response)
         except StopIteration:
             self.time.after(self.workload.think_ms * 2 * self.time.random.random(), self.begin)
             return
-        if isinstance(step, _Request):
+        if isinstance(yielded, _Request):
             wait_ms = self.workload.timeout_ms * (1.2 + self.time.random.random())
-            self.cluster.calls.send(Call(step.node, partial(self.do, steps), step.request_id), step.make, wait_ms)
+            self.cluster.calls.send(
+                Call(yielded.node, partial(self.do, flow), yielded.request_id), yielded.make, wait_ms
+            )
         else:
-            self.time.after(step, self.do, steps)
+            self.time.after(yielded, self.do, flow)
 
-    def _read(self) -> _Steps:
+    def _read(self) -> _Flow:
         draw = self.time.random.random()
         key = self.time.random.choice(self.workload.registers)
         if draw < self.workload.local_share / 3:
@@ -120,34 +122,34 @@ class SimulatedClient:
             level = Level.SESSION if draw < 0.35 else Level.COMMITTED if draw < 0.6 else Level.STRONG
             yield from self.read(key, level)
 
-    def _write(self) -> _Steps:
+    def _write(self) -> _Flow:
         key = self.time.random.choice(self.workload.registers)
         expected = self.known[key][1] if key in self.known and self.time.chance(0.5) else None
         return self.write({key: self._unique_value}, expected)
 
-    def _delete(self) -> _Steps:
+    def _delete(self) -> _Flow:
         key = self.time.random.choice(self.workload.registers)
         return self.write({key: None}, PRESENT if self.time.chance(0.8) else None)
 
-    def _list(self) -> _Steps:
+    def _list(self) -> _Flow:
         return self._grow(LIST_KEY, lambda value: f"{value},{self._unique_value}" if value else self._unique_value)
 
-    def _counter(self) -> _Steps:
+    def _counter(self) -> _Flow:
         return self._grow(
             "counter", lambda value: f"{int(value.split(':')[0]) + 1 if value else 1}:{self._unique_value}"
         )
 
-    def _grow(self, key: str, grown: Callable[[str | None], str]) -> _Steps:
+    def _grow(self, key: str, grown: Callable[[str | None], str]) -> _Flow:
         """Compare-and-set on the last value read; read the key first if none is known."""
         if key not in self.known:
             return self._refresh(key)
         value, version = self.known.pop(key)
         return self.write({key: grown(value)}, version)
 
-    def _set(self) -> _Steps:
+    def _set(self) -> _Flow:
         return self.write({f"set/{self._unique_value}": "in"})
 
-    def _sum(self) -> _Steps:
+    def _sum(self) -> _Flow:
         one = self.time.random.randrange(SUM_TOTAL)
         other = self.time.random.randrange(SUM_TOTAL - one)
         numbers = (one, other, SUM_TOTAL - one - other)
@@ -155,7 +157,7 @@ class SimulatedClient:
             {key: f"{number}:{self._unique_value}" for key, number in zip(SUM_KEYS, numbers, strict=True)}
         )
 
-    def _transaction(self) -> _Steps:
+    def _transaction(self) -> _Flow:
         """Write one or two registers, provided that none of those that the client knows has changed."""
         registers = self.workload.registers
         unknown = [key for key in registers if key not in self.known]
@@ -172,10 +174,10 @@ class SimulatedClient:
 
     # --- reads ---
 
-    def _refresh(self, key: str) -> _Steps:
+    def _refresh(self, key: str) -> _Flow:
         return self.read(key, self.time.random.choice((Level.STRONG, Level.COMMITTED)))
 
-    def read(self, key: str, level: Level) -> _Steps:
+    def read(self, key: str, level: Level) -> _Flow:
         """Read once. A read without a response is not recorded."""
         at_leader = level is Level.STRONG or level is Level.COMMITTED
         node = self.leader if at_leader else self.time.random.choice(self.cluster.names)
@@ -272,7 +274,7 @@ class SimulatedClient:
 
     def write(
         self, parts: dict[str, str | None], expected: int | None = None, unchanged: tuple[tuple[str, int], ...] = ()
-    ) -> _Steps:
+    ) -> _Flow:
         """Give these keys new values (`None`: delete the key), as one write with all its attempts.
 
         `expected`: the condition on the first key. `unchanged`: keys and the versions that they must still have.

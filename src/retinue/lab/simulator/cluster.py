@@ -60,7 +60,7 @@ class SimulatedCluster:
         """The id of the first cluster that was bootstrapped."""
         self.on_second_cluster: Callable[[], None] = lambda: None
         """Called when a node of another cluster has found that out."""
-        self.on_step: Callable[[SimulatedNode, Event, Sequence[Effect]], None] | None = None
+        self.on_event: Callable[[SimulatedNode, Event, Sequence[Effect]], None] | None = None
         """Called after each step of a node of this cluster."""
         self._mutant = mutant
         self._isolated: set[str] = set()

@@ -92,7 +92,7 @@ class CollectionLedger:
 
     # --- observing ---
 
-    def stepped(self, replica: Replica, event: Event, effects: Sequence[Effect]) -> None:
+    def note_event(self, replica: Replica, event: Event, effects: Sequence[Effect]) -> None:
         """Note the entries, restarts, snapshots and transfers of a step."""
         if type(event) is Started:
             self.note_trusted(f"{replica.name} after a restart", replica.log)

@@ -135,7 +135,7 @@ class CollectionWorkload:
         self.pops: dict[Executor, dict[_BlockingPop, int]] = defaultdict(dict)
         """The blocking pops without a result, each with the number of ticks for which it should have been woken."""
         self._clients = [_Client(f"q{n}", self, is_worker=n % 3 > 0) for n in range(plan.collection_clients)]
-        self.cluster.on_step = self._stepped
+        self.cluster.on_event = self._on_event
 
     @property
     def busy(self) -> bool:
@@ -156,10 +156,10 @@ class CollectionWorkload:
         if not self.stopped:
             self.cluster.time.after(self.plan.collection_think_ms, self._read)
 
-    def _stepped(self, node: SimulatedNode, event: Event, effects: Sequence[Effect]) -> None:
+    def _on_event(self, node: SimulatedNode, event: Event, effects: Sequence[Effect]) -> None:
         if type(event) is Started:
             node.executor.on_tick = partial(self._tick, node.executor)
-        self.ledger.stepped(node.executor.replica, event, effects)
+        self.ledger.note_event(node.executor.replica, event, effects)
 
     def _tick(self, executor: Executor) -> None:
         """Check that nobody waits while there is something to take, and no other pop is about to."""

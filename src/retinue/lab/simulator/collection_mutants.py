@@ -79,8 +79,8 @@ class _ChangesStayInContainer(Batch):
 
 @mutant("no patch gets a version before the collections flag", draw_collections)
 class _NoCollectionsFlag(Admission):
-    def begin_step(self, leadership: Leadership) -> None:
-        super().begin_step(leadership)
+    def begin_pass(self, leadership: Leadership) -> None:
+        super().begin_pass(leadership)
         self._has_collections_flag = True
 
 

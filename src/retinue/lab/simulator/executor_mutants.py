@@ -20,11 +20,11 @@ from retinue.node.writes.batch import Batch, State
 from retinue.node.writes.commands import Command, Lane, SoloWrite
 from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.executor import Executor
+from retinue.node.writes.passes import PassRunner
 from retinue.node.writes.queue import WriteQueue
-from retinue.node.writes.step import StepRunner
 from retinue.node.writes.watched_keys import WatchedKeys
 
-# --- same step ---
+# --- same cycle ---
 
 
 @mutant("commands run in the step that gives their entry its version", draw_pipelined)
@@ -94,7 +94,7 @@ class _OnlyLastWriteLogged(Batch):
 
 
 @mutant("a reply that depends on the batch waits for its entry", draw_pipelined)
-class _RepliesBeforeEntry(StepRunner):
+class _RepliesBeforeEntry(PassRunner):
     def needs_entry(self, state: State) -> bool:
         return state.has_written
 
@@ -103,7 +103,7 @@ class _RepliesBeforeEntry(StepRunner):
 
 
 @mutant("a write that changes nothing waits for a confirmation of the leadership", draw_stale_leaders)
-class _RepliesUnconfirmed(StepRunner):
+class _RepliesUnconfirmed(PassRunner):
     def may_be_replaced(self, leadership: Leadership) -> bool:
         return False
 
@@ -167,6 +167,6 @@ class _OvertakesFlushes(CommitOrder):
 
 
 @mutant("an attempt fails if the log has the failure of its call", draw_impatient)
-class _LateAttemptsRun(StepRunner):
+class _LateAttemptsRun(PassRunner):
     def fails_finally(self, write: SoloWrite, failure: Result | None, leadership: Leadership) -> bool:
         return failure is not None and super().fails_finally(write, failure, leadership)

@@ -173,15 +173,15 @@ class FaultInjector:
         )
         if node.up and not node.paused and (is_linked or not self.plan.has_only_long_steps):
             node.pause()
-            self._continue_step(node, node.incarnation, self.time.now_ms)
+            self._continue_long_step(node, node.incarnation, self.time.now_ms)
 
-    def _continue_step(self, node: SimulatedNode, incarnation: int, begun_ms: float) -> None:
+    def _continue_long_step(self, node: SimulatedNode, incarnation: int, begun_ms: float) -> None:
         if node.incarnation == incarnation and node.paused:
             node.announce_long_step()
-            then = self._continue_step if self.time.chance(0.75) else self._finish_step
+            then = self._continue_long_step if self.time.chance(0.75) else self._finish_long_step
             self.time.after(self.time.random.uniform(0, LONG_STEP_MS / 2), self._do, then, node, incarnation, begun_ms)
 
-    def _finish_step(self, node: SimulatedNode, incarnation: int, begun_ms: float) -> None:
+    def _finish_long_step(self, node: SimulatedNode, incarnation: int, begun_ms: float) -> None:
         if node.incarnation == incarnation and node.paused:
             node.finish_long_step(begun_ms)
 

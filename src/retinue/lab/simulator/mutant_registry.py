@@ -28,9 +28,9 @@ from retinue.node.writes.circuits import Circuits, LeaderCircuit
 from retinue.node.writes.conflicts import KeyConflicts
 from retinue.node.writes.executor import Executor
 from retinue.node.writes.messages import MessageLog
+from retinue.node.writes.passes import PassRunner
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
-from retinue.node.writes.step import StepRunner
 from retinue.node.writes.waiters import Waiters
 from retinue.server.proxy.circuit import Circuit as ProxyCircuit
 from retinue.server.proxy.rounds import Rounds
@@ -74,7 +74,7 @@ _OWNERS: dict[type, tuple[type, str]] = {
     WriteQueue: (Executor, "queue_class"),
     KeyConflicts: (Executor, "conflicts_class"),
     Admission: (Executor, "admission_class"),
-    StepRunner: (Executor, "runner_class"),
+    PassRunner: (Executor, "runner_class"),
     Batch: (WriteQueue, "batch_class"),
     Circuits: (Executor, "circuits_class"),
     LeaderCircuit: (Circuits, "circuit_class"),

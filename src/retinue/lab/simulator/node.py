@@ -62,7 +62,7 @@ SNAPSHOT_MS = 100.0
 BROKEN_STREAMS = 0.1
 """The share of snapshot streams that are aborted."""
 
-TASK_STEP_MS = 2.0
+TASK_SLICE_MS = 2.0
 
 AGEING_MS = 700.0
 """How often the history of a node ages."""
@@ -153,7 +153,7 @@ class SimulatedNode:
             self.name, setup.members, self.disk.load(), write_quorum=setup.write_quorum, limits=setup.limits
         )
         # The executor's call ids are negative, to distinguish them from those of client calls.
-        self._requests = Requests(call_id_step=-1)
+        self._requests = Requests(call_id_stride=-1)
         host, limits = cluster.part(SimulatedHost)(self), StepLimits(_DEFAULT_SETTINGS)
         self.executor = cluster.part(Executor)(host, self.replica, self._requests, setup.write_timeout_ms, limits)
         self.deliver(Started(lead, cluster_id=f"{self.name}.{self.incarnation}"))
@@ -295,9 +295,9 @@ class SimulatedNode:
             compaction.aged = compaction.overdue = max(0, self.replica.log.trusted - self.incarnation % 2 * 5)
 
     def run_task(self, task: Generator[None]) -> None:
-        """Run sliced work, a step every `TASK_STEP_MS`."""
+        """Run sliced work, a step every `TASK_SLICE_MS`."""
 
-        def step() -> None:
+        def run_slice() -> None:
             if not self.paused:
                 try:
                     next(task)
@@ -305,7 +305,7 @@ class SimulatedNode:
                     return
             self.run_task(task)
 
-        _Timer(self, TASK_STEP_MS, step)
+        _Timer(self, TASK_SLICE_MS, run_slice)
 
     def _run(self, incarnation: int) -> None:
         """Step all queued events, then commit."""
@@ -317,7 +317,7 @@ class SimulatedNode:
         saves: list[Save] = []
         others: list[Effect] = []
         for event in self._events(others):
-            for effect in self._step(event):
+            for effect in self._handle(event):
                 if type(effect) in SAVES:
                     saves.append(cast(Save, effect))
                 elif type(effect) is Replicate:
@@ -354,11 +354,11 @@ class SimulatedNode:
             if writes:
                 yield Proposed(writes)
 
-    def _step(self, event: Event) -> list[Effect]:
+    def _handle(self, event: Event) -> list[Effect]:
         replica = self.replica
         assert replica is not None
         try:
-            effects = replica.step(event, self.time.now_ms)
+            effects = replica.handle(event, self.time.now_ms)
         except Exception as error:
             detail = f"{self.name} on {describe(event)}: {type(error).__name__}: {error}"
             raise BrokenPromise("the core goes on", detail) from error
@@ -373,8 +373,8 @@ class SimulatedNode:
         if replica.leadership is not None and not self.is_astray:
             self.cluster.oracle.leads(self.name, replica.epoch)
             self._check_leases(replica.leadership)
-        if self.cluster.on_step is not None and not self.is_astray:
-            self.cluster.on_step(self, event, effects)
+        if self.cluster.on_event is not None and not self.is_astray:
+            self.cluster.on_event(self, event, effects)
         return effects
 
     def _check_leases(self, leadership: Leadership) -> None:

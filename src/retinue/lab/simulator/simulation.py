@@ -127,7 +127,7 @@ class Simulation:
             + len(self.collections.runs)
             + self.circuits.replies,
             take_overs=self.oracle.take_overs,
-            events=self.time.steps,
+            events=self.time.callbacks_run,
             virtual_ms=self.time.now_ms,
             trace=self.time.trace or (),
         )
@@ -149,9 +149,9 @@ class Simulation:
         if self.plan.has_only_long_steps and self.oracle.take_overs > 1:
             self.oracle.report("an announced step causes no election", f"{self.oracle.take_overs} take-overs")
         if self.plan.has_only_long_steps:
-            self._freeze_in_a_step()
+            self._freeze_in_a_long_step()
 
-    def _freeze_in_a_step(self) -> None:
+    def _freeze_in_a_long_step(self) -> None:
         """Freeze the leader just after an announcement. If the others are enough to replace it, they soon do."""
         nodes, limits = self.cluster.nodes.values(), self.plan.limits
         leader = next((node for node in nodes if node.leadership), None)

@@ -2,7 +2,7 @@
 
 Fast commits run in the event loop, because dispatching one to a thread takes longer than its fsync. If recent commits
 were slow, they run in a thread and the loop continues; so does a large one, such as a snapshot. A transaction
-that hits a full disk is retried until there is space: the core has already stepped, so nothing can be dropped or
+that hits a full disk is retried until there is space: the core has already reclaimed, so nothing can be dropped or
 reordered. One that meets damage is *stalled* until a fresh store has its saves (`rewriting.py`).
 
 While the store has space to reclaim, it gets a bounded step between two transactions, with a pause after each.
@@ -23,7 +23,7 @@ from retinue.node.driver.commit_thread import CommitThread, Work
 from retinue.node.driver.sync_times import LAST_COMMITS, TimedCommit, median_wait_ms
 from retinue.node.links.watcher_program import WorkMeter
 from retinue.node.storage.memory import AnyStore
-from retinue.node.storage.space import STEP_BYTES
+from retinue.node.storage.space import RECLAIM_BYTES
 from retinue.plumbing import clock
 
 log = logging.getLogger(__name__)
@@ -169,7 +169,7 @@ class GroupCommit:
             elif type(save) is SaveSlice:
                 size_bytes += save.slice.size_bytes
             elif type(save) is DropLog and save.shrink:
-                size_bytes += STEP_BYTES
+                size_bytes += RECLAIM_BYTES
             elif type(save) is Install:
                 size_bytes = math.inf
         if size_bytes >= SLOWEST_BYTES_PER_S or self.is_slow:
@@ -183,10 +183,10 @@ class GroupCommit:
         """Let the store reclaim space until it is done, unless it does already. `then` is called after each step."""
         if self._store.can_reclaim and not self._is_reclaiming:
             self._is_reclaiming = True
-            self._loop.call_later(RECLAIM_PAUSE_S, self._reclaim_step, then)
+            self._loop.call_later(RECLAIM_PAUSE_S, self._reclaim_once, then)
 
-    def _reclaim_step(self, then: Callable[[], None]) -> None:
-        def stepped() -> None:
+    def _reclaim_once(self, then: Callable[[], None]) -> None:
+        def reclaimed() -> None:
             self._is_reclaiming = False
             self.reclaim(then)
             then()
@@ -194,7 +194,7 @@ class GroupCommit:
         if self._stopped or self.busy or self.pauses:
             self._is_reclaiming = False
         else:
-            self._commit_in_thread((), stepped, STEP_BYTES)
+            self._commit_in_thread((), reclaimed, RECLAIM_BYTES)
 
     def _commit_in_thread(self, saves: Sequence[Save], then: Callable[[], None], size_bytes: float) -> None:
         self._in_flight = self._in_thread = self._loop.create_future()

@@ -21,9 +21,9 @@ BYTES_PER_S = 4 << 20
 async def scrub(store: Store, commits: GroupCommit) -> bool:
     """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
     try:
-        with closing(Scrub(store).steps()) as steps:
+        with closing(Scrub(store).run()) as chunks:
             while True:
-                pause_s = await commits.run_between(lambda: _take_step(steps))
+                pause_s = await commits.run_between(lambda: _read_chunk(chunks))
                 if pause_s is None:
                     break
                 await asyncio.sleep(pause_s)
@@ -35,9 +35,9 @@ async def scrub(store: Store, commits: GroupCommit) -> bool:
     return True
 
 
-def _take_step(steps: Iterator[int]) -> float | None:
+def _read_chunk(chunks: Iterator[int]) -> float | None:
     """Return the pause after the next step, or `None` at the end. This runs in a thread, because a disk may stall."""
     began_s = time.thread_time()
-    if (read_bytes := next(steps, None)) is None:
+    if (read_bytes := next(chunks, None)) is None:
         return None
     return max((time.thread_time() - began_s) / CPU_SHARE, read_bytes / BYTES_PER_S)

@@ -10,7 +10,7 @@ from retinue.node.storage.reading import StoreHead, read_head
 from retinue.node.storage.rows import SELECT_ENTRIES, SELECT_SLICES_FROM, DamagedRow, check_slice, entries_of
 from retinue.node.storage.store import Store
 
-STEP_S = 0.002
+CHUNK_S = 0.002
 
 
 class Scrub:
@@ -22,7 +22,7 @@ class Scrub:
         self._weight = 0
         self._read_bytes = 0
 
-    def steps(self) -> Generator[int]:
+    def run(self) -> Generator[int]:
         """Yield the bytes that each step has read. Take none during a commit. Raises `StorageError`."""
         store = self._store
         with store.reading(), closing(store.connect_uncached()) as db:
@@ -37,11 +37,11 @@ class Scrub:
                 head.check_trusted_weight(self._weight)
             yield from self._repeat(lambda: self._read_slices(db, next_slice))
 
-    def _repeat(self, step: Callable[[], bool]) -> Iterator[int]:
+    def _repeat(self, read_chunk: Callable[[], bool]) -> Iterator[int]:
         is_done = False
         while not is_done:
-            self._read_bytes, self._ends_s = 0, time.monotonic() + STEP_S
-            is_done = step()
+            self._read_bytes, self._ends_s = 0, time.monotonic() + CHUNK_S
+            is_done = read_chunk()
             yield self._read_bytes
 
     def _read_entries(self, db: SqliteConnection, head: StoreHead, last: int) -> bool:

@@ -21,9 +21,9 @@ from retinue.node.storage.directory import SqliteConnection, query_value
 
 log = logging.getLogger(__name__)
 
-STEP_BYTES = 4 << 20
-STEP_CPU_S = 0.02
-STEP_SLICES = 32
+RECLAIM_BYTES = 4 << 20
+RECLAIM_CPU_S = 0.02
+RECLAIM_SLICES = 32
 """The limits of one step."""
 
 KEPT_BYTES = 4 << 20
@@ -94,8 +94,8 @@ class Space:
         The file shrinks at the next WAL checkpoint.
         """
         # Slices wait for the pages that are free already, so that the list of free pages stays short.
-        enough_bytes = self.free_bytes + STEP_BYTES - (self.surplus_bytes if is_shrinking else 0)
-        for _ in range(STEP_SLICES):
+        enough_bytes = self.free_bytes + RECLAIM_BYTES - (self.surplus_bytes if is_shrinking else 0)
+        for _ in range(RECLAIM_SLICES):
             if self.free_bytes >= enough_bytes or not self.has_slices(first_slice):
                 break
             self.delete_slices(first_slice, 1)
@@ -103,8 +103,8 @@ class Space:
             self._release()
 
     def _release(self) -> None:
-        ends_s = time.thread_time() + STEP_CPU_S
-        for _ in range(min(self.surplus_bytes, STEP_BYTES) // self._page_bytes):
+        ends_s = time.thread_time() + RECLAIM_CPU_S
+        for _ in range(min(self.surplus_bytes, RECLAIM_BYTES) // self._page_bytes):
             # Python's binding ends this statement after one page, whatever its argument.
             self._db.execute("PRAGMA incremental_vacuum(1)").close()
             if time.thread_time() >= ends_s:

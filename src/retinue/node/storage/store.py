@@ -68,7 +68,7 @@ from retinue.node.storage.rows import (
     format_of_entry,
     row_of,
 )
-from retinue.node.storage.space import STEP_BYTES, Space, enable_vacuum
+from retinue.node.storage.space import RECLAIM_BYTES, Space, enable_vacuum
 from retinue.node.storage.tables import COMMIT_BYTES, ROW_BYTES, Tables
 from retinue.node.storage.wal import connect_read_only, kept_wal, size_of, visible_close, wal_of
 from retinue.node.storage.watermark import WatermarkWriter, member_count
@@ -408,7 +408,7 @@ class Store:
             with self.reading():
                 surplus_bytes = space.surplus_bytes if self._is_shrinking else 0
                 is_done = not (surplus_bytes or space.has_slices(self.tables.first_slice))
-                self.is_behind = surplus_bytes > STEP_BYTES
+                self.is_behind = surplus_bytes > RECLAIM_BYTES
         self._checkpoint(truncate=is_done and self._is_shrinking and not is_dropping)
         self.can_reclaim = is_dropping or not is_done
         self._is_shrinking &= self.can_reclaim

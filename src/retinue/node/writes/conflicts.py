@@ -23,7 +23,7 @@ class KeyConflicts:
             self.owners.setdefault(key, state.batch)
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
-        """Whether the core would hold an entry back, so that its keys would not count as undecided (*same step*)."""
+        """Whether the core would hold an entry back, so that its keys would not count as undecided (*same cycle*)."""
         return bool(leadership.transfer.transferee)
 
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:

@@ -1,12 +1,12 @@
 """The executor: orders all writes of a node and batches them into log entries (write batching).
 
-Commands wait in the queue (`queue.py`) until the driver calls `take`. Then a step (`step.py`) runs those whose keys are
-free (`conflicts.py`), and batches the writes that the limits allow (`admission.py`). The simplest writes take
+Commands wait in the queue (`queue.py`) until the driver calls `take`. Then a *pass* (`passes.py`) runs those whose keys
+are free (`conflicts.py`), and batches the writes that the limits allow (`admission.py`). The simplest writes take
 `fast_paths.py`, and blocking commands wait in `waiters.py`. No part does I/O, so the simulator runs them too.
 
 The rules, each with a mutant in `lab/simulator/executor_mutants.py` or `collection_mutants.py`:
 
-- *Same step.* Commands run in the step of the core that gives their entry its version, and never during a leadership
+- *Same cycle.* Commands run in the step of the core that gives their entry its version, and never during a leadership
   transfer. So no other write gets between what they read and what they write, and nothing is retried.
 - *No dirty reads.* A command reads the batch that it joins, else committed state. It waits while another entry with a
   write of its keys is uncommitted, because that write may be dropped. A flush counts as a write of every key.
@@ -43,10 +43,10 @@ from retinue.node.writes.fast_paths import FastPaths
 from retinue.node.writes.host import Host
 from retinue.node.writes.jobs.workers import Workers
 from retinue.node.writes.messages import MessageLog
+from retinue.node.writes.passes import PassRunner
 from retinue.node.writes.pop_receipts import PopReceipts
 from retinue.node.writes.queue import WriteQueue
 from retinue.node.writes.saved_scripts import SavedScripts
-from retinue.node.writes.step import StepRunner
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedIndex, WatchedKeys
 
@@ -57,7 +57,7 @@ class Executor:
     queue_class = WriteQueue
     conflicts_class = KeyConflicts
     admission_class = Admission
-    runner_class = StepRunner
+    runner_class = PassRunner
     pop_receipts_class = PopReceipts
     waiters_class = Waiters
     messages_class = MessageLog
@@ -101,7 +101,7 @@ class Executor:
                 self.fast_paths.run_updates()
             if queue.lanes or (self.pop_receipts.due and queue.open is not None):
                 self._runner.run()
-            queue.end_step()
+            queue.end_pass()
         return queue.take()
 
     def follow_leadership(self) -> None:

@@ -135,7 +135,7 @@ class WriteQueue:
             self.closed.append(self.open)
             self.open = None
 
-    def end_step(self) -> None:
+    def end_pass(self) -> None:
         """Close the open batch, and let further writes linger behind the last shared one."""
         self.close_batch()
         for batch in reversed(self.closed):

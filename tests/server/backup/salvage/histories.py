@@ -37,7 +37,7 @@ class SingleNode:
             saves: list[Save] = []
             if not epoch or rng.random() < 0.005:
                 saves.append(SaveEpoch(epoch := epoch + 1, version))
-            if (saves := saves + compaction.step()) or rng.random() < 0.1:
+            if (saves := saves + compaction.advance()) or rng.random() < 0.1:
                 position = epoch, log.trusted, log.floor, log.chain
                 saves.append(SaveState(HardState("node", "leader", 1, "c" * 32, *position, Configuration(0))))
             log.accept(entry := self._change(version).at(version, epoch))

@@ -11,7 +11,7 @@ from retinue.core.keyspace.datatypes.maps import Set
 from retinue.core.keyspace.datatypes.sorted_sets import Scored, SortedSet
 from retinue.core.keyspace.garbage import Garbage
 
-STEP = 4000
+CHUNK = 4000
 
 INPUTS_PER_RESULT = 5
 """The copy of an operand takes a fraction of the memory of a result."""
@@ -114,5 +114,5 @@ def release(scores: Scores, garbage: Garbage) -> None:
 def _in_parts[T](items: Iterable[T]) -> Iterator[list[T]]:
     """The items, in lists for one step each. `itertools.batched` would allocate a whole step for a few items too."""
     rest = iter(items)
-    while part := list(islice(rest, STEP)):
+    while part := list(islice(rest, CHUNK)):
         yield part

@@ -7,7 +7,7 @@ from retinue.core.events import Outcome, Reason, Result
 from retinue.core.keyspace.names import HORIZONS_NAME, MARK_START, TAKEN_JOBS_NAME
 from retinue.core.leader import Leadership
 from retinue.core.sizes import LARGE_BYTES as LARGE_ENTRY_BYTES
-from retinue.node.work import STEP_ITEMS
+from retinue.node.work import PASS_ITEMS
 from retinue.node.writes.admission import Admission
 from retinue.node.writes.batch import PIPELINE_BYTES, Batch, PatchContent, State, content_bytes
 from retinue.node.writes.commands import CollectionLoad, Command, FailedCommand, Flush, Lane, SoloWrite, Writes
@@ -20,14 +20,14 @@ from retinue.node.writes.queue import WriteQueue, log
 from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedIndex
 
-STEP_BYTES = 1 << 20
+PASS_BYTES = 1 << 20
 """A step runs commands for about this many bytes of writes, so that followers can start while the rest waits."""
 
 LARGE_PENDING_BYTES = 32 << 20
 """No command runs while large entries of this total size are pending."""
 
 
-class StepRunner:
+class PassRunner:
     """Runs the lanes of the queue, within the budgets of a step."""
 
     def __init__(
@@ -59,10 +59,10 @@ class StepRunner:
             queue.held = {key for lane in queue.lanes for key in lane.commands[0].keys}
             return
         lanes, queue.lanes, queue.held = queue.lanes, [], set()
-        self._admission.begin_step(leadership)
+        self._admission.begin_pass(leadership)
         for batch in queue.batches():
             self._conflicts.owners.update(dict.fromkeys(batch.contents, batch))
-        self._bytes_left, self._items_left = self._byte_budget(lanes, leadership), STEP_ITEMS
+        self._bytes_left, self._items_left = self._byte_budget(lanes, leadership), PASS_ITEMS
         self._run_lanes(lanes, leadership)
         if self._pop_receipts.due and queue.open is not None and self._pop_receipts.claim():
             self._run_lanes([queue.lane_for(self._pop_receipts, is_internal=True)], leadership)
@@ -78,7 +78,7 @@ class StepRunner:
             if isinstance(first := lane.commands[0], SoloWrite) and first.size_bytes < LARGE_ENTRY_BYTES:
                 solo_bytes += first.size_bytes
         takes_all = solo_bytes and (self._host.commits_are_slow or solo_bytes > self._replica.limits.max_pending_bytes)
-        return STEP_BYTES + solo_bytes if takes_all else STEP_BYTES
+        return PASS_BYTES + solo_bytes if takes_all else PASS_BYTES
 
     def _run_lanes(self, lanes: list[Lane], leadership: Leadership) -> None:
         queue, now_ms, is_separate = self._queue, self._host.wall_ms(), self._host.separates_writes
