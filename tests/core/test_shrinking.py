@@ -5,7 +5,7 @@ import pytest
 from retinue.core.compaction import FALLING_TICKS, KEPT_FRACTION, MAX_ROWS, MAX_SLICES, SHRINK_SLICES, Compaction
 from retinue.core.entries import HardState, encode_batch
 from retinue.core.events import DropLog, Install, SaveEntries, SaveSlice, SaveState
-from retinue.core.log import MARK_BYTES, Log
+from retinue.core.log import OFFSET_GAP_BYTES, Log
 from retinue.lab.simulator.disk import SimulatedDisk
 from tests.core.parts import only
 
@@ -67,7 +67,7 @@ def test_the_log_is_dropped_in_even_steps_although_its_entries_are_uneven():
     node.wait()
     steps = node.rest()
     assert len(steps) < 15
-    assert max(steps) < SHRINK_SLICES * SLICE_BYTES + MARK_BYTES
+    assert max(steps) < SHRINK_SLICES * SLICE_BYTES + OFFSET_GAP_BYTES
     assert 0 < node.log_bytes < 2 * LOG_BYTES // KEPT_FRACTION
 
 

@@ -186,14 +186,14 @@ class Compaction:
         log = self._log
         assert log.floor <= floor <= log.trusted, "compaction deletes only trusted entries"
         self._floor_bytes, log.floor = self._interpolate(_VERSION, floor), floor
-        del log.marks[: bisect_right(log.marks, floor, key=itemgetter(_VERSION))]
+        del log.offsets[: bisect_right(log.offsets, floor, key=itemgetter(_VERSION))]
 
     def _interpolate(self, field: int, value: float) -> float:
         """Convert a version to `log.written_bytes` after it, or back, within the stored log. `field` is the given."""
         log, other = self._log, 1 - field
-        index = bisect_right(log.marks, value, key=itemgetter(field))
-        low = log.marks[index - 1] if index else (log.floor, self._floor_bytes)
-        high = log.marks[index] if index < len(log.marks) else (log.trusted, log.written_bytes)
+        index = bisect_right(log.offsets, value, key=itemgetter(field))
+        low = log.offsets[index - 1] if index else (log.floor, self._floor_bytes)
+        high = log.offsets[index] if index < len(log.offsets) else (log.trusted, log.written_bytes)
         if value <= low[field]:
             return low[other]
         if value >= high[field]:

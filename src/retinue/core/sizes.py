@@ -2,6 +2,3 @@
 
 LARGE_BYTES = 6 << 20
 """An entry of this size gets a frame of its own, and does not count towards the limits of queues."""
-
-SMALL_BYTES = 64 << 10
-"""No shorter entry takes long to apply."""

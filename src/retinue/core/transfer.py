@@ -15,9 +15,8 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from retinue.core.events import Reason, Send, Write
-from retinue.core.keyspace.collection import DRAIN_MS
 from retinue.core.messages import TransferOffer, TransferReady
-from retinue.core.takeover import Mode, Stage
+from retinue.core.takeover import DRAIN_MS, Mode, Stage
 
 if TYPE_CHECKING:
     from retinue.core.leader import Leadership

@@ -12,7 +12,6 @@ from retinue.core.entries import COLLECTIONS_FLAG, Change, Configuration, Entry,
 from retinue.core.events import SessionRead, Write
 from retinue.core.keyspace import stream_layout
 from retinue.core.keyspace.collection import (
-    DRAIN_MS,
     HASH,
     LIST,
     SET,
@@ -29,6 +28,7 @@ from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from retinue.core.keyspace.table import SMALL_SCAN_KEYS, Table
 from retinue.core.log import Log
 from retinue.core.replica import Limits
+from retinue.core.takeover import DRAIN_MS
 from tests.core.cluster import Cluster, silent
 from tests.core.parts import F1, F2, F3, FOREVER, L, write
 

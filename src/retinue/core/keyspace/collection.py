@@ -36,9 +36,6 @@ CONTAINER_BYTES = 900
 POSITION_GAP = 1 << 16
 """The distance between the positions of pushed elements, which leaves room for insertions."""
 
-DRAIN_MS = 1500.0
-"""How long a planned transfer or stop waits for pop receipts to be removed."""
-
 DIGEST_CHUNK = 2000
 
 Changes = dict[Any, Any]

@@ -16,11 +16,12 @@ import msgspec
 
 from retinue.core.entries import Entry, Kind, Row
 from retinue.core.events import Effect, Event, Install, Outcome, Received, Result, SaveEntries, Send, Started
-from retinue.core.keyspace.collection import DRAIN_MS, HASH, LIST
+from retinue.core.keyspace.collection import HASH, LIST
 from retinue.core.keyspace.names import POP_RECEIPTS_NAME
 from retinue.core.log import Log, decode_configuration
 from retinue.core.messages import TransferReady, TransferRequest
 from retinue.core.replica import Replica
+from retinue.core.takeover import DRAIN_MS
 from retinue.lab.simulator.cluster import SimulatedCluster
 from retinue.lab.simulator.collection_model import (
     COLLECTION_KEYS,

@@ -18,7 +18,7 @@ WORKER_KEYS = 16
 """A worker's step changes at most so many keys."""
 
 
-class Effect(NamedTuple):
+class WriteEffect(NamedTuple):
     """What the writes of a command do."""
 
     grown: set[int]
@@ -27,7 +27,7 @@ class Effect(NamedTuple):
     changes_group: bool
 
 
-def effect_of(writes: Writes, replica: Replica) -> Effect:
+def effect_of(writes: Writes, replica: Replica) -> WriteEffect:
     """What these writes would do to the data of a replica."""
     grown, has_removed = set(), False
     for key, content in writes:
@@ -39,7 +39,7 @@ def effect_of(writes: Writes, replica: Replica) -> Effect:
         has_removed |= added < 0
         if added > 0 and not (isinstance(content, RichValue) and content.expires_ms):
             grown.add(0 if patch is None else patch.base.type)
-    return Effect(grown, has_removed, any(_changes_group(content) for _, content in writes))
+    return WriteEffect(grown, has_removed, any(_changes_group(content) for _, content in writes))
 
 
 def _changes_group(content: object) -> bool:

@@ -20,7 +20,7 @@ from retinue.node.limits import StepLimits
 from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.data_limit import DataLimit
 from retinue.node.writes.jobs.contents import (
-    Effect,
+    WriteEffect,
     changes_running_rq_job,
     effect_of,
     has_worker_key,
@@ -105,7 +105,7 @@ class Reserve:
         has_lists = rows.list_count > (1 if TAKEN_JOBS_NAME in rows else 0)
         return has_lists or self.replica.trusted_configuration.allows_groups
 
-    def _finishes_job(self, writes: Writes, effect: Effect, parts: list[bytes], job: bytes) -> bool:
+    def _finishes_job(self, writes: Writes, effect: WriteEffect, parts: list[bytes], job: bytes) -> bool:
         # A scheduler moves a job into its queue, and a worker ends one, however long ago the last job was taken.
         if effect.has_removed and (self._is_in_use or LIST in effect.grown or has_worker_key(writes)):
             return True
@@ -125,7 +125,7 @@ class Reserve:
         return doubt_bytes if self._is_in_use else int(self.data_limit.max_bytes * IDLE_FRACTION)
 
 
-def _is_push(writes: Writes, effect: Effect, job: bytes) -> bool:
+def _is_push(writes: Writes, effect: WriteEffect, job: bytes) -> bool:
     """Whether the writes lengthen a queue. A sorted set is one if it gets a job, or the id of a job in a hash."""
     if effect.grown & {LIST, STREAM}:
         return True
