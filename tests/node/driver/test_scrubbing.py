@@ -9,7 +9,7 @@ import pytest
 
 from retinue.core.events import SaveEntries
 from retinue.node.driver.commits import DISK_RETRY_S, GroupCommit
-from retinue.node.driver.scrubbing import scrub
+from retinue.node.driver.healing import scrub
 from retinue.node.storage.directory import connect_sqlite
 from retinue.node.storage.store import Store
 from tests.node.storage.samples import puts

@@ -3,7 +3,9 @@
 import asyncio
 import logging
 import os
-from contextlib import suppress
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,12 +13,12 @@ from retinue.core.keyspace.table import TableReplaced
 from retinue.errors import DiskFull, StorageError, StoreDamaged
 from retinue.node.driver.commits import GroupCommit
 from retinue.node.driver.rewriting import Rewrite
-from retinue.node.driver.scrubbing import scrub
 from retinue.node.refusals import ACCEPT_LOSS
 from retinue.node.storage.copies import MAX_HEALINGS, has_copy, is_failing, last_damage
 from retinue.node.storage.damaged import DamagedStore
 from retinue.node.storage.directory import COPY_NAME, Rollback, salvage_advice
 from retinue.node.storage.losses import LOST_COMMITS
+from retinue.node.storage.scrub import Scrub
 from retinue.node.storage.store import Store
 from retinue.plumbing.status import Damage
 
@@ -26,6 +28,10 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 MIN_RETRY_S, MAX_RETRY_S = 0.5, 30.0
+
+CPU_SHARE = 0.003
+BYTES_PER_S = 4 << 20
+"""The pause after each step keeps the scrub within these two."""
 
 _STATES = {
     "rewriting": "It serves from memory until it has written a fresh store from there.",
@@ -55,6 +61,31 @@ _TORN_COPY = (
     " If this directory is a copy of a running node, its files do not fit together: stop the original and copy it "
     "again, or use `retinue backup`."
 )
+
+
+async def scrub(store: Store, commits: GroupCommit) -> bool:
+    """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
+    try:
+        with closing(Scrub(store).run()) as chunks:
+            while True:
+                pause_s = await commits.run_between(lambda: _read_chunk(chunks))
+                if pause_s is None:
+                    break
+                await asyncio.sleep(pause_s)
+        await commits.run_between(store.renew_side_files)
+    except StorageError as error:
+        if not store.damage:
+            log.warning("The scrub ends early: %s", error.detail)
+        return False
+    return True
+
+
+def _read_chunk(chunks: Iterator[int]) -> float | None:
+    """Return the pause after the next step, or `None` at the end. This runs in a thread, because a disk may stall."""
+    began_s = time.thread_time()
+    if (read_bytes := next(chunks, None)) is None:
+        return None
+    return max((time.thread_time() - began_s) / CPU_SHARE, read_bytes / BYTES_PER_S)
 
 
 class Healing:
