@@ -220,7 +220,7 @@ class Cluster:
         self._link(dialer, peer)
         self.run()
 
-    # --- stepping ---
+    # --- events ---
 
     def handle(self, name: str, event: Event) -> list[Effect]:
         """One event into one node; saves are durable before anything else is performed."""

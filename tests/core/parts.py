@@ -178,7 +178,7 @@ def promoted(
     return node
 
 
-# --- effects of a step ---
+# --- effects of an event ---
 
 
 def only[T](effects: Iterable[Effect], kind: type[T]) -> list[T]:

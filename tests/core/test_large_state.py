@@ -38,7 +38,7 @@ def large_image():
 
 
 @pytest.mark.parametrize(("image", "kind"), [(member_image("f1.1"), tuple), (large_image(), list)])
-def test_a_large_snapshot_or_table_is_handled_outside_the_step(image, kind):
+def test_a_large_snapshot_or_table_is_handled_outside_the_event(image, kind):
     node, slices = replica(F1, image), kind([Slice({"a": Row(5, 1, b"new")}), Slice({}, {"id": (5, 7)})])
     snapshot = Snapshot(1, 1, 5, 99, Configuration(3), 0, slices)
     effects = node.handle(Received(L, snapshot), 0)

@@ -54,7 +54,7 @@ def test_blank_followers_do_not_lead_without_the_restored_state(failover_ms: int
     assert [cluster.value(name) for name in cluster.names] == [b"saved"] * 3
 
 
-def test_the_step_to_the_base_version_does_not_visit_each_version() -> None:
+def test_the_jump_to_the_base_version_does_not_visit_each_version() -> None:
     progress = Progress(F1)
     assert progress.acknowledge([BASE + 2], BASE, decided=BASE) == [BASE + 2]
     MemoryStore().install(Install(BASE, []))

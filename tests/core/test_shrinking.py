@@ -59,7 +59,7 @@ class Node:
         return sum(entry.size_bytes for entry in self.disk.log.values())
 
 
-def test_the_log_is_dropped_in_even_steps_although_its_entries_are_uneven():
+def test_the_log_is_dropped_in_even_chunks_although_its_entries_are_uneven():
     node = Node()
     node.fill()
     for key in range(2000):
@@ -95,7 +95,7 @@ def test_an_aged_log_is_dropped_once_a_checkpoint_is_worth_it_but_for_its_last_e
     assert (list(node.disk.log), len(node.log.rows)) == ([5], 5)
 
 
-def test_an_aged_log_in_memory_is_dropped_in_large_steps():
+def test_an_aged_log_in_memory_is_dropped_in_large_chunks():
     node = Node()
     node.compaction = Compaction(node.log, node.retention, LOG_BYTES, 0)
     for key in range(1000):
@@ -173,7 +173,7 @@ def test_overwriting_never_shrinks():
     assert not any(drop.shrink for drop in drops)
 
 
-def test_a_burst_of_writes_does_not_make_a_large_step():
+def test_a_burst_of_writes_does_not_make_a_large_chunk():
     for keys, value in ((100, VALUE), (3 * MAX_ROWS, "v" * 50)):
         node = Node()
         for _ in range(3):

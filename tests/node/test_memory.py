@@ -126,7 +126,7 @@ assert all(value.count(b"v") == 1_000_000 for value in kept)
 
 
 @pytest.mark.skipif("CS_GNU_LIBC_VERSION" not in os.confstr_names, reason="needs glibc")
-def test_a_step_returns_a_bounded_amount_of_memory():
+def test_a_trim_returns_a_bounded_amount_of_memory():
     printed = subprocess.run([sys.executable, "-c", TRIM], capture_output=True, check=True).stdout
     steps = [int(line) for line in printed.split()]
     assert sum(steps) > 170_000_000

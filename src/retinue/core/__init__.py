@@ -79,7 +79,7 @@ Reading order
 9. `reconfiguration`: changing the write quorum, and admitting a replaced node as a voter. `membership` and
    `member_changes`: adding, removing and replacing members.
 10. `replica`: a node's role, its durable state, and what a read may return.
-11. `standing`: how a node finds that it is not the member that it takes itself for.
+11. `standing`: how a node finds that it was removed, replaced or cloned.
 12. `compaction`: checkpoints. `origin`: the first version of a restored cluster. `idle`: when few ticks are enough.
 
 Non-goals

@@ -14,10 +14,10 @@ A flush involves all keys, and so does an entry that has listed or counted them:
 and every later one waits for it. So a flush is trusted as soon as it commits. So is a patch of a collection, which also
 waits for every earlier version: committed state never has a patch that is not applied.
 
-It is still replicated immediately. Links deliver in order, so this matters only with simulated delays or after a
-message is lost.
+A deferred version is still replicated immediately. Links deliver in order, so this matters only with simulated delays
+or after a message is lost.
 
-No commit passes over all pending versions, which would make a burst quadratic. The batches and readers are indexed by
+No commit iterates over all pending versions, which would make a burst quadratic. The batches and readers are indexed by
 key, and a deferred version is examined again only when the last version that holds it back commits or becomes trusted.
 """
 
@@ -29,7 +29,7 @@ from retinue.core.log import Log
 
 
 class _VersionsByKey:
-    """Some versions, each under several keys."""
+    """An index of versions by the keys that their entries write or read."""
 
     def __init__(self) -> None:
         self._versions: dict[str, list[int]] = {}
@@ -68,14 +68,14 @@ class CommitOrder:
         self.reads: dict[int, Mapping[str, int]] = {}
         """`Write.reads` by version, until that version is trusted."""
         self._like_flushes: list[int] = []
-        """Versions with `Write.involves_all_keys`: all that are untrusted, and some others."""
+        """The versions with `Write.involves_all_keys`. Trusted ones are removed only when another is added."""
         self.deferred: dict[int, set[int]] = {}
         """The versions that have their quorum, by the earlier version that they wait for."""
         self.released: set[int] = set()
         """Versions that were deferred, and have to be examined again."""
         self._batches, self._readers = _VersionsByKey(), _VersionsByKey()
         self._indexed = 0
-        """These two indexes have the uncommitted versions up to this one. Commits in log order leave them empty."""
+        """`_batches` and `_readers` have the uncommitted versions up to this one. In-order commits add none."""
 
     def defers(self, version: int) -> bool:
         """Whether a version that has its quorum must wait. If so, it is added to `deferred`."""
@@ -84,7 +84,7 @@ class CommitOrder:
         self._index_below(version)
         flush, keys = self.last_flush(version), self._log.keys_at(version)
         if flush == version or self.has_patch(version):
-            awaited = version - 1  # Once that one is trusted, all earlier versions have committed.
+            awaited = version - 1  # Once the previous version is trusted, all earlier versions have committed.
         else:
             awaited = max(flush, self.last_batch(version, keys), self.last_reader(version, keys))
         if awaited:

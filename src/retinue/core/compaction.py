@@ -1,17 +1,17 @@
 """Log compaction: periodic checkpoints of the state, so that the log before them can be deleted.
 
 The store keeps each entry as it arrived. A *checkpoint* also writes the state, in slices, one or a few per tick. Once
-all slices are saved, a restart no longer needs the log up to the version at which it began, and that is deleted in
-small steps too. The log's tail is retained, so that a follower that was briefly down needs no snapshot.
+all slices are saved, a restart no longer needs the log up to the version at which it began, and that is deleted a
+little at each tick too. The log's tail is retained, so that a follower that was briefly down needs no snapshot.
 
 A checkpoint is *fuzzy*: it saves each row as it is when its turn comes, so no old value stays in memory for it. A key
 that is written meanwhile may be saved in either state, or not at all. That write is in the log after the checkpoint's
 version, and the trusted prefix is saved with each slice, so a restart replays it.
 
 A checkpoint is due when the log has outgrown the state, when the state has halved, or when the log is old. In the last
-two cases the node is *shrinking*: it takes larger steps, and tells the store to return the freed space. A busy workload
-that only overwrites never gets there, so its file keeps the size that each cycle needs again. No checkpoint begins
-while deletes free more than the log grows: it would save keys that are about to go.
+two cases the node is *shrinking*: it saves and deletes more at each tick, and tells the store to return the freed
+space. A busy workload that only overwrites never gets there, so its file keeps the size that it needs again before each
+checkpoint. No checkpoint begins while deletes free more than the log grows: it would save keys that are about to go.
 
 The *history* is the part of the log that watches may begin in. It ends at the `horizon`, whether or not a checkpoint
 has let the older entries go yet. Age and shrinking leave the horizon's own entry in the log, for a watcher that has
@@ -37,7 +37,7 @@ SHRINK_SLICES = 24
 """While the node is shrinking, a tick saves or drops the size of this many slices."""
 
 FALLING_TICKS = 10
-"""A checkpoint waits until state and log together have not reached a new low for this many ticks."""
+"""No checkpoint begins until the total size of state and log has not reached a new low for this many ticks."""
 
 KEPT_FRACTION = 64
 """After the state has halved, the log keeps the size of the state, and at least this fraction of `log_bytes`."""
@@ -46,7 +46,7 @@ MAX_SLICES = 64
 MAX_ROWS = 8192
 """A tick saves no further slice once it has saved this many slices or rows, however much was written."""
 
-_VERSION, _BYTES = 0, 1  # The fields of a mark.
+_VERSION, _BYTES = 0, 1  # The fields of an item of `Log.offsets`.
 
 
 class Compaction:
@@ -64,8 +64,8 @@ class Compaction:
         self.aged = 0
         """Set by the driver: the last trusted version that is too old for the history."""
         self.overdue = 0
-        """Set by the driver: a version that is old enough to be worth a checkpoint."""
-        self._outweighed = 0  # When the state halved, the log before this version was larger than it is worth.
+        """Set by the driver: a version so old that a checkpoint is due if the last one does not cover it."""
+        self._outweighed = 0  # The history before this version was given up when the state halved.
         self._log = log
         self._retention = retention
         self._log_bytes = log_bytes
@@ -73,7 +73,7 @@ class Compaction:
         self._seen_bytes = log.written_bytes
         self._floor_bytes = 0.0  # `log.written_bytes` at the floor
         self._slices: Iterator[Slice] | None = None  # remaining slices of the checkpoint in progress
-        self._begun = 0  # its version
+        self._begun = 0  # the version of that checkpoint
         self._begun_bytes = self._interpolate(_VERSION, log.covered)  # `log.written_bytes` when it began
         self._peak_bytes = log.peak_bytes  # the largest size of the state since the node last began to shrink
         self._is_shrinking = self._begun_bytes > 2 * log_bytes  # A restart interrupted the truncation.
@@ -142,7 +142,10 @@ class Compaction:
             yield SaveSlice(self._begun, part or Slice(), is_last=part is None)
 
     def _is_falling(self) -> bool:
-        """Count a tick. Only a new low extends the wait, so the log grows by less than the state's size meanwhile."""
+        """Count a tick, and return whether deletes are freeing more than the log grows.
+
+        Only a new low of the total size extends the wait, so the log grows by less than the state's size meanwhile.
+        """
         total_bytes = self._log.rows.size_bytes + self._log.written_bytes
         if total_bytes < self._low_bytes - self._slice_bytes:
             self._low_bytes, self._falling_ticks = total_bytes, FALLING_TICKS
@@ -189,7 +192,10 @@ class Compaction:
         del log.offsets[: bisect_right(log.offsets, floor, key=itemgetter(_VERSION))]
 
     def _interpolate(self, field: int, value: float) -> float:
-        """Convert a version to `log.written_bytes` after it, or back, within the stored log. `field` is the given."""
+        """Convert a version to `log.written_bytes` after it, or back, within the stored log.
+
+        `field` says which of the two `value` is: `_VERSION` or `_BYTES`.
+        """
         log, other = self._log, 1 - field
         index = bisect_right(log.offsets, value, key=itemgetter(field))
         low = log.offsets[index - 1] if index else (log.floor, self._floor_bytes)

@@ -1,4 +1,4 @@
-"""When a replica needs few ticks: nothing is in flight, so no timeout runs but those of failure detection."""
+"""How seldom an idle node may tick. With nothing in flight, only the timeouts of failure detection run."""
 
 import math
 from typing import TYPE_CHECKING
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 MAX_IDLE_MS = 1000.0
 
 TIMER_SLACK_MS = 2.0
-"""A timer may fire a millisecond early, and a tick just before a heartbeat is due would not send it."""
+"""Added to an idle leader's pause: a timer may fire early, and a tick before a heartbeat is due would not send it."""
 
 
 def idle_ms(replica: Replica, now_ms: float) -> float:

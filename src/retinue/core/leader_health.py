@@ -1,8 +1,9 @@
-"""Whether a follower takes its leader's messages as a reason not to elect another.
+"""Detection of a leader that keeps stalling, so that its followers elect another although it is not silent.
 
 A leader with a very slow disk, or behind a link that drops many packets, is never silent for a whole election timeout.
-But it stalls again and again, and each write needs several of its steps. So the follower adds up the stalls, and takes
-off the time between them. Only its own run time counts as a stall, so if all disks are slow, no leader is replaced.
+But it stalls again and again, and each write needs several cycles of its driver. So the follower adds up the stalls,
+and takes off the time between them. Only its own run time counts as a stall, so if all disks are slow, no leader is
+replaced.
 """
 
 from typing import TYPE_CHECKING
@@ -11,11 +12,14 @@ if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
 STALLED_TIMEOUTS, LONGEST_STALL_TIMEOUTS = 1.5, 0.7
-"""A leader is missed while its stalls add up to so many election timeouts. That takes at least three stalls."""
+"""In election timeouts: the sum of stalls above which a leader is missed, and the most that one stall adds.
+
+So it takes at least three stalls.
+"""
 
 
 class LeaderHealth:
-    """What one follower has seen of the leader of one epoch."""
+    """The stalls that one follower has seen in the leader of one epoch."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
@@ -24,11 +28,11 @@ class LeaderHealth:
 
     @property
     def keeps_stalling(self) -> bool:
-        """Whether the election timer runs on, even if the leader announces long steps between its stalls."""
+        """Whether the leader has stalled so much that the election timer runs on, even during its long steps."""
         return self._stalled_ms > STALLED_TIMEOUTS * self.replica.limits.failover_ms
 
     def heard(self, *, is_able: bool) -> None:
-        """Handle a sign of life of the leader: reset the election timer, unless that leader is of no use."""
+        """Handle a message of the leader: reset the election timer, unless it cannot write or keeps stalling."""
         now, election, limits = self.replica.now, self.replica.election, self.replica.limits
         silence_ms = election.ran_ms - max(self._heard_ran_ms, election.heard_ms)  # A long step is no silence.
         stall_ms = silence_ms if silence_ms >= limits.heartbeat_ms + election.doubt_ms else 0.0

@@ -42,14 +42,14 @@ class Lease(StrongReads):
         super().__init__(leadership)
         self.round, self.retry_ms = LEASE_ROUNDS, RENEW_MS
         self.until_ms = -math.inf
-        """The lease holds before this time."""
+        """The time at which the lease ends."""
         self.bound_until_ms = -math.inf
         """Until about this time, a follower may be bound."""
         self._begun_ms = -math.inf
         self._needed: list[tuple[frozenset[str], int]] = []
 
     def reconsider(self, quorums: Iterable[tuple[frozenset[str], int]]) -> None:
-        """Take the followers and the write quorum of each configuration that may be in force."""
+        """Recompute whom the lease needs, from the followers and write quorum of each possible configuration."""
         needed = [(followers, self.followers_needed(len(followers), k)) for followers, k in quorums]
         if needed != self._needed:
             self._needed = needed

@@ -39,7 +39,7 @@ class Membership:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node is one of them."""
+        """Whether this node is a member of the trusted configuration."""
         return self.replica.name in self.names
 
     def known_configurations(self) -> list[Configuration]:
@@ -66,7 +66,7 @@ class Membership:
         return bool(self.replica.members) and is_member_name(sender)
 
     def save_roster(self, saved_version: int) -> None:
-        """Save a roster in the step that trusts it, because the leader relies on the report of that."""
+        """Save a roster in the event that makes it trusted, because the leader relies on this node's report of that."""
         log = self.replica.log
         if log.configuration_version > saved_version and self.replica.trusted_configuration.roster:
             self.replica.save_state()
@@ -77,7 +77,10 @@ class Membership:
         return f"follower{self.replica.trusted_configuration.next_number or self.replica.nodes}"
 
     def for_blank_nodes(self) -> Configuration | None:
-        """What a seal carries beside the write quorum: a late founder must not apply that to the founders."""
+        """The roster that a seal carries for blank nodes; `None` if the members are still the founders.
+
+        Without it, a founder that starts late would apply the present write quorum to the founders.
+        """
         trusted = self.replica.trusted_configuration
         if not trusted.roster:
             return None

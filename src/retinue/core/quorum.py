@@ -9,9 +9,12 @@ import re
 
 MAX_MEMBERS = 1000
 WIDE_EPOCHS = 1_000_000_000
-"""Below this epoch a round has an epoch for each founder, from it on for each of `MAX_MEMBERS` numbers.
+"""The first epoch of the wide numbering, in which each round of epochs has one for each of `MAX_MEMBERS` numbers.
 
-Only an added member crosses the line. So all nodes agree on the owner of an epoch, whichever roster they know.
+Below it, a round has one epoch for each founder.
+
+Only an added member jumps from the narrow numbering to the wide one. So all nodes agree on the owner of an epoch,
+whichever roster they know.
 """
 
 _NAME = re.compile(r"leader|follower[1-9][0-9]{0,3}")

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Readiness:
-    """The version that a node must trust to be ready.
+    """Tracks the version that a node must trust to be ready for reads.
 
     A voter that restarts with data is ready until a leader connects, so that reads continue without a leader.
     """
@@ -30,17 +30,17 @@ class Readiness:
         return self.replica.log.trusted >= self._target
 
     def lead(self) -> None:
-        """This node has taken over, so it has everything."""
+        """Mark this node as ready: it has taken over, so it has everything."""
         self._target, self._has_target = 0, True
 
     def linked(self) -> None:
-        """A leader has connected. Its next heartbeat shows how far behind this node is."""
+        """Note that a leader has connected. Its next heartbeat shows how far behind this node is."""
         self._awaits_heartbeat = True
         if not self._has_target:
             self._target = math.inf
 
     def snapshot_arriving(self) -> None:
-        """This node is behind by more than the leader's log holds."""
+        """Mark this node as not ready: it gets a snapshot, so it is behind by more than the leader's log holds."""
         self._target, self._awaits_heartbeat = math.inf, True
 
     def heartbeat(self, commit: int) -> None:

@@ -56,7 +56,7 @@ class Transition(msgspec.Struct):
     version: int = 0
     """The version of its entry; 0 until one is assigned."""
     from_settings: bool = False
-    """It applies the write quorum of the settings."""
+    """The change applies the write quorum of the settings, and no client has requested it."""
 
 
 class Reconfiguration:
@@ -67,7 +67,7 @@ class Reconfiguration:
     def __init__(self, leadership: Leadership, merged: list[Entry]) -> None:
         self.leadership = leadership
         self.change: Transition | None = None
-        """The change in flight."""
+        """The configuration change in flight, if any."""
         self.pending = {entry.version: decode_configuration(entry) for entry in merged if entry.kind == Kind.CONFIG}
         """The configurations above the trusted prefix, by version."""
         self.quorum = 0
@@ -75,9 +75,9 @@ class Reconfiguration:
         self.quorums: dict[frozenset[str], int] = {}
         """The write quorum among the followers of each roster that may be in force; `quorum` is the largest."""
         self.is_joint = False
-        """There are several such rosters."""
+        """Whether several rosters may be in force."""
         self.followers: list[Progress] = []
-        """The followers in any of them."""
+        """The followers in any roster that may be in force."""
         self.members = self.member_changes_class(self)
         self._reconsider()
 
@@ -104,7 +104,7 @@ class Reconfiguration:
             follower.is_member = name in names
 
     def enforced(self, configurations: list[Configuration]) -> list[Configuration]:
-        """Those of the configurations that may be in force whose write quorum a commit needs: all."""
+        """The configurations whose write quorum a commit needs: all that may be in force. A mutant overrides this."""
         return configurations
 
     def followers_in(self, configuration: Configuration) -> frozenset[str]:
@@ -259,7 +259,7 @@ class Reconfiguration:
             change.call_id = None
 
     def end(self, reason: Reason) -> None:
-        """End of the leadership: the next leader may or may not recover the change."""
+        """Report an unknown outcome at the end of the leadership: the next leader may or may not recover the change."""
         self.members.end(reason)
         if self.change is not None and self.change.call_id is not None:
             leadership = self.leadership
@@ -268,7 +268,7 @@ class Reconfiguration:
     # --- who may vote ---
 
     def known_as(self, name: str, node_id: str) -> bool:
-        """Whether the disk with this node id votes for the member.
+        """Whether the configuration gives the member's vote to the data directory with this node id.
 
         The configuration in force and all that may follow it must agree, as for the votes of a take-over.
         """
@@ -277,7 +277,10 @@ class Reconfiguration:
         return known in (None, node_id) and all(each.members.get(name, node_id) == node_id for each in later)
 
     def _configurations(self) -> list[Configuration]:
-        """The configuration in force and all that may follow. One that its surviving voters hold voids earlier ones."""
+        """The configuration in force and all that may follow.
+
+        The entry of an accepted loss voids all earlier configurations, once its surviving voters hold it.
+        """
         found = [self.trusted]
         for version, configuration in self.pending.items():
             if configuration.surviving_voters and self.survivors_hold_log(version, configuration):
@@ -286,7 +289,7 @@ class Reconfiguration:
         return found
 
     def survivors_hold_log(self, version: int, configuration: Configuration) -> bool:
-        """Whether all surviving voters hold the log up to this configuration, so that none helps an old disk lead."""
+        """Whether all surviving voters hold the log up to this configuration, so that none elects a lost node."""
         leadership = self.leadership
         followers = [
             leadership.progress[name] for name in configuration.surviving_voters if name in leadership.progress
@@ -324,9 +327,9 @@ class Reconfiguration:
         self.admit_connected(call_id)
 
     def admit_connected(self, call_id: int | None) -> None:
-        """Let the connected disks vote, after an operator has declared the others lost.
+        """Make all connected followers voters, after an operator has declared the other data directories lost.
 
-        This replaces any other change in flight, which may be waiting for the vote of a lost disk.
+        This replaces any other change in flight, which may be waiting for the acknowledgement of a lost node.
         """
         replica, followers = self.leadership.replica, self.followers
         if self.change is not None:

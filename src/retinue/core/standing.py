@@ -1,8 +1,8 @@
-"""A node's standing in its cluster, and what the standing of another node proves about this one.
+"""Standings: what nodes report of their membership, and how a node concludes from them that it must not serve.
 
 The protocol reaches only members, at the addresses of the members. So a node that was removed, replaced, cloned or left
-behind by a recovery hears nothing, and would serve its old state for good. Such a node asks: two nodes exchange their
-standings outside any link (`node/links/inquiry.py`), and each applies the rules below to itself.
+behind by a recovery hears nothing, and would serve its old state for good. So such a node makes an inquiry: two nodes
+exchange their standings outside any link (`node/links/inquiry.py`), and each applies the rules below to itself.
 """
 
 import enum
@@ -28,23 +28,29 @@ class ExclusionReason(enum.StrEnum):
     SUPERSEDED = "superseded"
     SECOND_CLUSTER = "second_cluster"
     DAMAGED = "damaged"
-    """It is still the member, but its store cannot be used. This verdict is never stored, nor shown as `shut_out`."""
+    """The node is still the member, but its store cannot be used.
+
+    This verdict is never stored, nor shown as `shut_out`.
+    """
 
     @property
     def ends_cluster(self) -> bool:
-        """Whether it holds for the node's whole cluster, which must get no vote or acknowledgement from it."""
+        """Whether the reason holds for the node's whole cluster, which must get no vote or acknowledgement from it."""
         return self in (ExclusionReason.SUPERSEDED, ExclusionReason.SECOND_CLUSTER)
 
 
 class Standing(msgspec.Struct, frozen=True):
-    """What a node reports of itself. Its fields are part of the peer protocol; unknown ones are ignored."""
+    """A node's report of its identity, progress and members, which it sends in an inquiry.
+
+    The fields are part of the peer protocol; unknown ones are ignored.
+    """
 
     name: str
     node_id: str
     cluster_id: str
     promised: Number = 0
     followed: Number = 0
-    """The last epoch of which it has accepted entries."""
+    """The last epoch of which the node has accepted entries."""
     trusted: Number = 0
     configured: Number = 0
     """The version of `configuration`."""
@@ -53,27 +59,27 @@ class Standing(msgspec.Struct, frozen=True):
     addresses: dict[str, str] = {}
     """The peer address of each member."""
     successor: str = ""
-    """The id of a cluster that is known to have superseded its own."""
+    """The id of a cluster that is known to have superseded the node's own."""
     rival: str = ""
     """The id of the cluster beside which this node is known to have bootstrapped a second one."""
     process: str = ""
-    """Random, and new at each start."""
+    """A random id of the node's process, which is new at each start."""
     original: str = ""
-    """In a response: the caller's address, if that has just led this node to another process with the caller's id."""
+    """In a response: the address of the caller's member, if another process with the caller's node id runs there."""
     is_voter: bool | None = False
-    """Release 0.26 sends `None` for false."""
+    """Whether the node has a vote. Release 0.26 sends `None` for false."""
     leads: bool = False
-    """It leads, or an operator has accepted a loss so that it can."""
+    """The node leads, or an operator has accepted a loss so that it can."""
     wants_snapshot: bool = False
     """In an inquiry: the caller's store is damaged, and a snapshot is to follow the response."""
     intact: Number | None = None
-    """Of a node whose store is damaged: the version up to which it offers a snapshot; 0 if it offers none yet."""
+    """If the node's store is damaged: the version up to which it offers a snapshot; 0 if it offers none yet."""
     history: tuple[Number, Number] | None = None
     """If only a node with the same trusted prefix may use that snapshot: its end and its checksum chain."""
 
     @property
     def authority(self) -> str:
-        """The id of the cluster for which this node speaks."""
+        """The id of the cluster that the node knows to be the valid one: a successor, a rival, or else its own."""
         return self.successor or self.rival or self.cluster_id
 
 
@@ -100,7 +106,10 @@ def standing_of(
 
 
 def judge(replica: Replica, other: Standing, called: str = "") -> ExclusionReason | None:
-    """What another node's standing proves. `called` is the member as which it has called this node, if it has."""
+    """Why this node must be shut out, judging by another node's standing; `None` if that gives no reason.
+
+    `called` is the member name by which the other node has called this one, if it has.
+    """
     if not replica.cluster_id:
         return None
     if supersedes(other.successor or other.cluster_id, replica.cluster_id):
@@ -132,9 +141,10 @@ def _has_outgrown(other: Standing, replica: Replica) -> bool:
 
 
 def judge_address(replica: Replica, other: Standing, occupant: Standing | None) -> ExclusionReason | None:
-    """What it proves that the address which `other` has for this member does not lead to this process.
+    """Why this node must be shut out, given that `other` lists it at an address that does not lead to this process.
 
-    `occupant` responded there. Silence alone proves nothing: the address may have changed, or be that of a NAT gateway.
+    `occupant` is the node that responded there, if any. Silence alone proves nothing: the address may have changed, or
+    be that of a NAT gateway.
     """
     if other.cluster_id != replica.cluster_id or other.configured < replica.log.configuration_version:
         return None
@@ -150,7 +160,7 @@ def judge_address(replica: Replica, other: Standing, occupant: Standing | None) 
 def was_rolled_back(replica: Replica, other: Standing) -> bool:
     """Whether another node has seen this voter lead further than its disk remembers, and the rest can do without it.
 
-    If they cannot, every election includes all of them, and so recovers what this disk has forgotten.
+    If the other members cannot, every election includes all of them, and so recovers what this disk has forgotten.
     """
     if (
         other.cluster_id != replica.cluster_id

@@ -138,7 +138,7 @@ class Succession:
         self._offers: Counter[str] = Counter()
 
     def successors(self, candidates: tuple[str, ...]) -> list[Progress]:
-        """Those of `candidates` to which this node could transfer the leadership now.
+        """The followers among `candidates` to which this node could transfer the leadership now.
 
         There are none if the others could not write without this node: it then resumes after its restart.
         """

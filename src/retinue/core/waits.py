@@ -71,13 +71,16 @@ class PendingVersions:
     def __init__(self, leadership: Leadership) -> None:
         self.leadership = leadership
         self.versions: dict[int, PendingVersion] = {}
-        """All of them, in order of assignment."""
+        """The versions in flight, in order of assignment."""
         self.awaited: set[int] = set()
-        """Those that are committed, but kept because a client waits for more acknowledgements than a commit needs."""
+        """The committed versions that are kept because a client waits for more acknowledgements than a commit needs."""
         self.tail_bytes = 0
         """The size of all entries above the trusted prefix, which a take-over would have to collect."""
         self.large_bytes = 0
-        """The share of large entries in that. The executor limits it by waiting, so it makes no write fail."""
+        """The part of `tail_bytes` that is in large entries.
+
+        The executor limits it by waiting, so it makes no write fail.
+        """
         self._awaited_order: list[int] = []
         self._deadlines: list[tuple[float, int]] = []
         """A heap of (deadline, version)."""
@@ -88,11 +91,11 @@ class PendingVersions:
         return len(self.versions) - len(self.awaited)
 
     def all(self) -> list[PendingVersion]:
-        """A list of them that stays as it is while they commit."""
+        """A list of all versions in flight, which stays as it is while they commit."""
         return list(self.versions.values())
 
     def among(self, versions: Iterable[int]) -> list[PendingVersion]:
-        """Those of these versions that are in flight."""
+        """The given versions that are in flight."""
         return [self.versions[version] for version in versions if version in self.versions]
 
     def append(self, entry: Entry) -> PendingVersion:
@@ -106,7 +109,10 @@ class PendingVersions:
         return pending
 
     def join(self, version: int, write: Write, *, replayed: bool = False) -> PendingVersion:
-        """Register a write as a waiter of a version. That of a `replayed` write may be committed and gone already."""
+        """Register a write as a waiter of a version.
+
+        The version of a `replayed` write may be committed and gone already.
+        """
         if version not in self.versions:
             holders = self.leadership.holders(version)
             self.versions[version] = PendingVersion(version, self.leadership.replica.now, [], holders, committed=True)
@@ -143,7 +149,7 @@ class PendingVersions:
                 heapq.heappush(self._awaited_order, pending.version)
 
     def _has_acks(self, pending: PendingVersion, acks: int) -> bool:
-        """A client that requests the write quorum or more also waits for the commit, which may be deferred."""
+        """Whether a version has `acks` acknowledgements. From the write quorum on, it must also be committed."""
         return len(pending.acked) >= acks and (pending.committed or acks < self.leadership.quorum)
 
     def _reply(self, pending: PendingVersion, waiter: VersionWaiter, outcome: Outcome, reason: Reason) -> None:
@@ -195,7 +201,7 @@ class StrongReads:
         self.sent_ms = 0.0
 
     def add(self, read: StrongRead) -> None:
-        """Take the value now; return it after a round that begins now or later."""
+        """Read the value now, and return it after a round that begins now or later."""
         leadership = self.leadership
         if not leadership.recovered:
             leadership.reply(read.call_id, ReadResult(Reason.RECOVERING))

@@ -20,7 +20,7 @@ _ANY_PORT = 9
 
 
 def loopback_advice(settings: Settings) -> str:
-    """What to add for a container's node that listens on loopback by default; empty for any other node."""
+    """Advice for a node in a container that listens on loopback by default; empty for any other node."""
     if "host" in settings.explicit or not (os.getpid() == 1 or "RETINUE_IN_IMAGE" in os.environ):
         return ""
     advice = (

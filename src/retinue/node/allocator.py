@@ -24,7 +24,7 @@ FOLLOW_UPS_S = (2.0, 10.0, 40.0)
 """The heap is also trimmed this long after the last decrease: the log and buffers hold deleted values for a while."""
 
 COLLECTED_BYTES = 64 << 20
-"""With less data left, a follow-up begins with a full garbage collection, which is then short.
+"""With less data than this, a follow-up trim begins with a full garbage collection, which is then short.
 
 That empties Python's free lists, of which a single object keeps a whole arena of deleted small values.
 """

@@ -7,18 +7,18 @@ from retinue.core.keyspace.table import Table
 from retinue.node.driver.driver import Driver
 
 Listener = Callable[[], None]
-"""It is called within a step of the driver, so it only schedules its work."""
+"""A callback for a key that may have changed. It runs within a cycle of the driver, so it only schedules its work."""
 
 
 class KeyChanges:
-    """The listeners of each key. Without any, this costs nothing; with many, a step costs only what it has changed."""
+    """The listeners of each key. Without any, this costs nothing; with many, a cycle costs only what it has changed."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         self._log = driver.replica.log
         self._listeners: dict[str, dict[Listener, None]] = {}
         self._newly_trusted: list[Entry] = []
-        # What the last step has left.
+        # The state at the end of the last cycle.
         self._rows: Table | None = None
         self._node_state: object = None
         self._log_state: object = None
@@ -26,7 +26,10 @@ class KeyChanges:
 
     @property
     def is_readable(self) -> bool:
-        """False while this node loads a snapshot or recovers as a new leader. All listeners are called afterwards."""
+        """Whether keys can be read: not while a snapshot loads or a new leader recovers.
+
+        Listeners are called afterwards.
+        """
         leadership = self._driver.replica.leadership
         return not self._driver.is_loading and (leadership is None or leadership.recovered)
 
@@ -41,7 +44,7 @@ class KeyChanges:
                 self._untrusted_keys.add(key)
 
     def remove(self, keys: Iterable[str], listener: Listener) -> None:
-        """Undo `add`."""
+        """Stop calling `listener` for these keys."""
         for key in keys:
             del self._listeners[key][listener]
             if not self._listeners[key]:

@@ -7,7 +7,7 @@ from retinue.core.quorum import MAX_MEMBERS, WIDE_EPOCHS
 
 
 class Naming(NamedTuple):
-    """The default is for a cluster without labels and homes."""
+    """How messages name members and commands. The defaults are for a cluster without labels and homes."""
 
     name: Callable[[str], str] = str
     """What to call a member: its label, if it has one."""

@@ -40,7 +40,7 @@ class _Waiting(msgspec.Struct):
 
     callback: Callback
     deadline: float
-    """In milliseconds, on the driver's clock."""
+    """When the request times out, in milliseconds on the driver's clock."""
     timeout_result: CoreResult
     """The result if the core is stalled until the deadline."""
     count: int
@@ -59,7 +59,7 @@ def resolve(future: asyncio.Future[CoreResult], result: CoreResult) -> None:
 
 
 class Requests:
-    """The requests in flight in the core. Call ids count from 0 in steps of `call_id_stride`."""
+    """The requests in flight in the core. Successive call ids differ by `call_id_stride`."""
 
     def __init__(self, call_id_stride: int = 1) -> None:
         self.on_result: Callable[[int, CoreResult, int], None] | None = None
@@ -102,7 +102,7 @@ class Requests:
         return call_id is not None
 
     def release_unbounded(self) -> None:
-        """End the requests that only the core would time out. They have reached it, and a full disk stalls it."""
+        """End the requests that only the core would time out. Call this while a full disk stalls the core."""
         for call_id in [call_id for call_id, waiting in self._waiting.items() if waiting.deadline == math.inf]:
             self.complete(call_id, Result(Outcome.UNKNOWN, Reason.DISK_LOW))
 

@@ -42,7 +42,10 @@ RECHECK_SHARE = 0.1
 
 
 class Rescue:
-    """The attempts of one node. Create it before the node starts. It continues the pauses of an `earlier` one."""
+    """The attempts of one node to replace its damaged store. Create it before the node starts.
+
+    It continues the backoff between rechecks of an `earlier` rescue.
+    """
 
     def __init__(self, driver: Driver, store: DamagedStore, earlier: Rescue | None = None) -> None:
         self._driver, self._store = driver, store

@@ -1,8 +1,8 @@
 """Sliced work: the one mechanism for work that grows with the data, such as `KEYS`, sorting or loading a snapshot.
 
-A task is a generator that yields after each step of at most a few milliseconds. All tasks of a node share `SLICE_S` of
-each iteration of the event loop, in turn, so requests and heartbeats are served between them. A task that has to wait
-yields a future, and gets its next step when that is done.
+A task is a generator that yields after each *slice* of work, of at most a few milliseconds. All tasks of a node share
+`SLICE_S` of each iteration of the event loop, in turn, so requests and heartbeats are served between them. A task that
+has to wait yields a future, and runs its next slice when that is done.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ class TaskQueue(deque[_Ticket]):
     """Runs tasks, or parts of tasks, one at a time. It is empty while none runs."""
 
     def in_order[T](self, task: Generator[Pause, None, T]) -> Generator[Pause, None, T]:
-        """Wrap a task so that it waits for all in this queue that had their first step before it."""
+        """Wrap a task so that it waits for all in this queue that have started before it."""
         self.append(ticket := _Ticket())
         try:
             while self[0] is not ticket:
@@ -47,11 +47,11 @@ class TaskQueue(deque[_Ticket]):
 
 
 class SlicedTasks:
-    """The tasks of one node."""
+    """Runs the sliced tasks of one node, in turn."""
 
     def __init__(self) -> None:
         self.long_reads = TaskQueue()
-        """Together, long reads could fill the memory with copies and replies, and each snapshot slows every write."""
+        """Runs long reads one at a time: together they could fill the memory, and each snapshot slows every write."""
         self._queue: deque[tuple[Iterator[Pause], asyncio.Future[Any]]] = deque()
         self._handle: asyncio.Handle | None = None
 

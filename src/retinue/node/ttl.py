@@ -1,4 +1,4 @@
-"""TTL expiry on read: when a value counts as absent. `expiry.py` deletes it later.
+"""TTL expiry on read: when a value counts as absent. `writes/expiry.py` deletes it later.
 
 A TTL is part of the value: a wall-clock timestamp in milliseconds since 1970. Every node treats a value whose timestamp
 has passed on its own clock as absent.
@@ -34,7 +34,7 @@ def alive(replica: Replica, key: str, row: Row | None, at_ms: int | None = None)
 
 
 def alive_now(replica: Replica) -> Callable[[str, Row], bool]:
-    """A test of rows by the clock and the pins of this instant, for a snapshot that is read later."""
+    """A predicate that says whether a row is unexpired or pinned at this instant, for a snapshot that is read later."""
     at_ms, reads = now_ms(), () if replica.leadership is None else replica.leadership.commit_order.reads.values()
     pinned = {item for each in reads for item in each.items() if item[1]}
     return lambda key, row: not 0 < row.expires_ms <= at_ms or (key, row.version) in pinned

@@ -40,7 +40,7 @@ def check_not_before_restore(replica: Replica, version: int) -> None:
 
 
 async def check_session(driver: Driver, epoch: int, version: int, deadline_ms: float) -> None:
-    """Refuse a session token that this cluster cannot have issued. Raises as `check_assigned`."""
+    """Refuse a session token that this cluster cannot have issued. Raises `Conflict` and `NotServing`."""
     check_not_before_restore(driver.replica, version)
     if epoch <= driver.replica.epoch:
         await check_assigned(driver, version, deadline_ms)
@@ -82,7 +82,10 @@ async def check_assigned(driver: Driver, version: int, deadline_ms: float) -> No
 
 
 async def wait_until_trusted(driver: Driver, version: int) -> None:
-    """Wait until the trusted prefix includes `version`. Raises `NotServing` on timeout, and as `check_assigned`."""
+    """Wait until the trusted prefix includes `version`.
+
+    Raises `NotServing` on timeout, and `Conflict` for a version that no leader has assigned.
+    """
     deadline_ms = driver.now_ms + driver.settings.write_timeout_ms
     while driver.replica.log.trusted < version:
         if driver.due_ms >= deadline_ms:

@@ -3,10 +3,10 @@
 A watcher gets only versions up to the trusted prefix. These are final and identical on every node, so it can resume on
 another node after the last version that it received.
 
-The stored log is the source, and nothing is queued per watcher. After steps of the core, one read of the log serves all
-watchers that are up to date: `_recent` caches its last few MiB. A watcher that is further behind reads the log itself,
-chunk by chunk, as fast as its client consumes them. If it falls below the floor of the log, the changes that it needs
-are gone, and it ends with `Compacted`. So it does at a flush that does not list its keys.
+The stored log is the source, and nothing is queued per watcher. After a cycle of the driver, one read of the log serves
+all watchers that are up to date: `_recent` caches its last few MiB. A watcher that is further behind reads the log
+itself, chunk by chunk, as fast as its client consumes them. If it falls below the floor of the log, the changes that it
+needs are gone, and it ends with `Compacted`. It also ends so at a flush that does not list its keys.
 """
 
 import asyncio
@@ -70,7 +70,10 @@ class _Written(NamedTuple):
 
 
 def _changes(entry: Entry) -> list[tuple[str, Row]]:
-    """The writes of an entry as watchers see them: of a key with a patch only the last one, which has them all."""
+    """The writes of an entry as watchers see them.
+
+    Of a collection's writes only the last is kept: it has all changes.
+    """
     writes = [write for write in entry.writes() if not is_internal(write[0])]
     patched = {key for key, row in writes if row.encoding >= HASH}
     if not patched:
@@ -106,7 +109,7 @@ class Watches:
         self._cycle_ended = asyncio.Event()
         self._advanced = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
-        """They run while there are watchers."""
+        """The tasks that tail the log and check for staleness. They run while there are watchers."""
         self._stopped = False
 
     # --- watcher lifecycle ---
@@ -169,7 +172,7 @@ class Watches:
     async def follow(self, prefix: str, since: int, db: int | None = 0) -> AsyncGenerator[WatchUpdate]:
         """Yield an empty update at `since`, then the later changes of keys with `prefix`, until the node stops.
 
-        They are text keys of `db`, and a collection's row has an empty value. If `db` is `None`, all keys come by
+        The keys are text keys of `db`, and a collection's row has an empty value. If `db` is `None`, all keys come by
         their names, and with patches.
         Raises `Compacted` for a watcher that is too slow or at a large flush, and `NotServing` in quarantine.
         """
@@ -228,7 +231,7 @@ class Watches:
         self._wake()
 
     async def _check_staleness(self) -> None:
-        """Tell the watchers while this node is stale. A timer does that, because the core may wait for the disk."""
+        """Notify the watchers while this node is stale. A timer does that, because the core may wait for the disk."""
         while True:
             await asyncio.sleep(STALE_CHECK_S)
             if self._is_stale():
@@ -243,7 +246,7 @@ class Watches:
         while True:
             await self._cycle_ended.wait()
             self._cycle_ended.clear()
-            with suppress(NotServing):  # The disk is full: another step follows when there is space.
+            with suppress(NotServing):  # The disk is full: another cycle follows when there is space.
                 upto = await self._driver.durable_prefix()
                 while self._durable < upto:
                     self._read_recent(upto)

@@ -215,7 +215,7 @@ def table_with_large_collection(type_, garbage):
 
 
 @every_type
-def test_a_large_collection_is_freed_in_steps(type_):
+def test_a_large_collection_is_freed_in_slices(type_):
     table = table_with_large_collection(type_, garbage := Garbage())
     parts = list(table["k"].collection.open().parts())
     assert not garbage.unused
@@ -336,7 +336,7 @@ def test_sizes_and_ttls_are_counted_but_pop_receipts_are_no_key():
     assert table.size_bytes == 1 + table["k"].size_bytes == 5
 
 
-def test_many_small_collections_are_released_in_steps():
+def test_many_small_collections_are_released_in_slices():
     table = Table()
     table.load({f"{n}": Row(1, 1, encode_patch((False, {b"f": b""})), SET) for n in range(SMALL_SCAN_KEYS + 1)})
     assert len(list(table.release())) > 100

@@ -147,7 +147,7 @@ def test_keys_with_the_same_place_come_in_one_page():
     assert sorted(table.page(place_of(twins[0]), 1)[1]) == sorted(twins)
 
 
-def test_the_index_is_built_in_small_steps_while_the_table_changes():
+def test_the_index_is_built_in_small_slices_while_the_table_changes():
     table, rng, steps = filled(LARGE), random.Random(1), 0
     for _ in table.sort():
         assert not table.is_sorted
@@ -188,7 +188,7 @@ def test_memory_follows_the_data(held_bytes):
     assert held_bytes() < 0.2 * full_bytes
 
 
-def test_a_replaced_table_is_freed_in_steps_and_its_snapshots_do_not_seem_complete():
+def test_a_replaced_table_is_freed_in_slices_and_its_snapshots_do_not_seem_complete():
     table = filled(LARGE)
     readers = [table.snapshot().drain(), table.snapshot().sorted_pages()]
     assert all(map(next, readers))

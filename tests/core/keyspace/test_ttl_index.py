@@ -46,7 +46,7 @@ def test_chunks_stay_small_with_equal_timestamps_and_go_with_their_keys():
     assert index._chunks == [{}]
 
 
-def test_an_index_is_released_a_chunk_a_step():
+def test_an_index_is_released_a_chunk_a_slice():
     index = TtlIndex()
     for number in range(4 * CHUNK):
         index.add("k" * number, 1)

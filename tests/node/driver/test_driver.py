@@ -34,7 +34,7 @@ def test_a_node_stops_if_its_data_directory_is_removed(tmp_path: Path) -> None:
     host.close()
 
 
-def test_a_failing_step_listener_does_not_stop_replication(host: Host, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_failing_cycle_listener_does_not_stop_replication(host: Host, caplog: pytest.LogCaptureFixture) -> None:
     def fail() -> None:
         raise RuntimeError
 
@@ -108,7 +108,7 @@ async def write_large(driver: Driver, count: int) -> tuple[list[Result], list[in
     return results, [after - before for before, after in pairwise(lasts) if after > before]
 
 
-def test_large_writes_get_their_versions_in_several_steps_and_keep_their_order(host: Host) -> None:
+def test_large_writes_get_their_versions_in_several_passes_and_keep_their_order(host: Host) -> None:
     cluster = Cluster(host)
     results, steps = host.run(write_large(cluster.leader.node.driver, 7))
     assert steps == [2, 2, 2, 1]
@@ -124,7 +124,7 @@ def test_a_burst_above_the_limit_of_pending_bytes_is_refused_and_not_queued(host
     assert [result.reason for result in results] == [Reason.OK] * 4 + [Reason.OVERLOADED] * 3
 
 
-def test_a_step_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
+def test_a_cycle_that_saves_nothing_is_followed_by_the_next(host: Host) -> None:
     cluster = Cluster(host)
     driver = cluster.followers[0].node.driver
 

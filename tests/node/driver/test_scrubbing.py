@@ -16,7 +16,7 @@ from tests.node.storage.samples import puts
 from tests.serving import WAIT_S
 
 
-def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_it(tmp_path, monkeypatch):
+def test_the_event_loop_runs_during_a_stalled_chunk_and_a_cancellation_waits_for_it(tmp_path, monkeypatch):
     has_stalled, may_continue, connect = threading.Event(), threading.Event(), sqlite3.connect
 
     def connect_after_a_stall(*arguments, **options):
@@ -44,7 +44,7 @@ def test_the_event_loop_runs_during_a_stalled_step_and_a_cancellation_waits_for_
         asyncio.run(cancel_a_stalled_scrub(store))
 
 
-def test_a_commit_that_waits_for_space_is_not_retried_during_a_step(tmp_path):
+def test_a_commit_that_waits_for_space_is_not_retried_during_a_chunk(tmp_path):
     db = connect_sqlite(str(tmp_path / "retinue.db"))
 
     async def free_space_during_a_step(store):

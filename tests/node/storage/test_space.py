@@ -69,7 +69,7 @@ def test_a_start_holds_a_few_rows_at_a_time(tmp_path: Path) -> None:
     assert peak_bytes < 10 * len(VALUE)
 
 
-def test_the_files_shrink_in_bounded_steps(tmp_path: Path) -> None:
+def test_the_files_shrink_in_bounded_chunks(tmp_path: Path) -> None:
     with closing(filled(tmp_path)) as store:
         empty(store, shrink=True)
         assert store.is_behind

@@ -192,7 +192,7 @@ def test_a_refused_command_leaves_the_rest_of_its_batch():
     assert harness.executor.queue.pending == 0
 
 
-def test_a_retry_in_the_step_of_its_first_attempt_gets_that_result():
+def test_a_retry_in_the_pass_of_its_first_attempt_gets_that_result():
     harness = limited(2 * KEY_BYTES)
     first = harness.solo("k00", value=VALUE.encode(), request_id="once")
     harness.solo("k01", value=VALUE.encode())

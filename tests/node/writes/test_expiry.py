@@ -28,7 +28,7 @@ class Expiring(Harness):
         self.cluster.run()
 
     def commit(self):
-        """Like `step`, but returns only the number of entries."""
+        """Like `run_pass`, but returns only the number of entries."""
         for timer in self.timers[:]:
             timer.fire()
         writes, _ = self.executor.take()
@@ -54,7 +54,7 @@ def test_a_backlog_is_deleted_in_batches_without_another_tick():
     assert not harness.executor.queue.pending
 
 
-def test_expiry_keeps_up_with_clients_that_fill_every_step():
+def test_expiry_keeps_up_with_clients_that_fill_every_pass():
     harness, names, clients, backlogs = Expiring(), map(str, itertools.count()), [], []
     for _ in range(12):
         clients = [command for command in clients if command.result is None]
@@ -103,7 +103,7 @@ def test_a_refused_delete_is_repeated_after_a_pause():
     assert harness.expiry.deleted == 3
 
 
-def test_a_new_leader_indexes_in_steps_and_only_if_there_are_ttls():
+def test_a_new_leader_indexes_in_slices_and_only_if_there_are_ttls():
     old = Expiring()
     assert not old.tasks
     old.fill(3 * COMMAND_KEYS)

@@ -27,7 +27,7 @@ def outcome(command):
     return result.outcome, command.number, result.replayed
 
 
-def test_increments_share_an_entry_and_a_duplicate_in_that_step_does_not_count():
+def test_increments_share_an_entry_and_a_duplicate_in_that_pass_does_not_count():
     harness = Harness(Cluster())
     commands = [incr(harness, request_id) for request_id in ("a", "b", "", "a")]
     assert harness.run_pass() == [[("n", "1"), ("n", "2"), ("n", "3")]]
@@ -109,7 +109,7 @@ def test_a_page_skips_a_key_that_has_gone():
     assert (harness.run_pass(), page.words) == ([[("k", None)]], (1, 1))
 
 
-def test_a_flush_in_the_step_of_a_retry_lists_only_real_keys():
+def test_a_flush_in_the_pass_of_a_retry_lists_only_real_keys():
     harness, results = Harness(Cluster()), []
     incr(harness, "a")
     harness.run_pass()

@@ -3,10 +3,11 @@
 The log has a *patch*: the new value of each field that has changed, `None` if it is gone. A *fresh* patch replaces the
 key. So a patch is idempotent, as a put is, and may be replayed over a fuzzy checkpoint.
 
-A change gives a new `Collection` in O(log n), and the old one stays valid. All that descend from one another share one
-container (`containers.py`), which holds the elements of the one that was opened last. Each other one has its difference
-from a neighbour, and `open` applies the differences on the way: Baker's rerooting. So a command can work on the outcome
-of its batch while readers see the committed state, and a batch that is refused needs no undoing.
+A change gives a new `Collection` in O(log n), and the old one stays valid. All collections that descend from one
+another share one container (`containers.py`), which holds the elements of the one that was opened last. Every other
+collection stores its difference from a neighbour, and `open` applies the differences on the way: Baker's rerooting. So
+a command can work on the outcome of its batch while readers see the committed state, and a batch that is refused needs
+no undoing.
 
 This module treats all types alike. Commands use the typed classes of `datatypes/`.
 """
@@ -21,7 +22,7 @@ from retinue.core.keyspace.containers import SMALL_ELEMENTS, Container, Elements
 from retinue.core.keyspace.garbage import Garbage
 
 HASH, SET, ZSET, LIST, STREAM = range(2, 7)
-"""The types, as the `encoding` of a row. Lower ones are strings."""
+"""The types of collections, as the `encoding` of a row. Lower encodings are those of strings."""
 
 COLLECTION_NAMES = {HASH: "hash", SET: "set", ZSET: "zset", LIST: "list", STREAM: "stream"}
 
@@ -29,7 +30,7 @@ TYPE_NAMES = dict.fromkeys(range(-1, HASH), "string") | COLLECTION_NAMES
 """What Redis calls the type of each `encoding`."""
 
 ELEMENT_BYTES = {HASH: 140, SET: 100, ZSET: 200, LIST: 150, STREAM: 160}
-"""The memory that an element takes beside its own bytes, about."""
+"""The approximate memory that an element takes beside its own bytes."""
 
 CONTAINER_BYTES = 900
 
@@ -54,7 +55,7 @@ Page = list[tuple[Any, Any]]
 
 encode_patch = msgspec.msgpack.Encoder().encode
 decode_patch = msgspec.msgpack.Decoder(tuple[bool, dict[bytes | int, bytes | float | None]]).decode
-"""Whether a patch is fresh, and its changes."""
+"""Decodes a patch into two parts: whether it is fresh, and its changes."""
 
 
 def element_bytes(type_: int, field: Any, value: Any) -> int:
@@ -93,12 +94,12 @@ class Collection:
         self.type = type_
         self.count = count
         self.size_bytes = size_bytes
-        """The memory that the collection takes, about."""
+        """The approximate memory that the collection takes."""
         self._container = _CONTAINERS[type_]({}) if container is None else container
         self._neighbour: Collection | None = None
-        """`None` if the container holds this state."""
+        """The state from which this one is stored as a difference; `None` if the container holds this state."""
         self._difference: Changes = {}
-        """What turns the neighbour into this state."""
+        """The changes that turn the neighbour into this state."""
         self._patched: tuple[bytes, Collection] | None = None
         """A patch in the log above this state, with its outcome."""
 
@@ -126,18 +127,21 @@ class Collection:
         return self.open().copy()
 
     def detached(self, *, with_elements: bool = True) -> Collection:
-        """A copy to keep for long, which cannot be opened. This state would keep all later changes in memory."""
+        """A copy that may be kept for long, but cannot be opened. Keeping the original would keep all later changes."""
         return _Detached(self, self.elements() if with_elements else Elements(None, []))
 
     def leave_to(self, garbage: Garbage) -> None:
-        """If the collection is large, have its container and each copy freed in steps when their last user ends."""
+        """If the collection is large, have its container and each copy freed in slices when their last user ends."""
         container = self._container
         if container.garbage is None and self.count > SMALL_ELEMENTS:
             container.garbage = garbage
             garbage.add_after(container, container.parts())
 
     def _with(self, changes: Changes) -> Collection:
-        """Like a `Patch` with these changes, in half the time: every follower does this for every write."""
+        """The collection that results from these changes.
+
+        This takes half the time of a `Patch`, which matters because every follower does it for every write.
+        """
         container, difference = self.open(), {}
         type_, count, size_bytes = self.type, self.count, self.size_bytes
         for field, value in changes.items():
@@ -151,7 +155,7 @@ class Collection:
         return self._neighbour
 
     def patched(self, patch: bytes, *, is_final: bool = False) -> Collection:
-        """The outcome of an encoded patch. Unless it `is_final` for this state, the next call gets it for free."""
+        """The collection that results from an encoded patch. Unless the patch `is_final`, a repeated call is cached."""
         if self._patched is None or self._patched[0] != patch:
             is_fresh, changes = decode_patch(patch)
             self._patched = patch, collection_of(self.type, changes) if is_fresh else self._with(changes)
@@ -174,7 +178,7 @@ class Collection:
         yield encode_patch((False, chunk))
 
     def digest(self) -> Generator[None, None, int]:
-        """Compute in steps a checksum of the elements that is the same on every node."""
+        """A task that computes a checksum of the elements, which is the same on every node."""
         total = 0
         for number, element in enumerate(self.elements(), 1):
             total += crc32(encode_patch(element))
@@ -197,7 +201,7 @@ class _Detached(Collection):
 
 
 def collection_of(type_: int, changes: Changes) -> Collection:
-    """The outcome of a fresh patch, built by one sort. It may take over the dictionary."""
+    """The collection that a fresh patch creates, built by one sort. It may keep the dictionary `changes`."""
     if None in changes.values():
         changes = {field: value for field, value in changes.items() if value is not None}
     size_bytes = CONTAINER_BYTES + len(changes) * ELEMENT_BYTES[type_] + own_bytes_of(type_, changes)
@@ -205,7 +209,7 @@ def collection_of(type_: int, changes: Changes) -> Collection:
 
 
 class Patch:
-    """Changes to the collection `base` that are being made."""
+    """A patch under construction: changes to the collection `base`, which itself stays as it is."""
 
     __slots__ = ("_before", "base", "changes", "collection", "is_fresh", "size_bytes")
 
@@ -214,10 +218,10 @@ class Patch:
         self.is_fresh = is_fresh
         """`base` is empty, and the patch replaces whatever the key has."""
         self.collection = base
-        """The outcome so far."""
+        """The collection that results from the changes so far."""
         self.changes: Changes = {}
         self.size_bytes = CONTAINER_BYTES if is_fresh else 0
-        """At least what the patch takes in the log, and what it adds to the data."""
+        """An upper bound of the patch's size in the log, and of what it adds to the data."""
         self._before: Collection | None = None
         """The neighbour of `collection`, as long as `put` may change that."""
 
@@ -265,7 +269,7 @@ class Patch:
             self.put(field, value)
 
     def absorb(self, later: Patch) -> None:
-        """Include a patch whose base is the outcome of this one."""
+        """Merge a later patch into this one. Its base must be the collection that this patch has produced."""
         self.changes |= later.changes
         self.size_bytes += later.size_bytes
         self.collection, self._before = later.collection, None

@@ -32,7 +32,7 @@ class Container(ABC):
     __slots__ = ("__weakref__", "garbage")
 
     garbage: Garbage | None
-    """Frees the container and its copies in steps; see `Collection.leave_to`."""
+    """Frees the container and its copies in slices; see `Collection.leave_to`."""
 
     @abstractmethod
     def put(self, field: Any, value: Any) -> Any:
@@ -44,7 +44,10 @@ class Container(ABC):
 
     @abstractmethod
     def parts(self) -> Parts:
-        """The lists and dictionaries that a large container has when the result is iterated, which may outlive it."""
+        """The container's lists and dictionaries, for `Garbage`.
+
+        The result may be iterated after the container is gone.
+        """
 
 
 class Elements:
@@ -62,7 +65,7 @@ class Elements:
         yield from self._parts[0] if len(self._parts) == 1 else zip(*self._parts, strict=True)
 
     def ranks_between(self, first: bytes, stop: bytes) -> range:
-        """The ranks of the fields from `first` up to, but without, `stop`. This must be the copy of a `Series`."""
+        """The ranks of the fields from `first` up to, but without, `stop`. Only for the copy of a `Series`."""
         return range(bisect_left(self._parts[0], (first,)), bisect_left(self._parts[0], (stop,)))
 
     def at_ranks(self, ranks: range) -> Iterator[tuple[Any, Any]]:
@@ -80,7 +83,7 @@ class PlaceIndex:
 
     def __init__(self, fields: Iterable[bytes]) -> None:
         self.chunks = [sorted(fields, key=crc32)]
-        """Only the first chunk may be empty."""
+        """The fields, in chunks. Only the first chunk may be empty."""
         self._places = [array("I", map(crc32, self.chunks[0]))]
         self._starts = [0]
         while self._try_split(0, len(self.chunks[0]) - SMALL_ELEMENTS):
@@ -123,7 +126,7 @@ class PlaceIndex:
 
 
 class Map[V](Container):
-    """A hash or a set."""
+    """The container of a hash or a set."""
 
     __slots__ = ("_index", "items")
 
@@ -138,7 +141,7 @@ class Map[V](Container):
         return self._index or PlaceIndex(self.items)
 
     def put(self, field: bytes, value: V | None) -> V | None:
-        """See `Container`."""
+        """Set or remove a field, and return its previous value."""
         items, index = self.items, self._index
         if value is None:
             old = items.pop(field, None)
@@ -155,16 +158,16 @@ class Map[V](Container):
         return old
 
     def copy(self) -> Elements:
-        """See `Container`. Two lists take less than half the time of a dictionary."""
+        """Copy the fields and the values into two lists, in less than half the time of copying a dictionary."""
         return Elements(self.garbage, list(self.items), list(self.items.values()))
 
     def parts(self) -> Parts:
-        """See `Container`."""
+        """The dictionary and the chunks of the index, for `Garbage`."""
         return chain(self.places.chunks, [self.items])
 
 
 class ScoredMap(Map[float]):
-    """A sorted set."""
+    """The container of a sorted set."""
 
     __slots__ = ("order",)
 
@@ -174,7 +177,7 @@ class ScoredMap(Map[float]):
         """Pairs of score and member."""
 
     def put(self, field: bytes, value: float | None) -> float | None:
-        """See `Container`."""
+        """Set or remove a member, keep `order` sorted, and return the previous score."""
         old, order = Map.put(self, field, value), self.order
         if old is not None:
             number, offset = order.find((old, field))
@@ -185,12 +188,12 @@ class ScoredMap(Map[float]):
         return old
 
     def parts(self) -> Parts:
-        """See `Container`."""
+        """The chunks of `order` and the parts of the map, for `Garbage`."""
         return chain(self.order.chunks, Map.parts(self))
 
 
 class Series[F: (int, bytes)](Container):
-    """A list or a stream."""
+    """The container of a list or a stream."""
 
     __slots__ = ("order",)
 
@@ -212,7 +215,7 @@ class Series[F: (int, bytes)](Container):
         return dict(chain.from_iterable(map(self.order.at_ranks, spans)))
 
     def put(self, field: F, value: bytes | None) -> bytes | None:
-        """See `Container`. The two ends need no search."""
+        """Set or remove a field, and return its previous value. A field at either end needs no search."""
         order, old = self.order, None
         chunks = order.chunks
         head, tail = chunks[0], chunks[-1]
@@ -238,9 +241,9 @@ class Series[F: (int, bytes)](Container):
         return old
 
     def copy(self) -> Elements:
-        """See `Container`."""
+        """Copy the pairs of field and value, in order."""
         return Elements(self.garbage, list(self.order))
 
     def parts(self) -> Parts:
-        """See `Container`."""
+        """The chunks of `order`, for `Garbage`."""
         return self.order.chunks

@@ -1,4 +1,4 @@
-"""Freeing large lists and dictionaries in steps: a million elements at once would block for a tenth of a second."""
+"""Freeing large lists and dictionaries in slices: a million elements at once would block for a tenth of a second."""
 
 import weakref
 from collections import deque
@@ -11,19 +11,22 @@ Parts = Iterable[list[Any] | dict[Any, Any]]
 
 
 class Garbage:
-    """What one node has yet to free. Its log owns this object, and its driver runs `free` as a task."""
+    """The lists and dictionaries that one node has yet to free. The driver runs `free` as a task."""
 
     def __init__(self) -> None:
         self.unused: deque[Parts] = deque()
-        """What nothing reads any more. Clearing the queue frees all of it at once."""
+        """The parts that nothing reads any more. Clearing the queue frees all of them at once."""
         self._in_use: dict[weakref.ref[object], Parts] = {}
 
     def add(self, parts: Parts) -> None:
-        """Take lists and dictionaries that nothing reads any more."""
+        """Queue lists and dictionaries that nothing reads any more."""
         self.unused.append(parts)
 
     def add_after(self, owner: object, parts: Parts) -> None:
-        """Take the parts of an object once it is gone. Rows, snapshots and tasks share it, and any may be the last."""
+        """Queue the parts of `owner` once it is gone.
+
+        Rows, snapshots and tasks share it, and any may be its last user.
+        """
         self._in_use[weakref.ref(owner, self._inherit)] = parts
 
     def _inherit(self, owner: weakref.ref[object]) -> None:

@@ -17,23 +17,23 @@ from collections.abc import Callable, Iterable, Mapping
 DATABASES = 16
 TEXT_KEY_BYTES = 1024
 KEY_BYTES = 64 << 10
-"""The longest key."""
+"""The length of the longest key."""
 
 POP_RECEIPTS_NAME = "\uffffpop receipts"
 TAKEN_JOBS_NAME = "\ufffftaken jobs".ljust(TEXT_KEY_BYTES)  # Too long for a text key: U+FFFF has three bytes.
 
 INTERNAL_NAMES = frozenset({POP_RECEIPTS_NAME, TAKEN_JOBS_NAME})
-"""The node's own collections. They belong to no database, and are neither counted nor deleted by expiry.
+"""The names of the node's own collections. They belong to no database, and are neither counted nor deleted by expiry.
 
 Their expiry time has always passed, so reads and listings skip them. No release has given a key a name that begins
-with U+FFFF and is longer than `TEXT_KEY_BYTES`, so all of those are free for this set.
+with U+FFFF and is longer than `TEXT_KEY_BYTES`, so any such name can be added to this set.
 """
 
 INTERNAL_EXPIRES_MS = 1
 """The expiry time of all internal rows."""
 
 INTERNAL_PREFIX = "\x7f!7c1e9b4f/"
-"""The beginning of all other internal names: strings, of which there can be many. It is as unlikely as a mark."""
+"""The prefix of the node's own strings, of which there can be many. A key is as unlikely to have it as a mark."""
 
 RECORDS_PREFIX, MESSAGES_PREFIX, SCRIPTS_PREFIX, HORIZONS_NAME = (f"{INTERNAL_PREFIX}{kind}/" for kind in "rmsh")
 
@@ -41,7 +41,10 @@ DATABASES_FLAG = "feature/databases"
 """The key of the metadata whose value is the mark. It is committed before the first marked name, and never changes."""
 
 MARK_START = "\x7f"
-"""Few keys begin with it, JSON does not escape it, and as ASCII it keeps a string at one byte a character."""
+"""The first character of a mark.
+
+Few keys begin with it, JSON does not escape it, and as ASCII it keeps a string at one byte a character.
+"""
 
 MARK_BYTE = ord(MARK_START)
 MARK_LENGTH = 11
@@ -77,7 +80,7 @@ class Database:
         self.set_mark(mark)
 
     def set_mark(self, mark: str) -> None:
-        """Change in place, so that connections can keep this object."""
+        """Change the mark in place, so that connections can keep this object."""
         self.mark = mark
         self.text_prefix, self.binary_prefix = f"{mark}{self.number:x}:", f"{mark}{self.number:x}="
         self.prefix = self.text_prefix if self.number else ""
@@ -94,7 +97,7 @@ class Database:
         return (self.text_prefix if text[0] == MARK_START and text.startswith(self.mark) else self.prefix) + text
 
     def name_of_text(self, text: str) -> str:
-        """The name of a text key. The names of those with a prefix, or after a key, relate to its name likewise."""
+        """The name of a text key. It also converts a prefix of keys, or the key after which a listing begins."""
         return (self.text_prefix if text.startswith(self.mark) else self.prefix) + text
 
     def text_of(self, name: str) -> str | None:
@@ -114,14 +117,14 @@ class Database:
         ]
 
     def count(self, total: int, by_prefix: Mapping[str, int]) -> int:
-        """Its share of `total` names, given how many begin with each prefix."""
+        """How many of `total` names belong to this database, given how many begin with each prefix."""
         if self.number:
             return by_prefix.get(self.text_prefix, 0) + by_prefix.get(self.binary_prefix, 0)
         others = range(1, DATABASES) if by_prefix else ()
         return total - sum([by_prefix.get(f"{self.mark}{other:x}{kind}", 0) for other in others for kind in ":="])
 
     def text_ranges(self, prefix: str) -> list[tuple[str, str | None]]:
-        """Where the text keys with a prefix are, in order: the first name of each range, and the one after it."""
+        """The ranges of names of the text keys with a prefix, in order. Each is its first name and the one after it."""
         start = self.name_of_text(prefix)
         if start != prefix or not self.mark.startswith(prefix):
             return [(start, _after_all(start))]
@@ -129,7 +132,10 @@ class Database:
         return [(start, self.mark), escaped, (self.mark + "g", _after_all(start))]  # "g" follows the last digit.
 
     def ranges(self, prefix: bytes) -> list[tuple[str, str | None]]:
-        """Like `text_ranges`, for all keys. They have some more if the prefix ends within a character."""
+        """The ranges of names of all keys with a prefix, text or binary, in order.
+
+        If the prefix ends within a character, the ranges also include some keys without it.
+        """
         binary = self.binary_prefix + prefix.decode("latin-1")
         ranges = [*self.text_ranges(prefix.decode("utf-8", "ignore")), (binary, _after_all(binary))]
         return sorted(ranges, key=lambda each: each[0])
@@ -142,7 +148,7 @@ def _after_all(prefix: str) -> str | None:
 
 
 class Names:
-    """The databases under one mark."""
+    """The 16 databases of a cluster, and the mark with which the names of their keys are made."""
 
     def __init__(self, mark: str = MARK_START + "-" * 10) -> None:
         self.mark = mark
@@ -168,7 +174,7 @@ class Names:
             self.set_mark(metadata[DATABASES_FLAG])
 
     def number_of(self, name: str) -> int:
-        """The database of a key's name. It is 0 if that is damaged, as it may be in a salvage."""
+        """The database of a key's name. It is 0 if the name is damaged, as it may be in a salvage."""
         return int(name[MARK_LENGTH], 16) if name.startswith(self.mark) and seems_marked(name) else 0
 
     def key_of(self, name: str) -> bytes:
@@ -182,11 +188,11 @@ class Names:
         return self.key_of(name).decode("utf-8", "backslashreplace")
 
     def describe(self, name: str) -> str:
-        """Like `printable`, with the database unless that is 0."""
+        """The key with this name as printable text, followed by its database unless that is 0."""
         number = self.number_of(name)
         return self.printable(name) + (f" (database {number})" if number else "")
 
     def needs_databases(self, names: Iterable[str]) -> bool:
-        """Whether any of these names or prefixes is that of anything but a text key of database 0."""
+        """Whether any of these names or prefixes belongs to a binary key, or to a database other than 0."""
         escaped = self.databases[0].text_prefix
         return any(name.startswith(self.mark) and not name.startswith(escaped) for name in names)

@@ -28,7 +28,7 @@ class SortedKeys:
         self._starts = [""]
         """The lower bound of each chunk, ascending."""
         self._chunks: list[dict[str, None]] = [{}]
-        """Only the first may be empty."""
+        """The keys, in chunks. Only the first chunk may be empty."""
 
     def add(self, key: str) -> None:
         """Add a key, unless it is there."""
@@ -61,7 +61,7 @@ class SortedKeys:
                 yield key
 
     def release(self) -> Iterator[None]:
-        """Free the keys, a chunk a step. The index is unusable afterwards."""
+        """A task that frees the keys, one chunk in each slice. The index is unusable afterwards."""
         while self._chunks:
             self._chunks.pop()
             yield

@@ -1,4 +1,4 @@
-"""Reading a whole stream, for as long as that takes. `stream_layout.py` has its layout."""
+"""A copy of a whole stream, which stays valid however long it is read. `stream_layout.py` has the layout."""
 
 from collections.abc import Iterator
 from itertools import starmap

@@ -54,7 +54,7 @@ def is_group_field(field: bytes) -> bool:
 
 
 class Head(NamedTuple):
-    """What a stream knows of the entries that it has had. Without counters, it is stored as the last id alone."""
+    """The head of a stream: its last id, and counters of its past entries. Without counters, only the id is stored."""
 
     last_id: bytes
     max_deleted_id: bytes = bytes(ID_BYTES)
@@ -70,49 +70,49 @@ class Head(NamedTuple):
 
     @property
     def has_counters(self) -> bool:
-        """Whether it knows more than the last id."""
+        """Whether the head has counters beside the last id."""
         return self.entries_added != UNKNOWN
 
     def encode(self) -> bytes:
-        """The stored form."""
+        """The stored form of the head."""
         counters = self.max_deleted_id + self.entries_added.to_bytes(8) if self.has_counters else b""
         return self.last_id + counters
 
 
 def prefix_of(kind: bytes, *names: bytes) -> bytes:
-    """What the fields of one kind begin with, within a group or within a group and a consumer."""
+    """The prefix of the fields of one kind of part, within a group or within a group and a consumer."""
     return kind + b"".join([b"%b%b\0" % (len(name).to_bytes(4), name) for name in names])
 
 
 def end_of(prefix: bytes) -> bytes:
-    """What sorts right behind all fields with one of these prefixes."""
+    """The first value that sorts after all fields with this prefix, which ends with a zero byte."""
     return prefix[:-1] + b"\1"
 
 
 class Cursor(NamedTuple):
-    """How far a group has read. The group exists as long as this does."""
+    """A consumer group's cursor: how far it has read. The group exists as long as its cursor does."""
 
     group: bytes
     last_delivered_id: bytes
     entries_read: int
 
     def fields(self) -> dict[bytes, bytes]:
-        """The stored form."""
+        """The field and value that store this cursor."""
         return {CURSORS + self.group: _encode(self[1:])}
 
 
 class Consumer(NamedTuple):
-    """A member of a group."""
+    """A consumer of a consumer group."""
 
     group: bytes
     name: bytes
     seen_ms: int
-    """When it was created, or last got an entry. A read that finds nothing writes nothing."""
+    """When the consumer was created, or last got an entry. A read that finds nothing does not update this."""
     active_ms: int
-    """When an entry last became pending for it."""
+    """When an entry last became pending for this consumer."""
 
     def fields(self) -> dict[bytes, bytes]:
-        """The stored form."""
+        """The field and value that store this consumer."""
         return {prefix_of(CONSUMERS, self.group) + self.name: _encode(self[2:])}
 
 
@@ -126,7 +126,7 @@ class PendingEntry(NamedTuple):
     deliveries: int
 
     def fields(self) -> dict[bytes, bytes]:
-        """The stored form, with its place in the index."""
+        """The two fields that store this pending entry: one by its id, and one in the index by consumer."""
         prefixes = prefix_of(PENDING, self.group), prefix_of(OWNED, self.group, self.consumer)
         return dict.fromkeys([prefix + self.id for prefix in prefixes], _encode(self[2:]))
 

@@ -6,7 +6,7 @@ No operation takes time in proportion to the number of keys, because the node do
   order. A small table is one dictionary, which saves the hash.
 * The size is kept up to date by each write. Replacing a short value by one of the same length needs no arithmetic.
 * A snapshot of a large table copies nothing. It keeps the old rows of keys that are written before it has read them.
-* The ordered index is built on first use, in steps (`sort`).
+* The ordered index is built on first use, by a task (`sort`).
 
 Under load a follower spends about a third of its time replacing rows, mostly waiting for memory. So a short value
 without a TTL is *packed* into one object instead of two: version, epoch and value in one `bytes`. A read unpacks it.
@@ -54,10 +54,10 @@ PAGE_KEYS = 1000
 """Keys in one page of `TableSnapshot.sorted_pages`."""
 
 KEY_OVERHEAD_BYTES = 160
-"""The memory that a key takes beside its name and value, about."""
+"""The approximate memory that a key takes beside its name and value."""
 
 TTL_OVERHEAD_BYTES = 128
-"""What a TTL adds to that: the row is not packed, and the leader indexes it."""
+"""The further memory of a key with a TTL: its row is not packed, and the leader indexes it."""
 
 _SHIFT = PLACE_BITS - (SHARDS - 1).bit_length()
 _HEAD = struct.Struct("<qq")
@@ -80,7 +80,7 @@ def _stored(version: int, epoch: int, value: bytes, encoding: int, expires_ms: i
 
 
 def _detached[S: _Stored](stored: S) -> S:
-    """A row that may be kept for long."""
+    """A row that may be kept for long: if it has a collection, that is replaced by a detached copy."""
     if isinstance(stored, CollectionRow):
         return msgspec.structs.replace(stored, collection=stored.collection.detached())
     return stored
@@ -110,7 +110,7 @@ class Table(_Rows):
 
     def __init__(self, garbage: Garbage | None = None) -> None:
         self._garbage = garbage
-        """Frees large collections in steps. Without it, they are freed at once."""
+        """Frees large collections in slices. Without it, they are freed at once."""
         self.size_bytes = 0
         """The length of all keys and strings, and the size of all collections."""
         self.collection_count = self.list_count = 0
@@ -119,12 +119,12 @@ class Table(_Rows):
         self.prefix_counts: dict[str, int] = {}
         """The number of names that may be marked, by their prefix. The table need not know the mark."""
         self.prefix_ttl_counts: dict[str, int] = {}
-        """The same for those with a TTL."""
+        """The number of names that may be marked and have a TTL, by their prefix."""
         self.internal_strings: set[str] = set()
         """The names that begin with `INTERNAL_PREFIX`."""
         self._internal_string_bytes = 0
         self.ttl_index: TtlIndex | None = None
-        """If set, each write keeps it up to date."""
+        """The index of the keys with a TTL. If it is set, each write keeps it up to date."""
         self._count = 0
         self._small: dict[str, _Stored] | None = {}
         """All rows, until the table is split."""
@@ -137,7 +137,7 @@ class Table(_Rows):
 
     @property
     def data_bytes(self) -> int:
-        """The memory that the keys and values take, about. Internal strings have their own limits."""
+        """The approximate memory that the keys and values take. Internal strings have their own limits."""
         overhead_bytes = KEY_OVERHEAD_BYTES * self._count + TTL_OVERHEAD_BYTES * self.ttl_count
         return self.size_bytes + overhead_bytes - self._internal_string_bytes
 
@@ -175,7 +175,7 @@ class Table(_Rows):
             yield list(rows)
 
     def live_items(self) -> Iterator[tuple[str, Row]]:
-        """Each key that stays, with the row that it has when it is reached. The table may change meanwhile."""
+        """Yield each key that stays in the table, with its row at that time. The table may change meanwhile."""
         for key in self:
             if (row := self.find(key)) is not None:
                 if row.encoding >= HASH:
@@ -192,7 +192,7 @@ class Table(_Rows):
             ]
 
     def snapshot(self) -> TableSnapshot:
-        """The table as it is now; later writes do not change that."""
+        """A snapshot of the table as it is now. Later writes do not change it."""
         if self._small is not None and self.size_bytes > SMALL_SNAPSHOT_BYTES:
             self._split()
         if self._small is not None:
@@ -206,7 +206,7 @@ class Table(_Rows):
         return snapshot
 
     def live_snapshots(self) -> list[TableSnapshot]:
-        """The snapshots that each write must serve."""
+        """The snapshots that are still in use, for which each write must preserve the old row."""
         snapshots = [snapshot for reference in self._snapshots if (snapshot := reference()) is not None]
         self._snapshots = [weakref.ref(snapshot) for snapshot in snapshots]
         return snapshots
@@ -237,7 +237,10 @@ class Table(_Rows):
         return self._order is not None and self._unsorted is None
 
     def sort(self) -> Generator[None]:
-        """Build the ordered index, a shard a step; no step if it is complete. From then on writes maintain it."""
+        """A task that builds the ordered index, one shard in each slice. From then on, writes maintain the index.
+
+        It does not yield if the index is complete.
+        """
         if self._order is None:
             self._order, self._unsorted = SortedKeys(), self.key_pages()
         for keys in self._unsorted or ():
@@ -254,7 +257,7 @@ class Table(_Rows):
         return self._order.among(prefix, after)
 
     def keys_in(self, ranges: Iterable[tuple[str, str | None]], after: str | None = None) -> Iterator[str]:
-        """Like `sorted_keys`, for the ranges of a `Database`. Internal names are left out."""
+        """The names in the ranges of a `Database` that are above `after`, in order. Internal names are left out."""
         for start, end in ranges:
             if after is not None and after >= start:
                 keys = self.sorted_keys("", after)
@@ -263,7 +266,7 @@ class Table(_Rows):
             yield from filterfalse(is_internal, keys if end is None else takewhile(end.__gt__, keys))
 
     def keys_of(self, database: Database, prefix: bytes = b"") -> Iterator[str]:
-        """The names of a database, at least those of keys with `prefix`. Without the index, this passes over all."""
+        """The names of a database, at least those of keys with `prefix`. Without the index, this reads all keys."""
         if self.is_sorted:
             return self.keys_in(database.ranges(prefix))
         return chain.from_iterable(map(database.among, self.key_pages() if self.count_of(database) else ()))
@@ -450,7 +453,7 @@ class Table(_Rows):
                 snapshot.preserve(key, is_deleted=content is None)
 
     def release(self) -> Generator[None]:
-        """Free the rows of a table that was replaced, a shard a step. Its live snapshots raise from now on.
+        """A task that frees a replaced table, one shard in each slice. Its live snapshots raise from now on.
 
         The internal strings stay: a flush may have spared them, and a checkpoint in progress still reads this table.
         """
@@ -482,26 +485,26 @@ class TableReplaced(Exception):
 
 
 class TableSnapshot(_Rows):
-    """A table as it was at one time.
+    """A snapshot: a table as it was at one time.
 
     It holds the old rows of the keys written since. `drain` and `sorted_pages` read it once, and free what they pass.
     """
 
     def __init__(self, table: Table) -> None:
         self.is_void = False
-        """The table is being freed."""
+        """Whether the table is being freed, so that this snapshot cannot be read any more."""
         self._table = table
         self._count = len(table)
         self._old: dict[int, dict[str, _Stored | None]] = {}
-        """What differs from the table, by shard. `None`: the key did not exist."""
+        """The old rows that differ from the table's, by shard. `None`: the key did not exist."""
         self._deleted = SortedKeys()
-        """Includes every key of the snapshot that the table lacks."""
+        """An index that includes every key of the snapshot that the table lacks."""
         self._drained_shards = 0
         self._after = ""
         """The last key that `sorted_pages` has passed."""
 
     def preserve(self, key: str, *, is_deleted: bool) -> None:
-        """The table, which is split, is about to write or delete `key`."""
+        """Keep the present row of `key`, which the table is about to write or delete. The table must be split."""
         shard = place_of(key) >> _SHIFT
         if shard < self._drained_shards or key <= self._after:
             return

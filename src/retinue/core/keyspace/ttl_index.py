@@ -20,7 +20,7 @@ class TtlIndex:
         self._starts = [(0, "")]
         """The lower bound of each chunk, ascending."""
         self._chunks: list[dict[str, int]] = [{}]
-        """Only the first may be empty."""
+        """The keys with their timestamps, in chunks. Only the first chunk may be empty."""
 
     def add(self, key: str, expires_ms: int) -> None:
         """Add a key, unless it is there."""
@@ -62,7 +62,7 @@ class TtlIndex:
         return taken
 
     def release(self) -> Generator[None]:
-        """Free the keys, a chunk a step. The index is unusable afterwards."""
+        """A task that frees the keys, one chunk in each slice. The index is unusable afterwards."""
         while self._chunks:
             del self._chunks[-1], self._starts[-1]
             yield

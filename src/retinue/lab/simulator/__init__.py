@@ -1,9 +1,9 @@
 """Deterministic simulation: whole clusters on virtual time, with the real core and faults drawn from a seed.
 
-How a run works (`simulation`):
+Begin with `simulation`. A run works as follows:
 
 1. The seed draws a plan (`faults`): the write quorum, the network conditions, and how often each fault is injected.
-2. A cluster of six nodes starts (`cluster`). Each node steps the core and the executor (`node`), commits to a disk in
+2. A cluster of six nodes starts (`cluster`). Each node drives the core and the executor (`node`), commits to a disk in
    memory (`disk`) and sends messages (`network`). Everything happens in the order of one heap of actions
    (`virtual_time`). So a run takes only its CPU time, and a seed always gives the same run.
 3. Clients read and write (`clients`, `pipelines`) while faults are injected. An oracle sees all disks at once and

@@ -2,7 +2,8 @@
 
 Each proxy serves a writer, a worker and a subscriber. The writer sends pipelines on keys of its own, so a sequential
 model knows every reply. It also pushes numbered jobs and publishes numbered messages, which the other two must get once
-and in order. No client may see an error, except for a full disk, and only forgetful leaders may close a circuit.
+and in order. No client may see an error, except for a full disk, and a circuit may be closed only in runs whose leaders
+delete its record early.
 """
 
 from collections import deque
@@ -25,9 +26,9 @@ KEY_PREFIX = "proxied/"
 
 POLL_MS, THINK_MS = 30.0, 30.0
 CUT_MS = 400.0
-"""A client's link is cut about this often."""
+"""The average time between two cuts of a client's link."""
 ABSENCE_MS = 1800.0
-"""After some cuts, it stays away for up to this long."""
+"""The longest time for which a client stays away after some of the cuts."""
 
 
 class CircuitWorkload:
@@ -78,7 +79,7 @@ class CircuitWorkload:
 
 
 class _Sequence:
-    """Numbered jobs or messages. One may arrive before its sender has the reply."""
+    """The numbered jobs or messages that were sent and received. One may arrive before its sender has the reply."""
 
     def __init__(self, name: str, report: Callable[[str, str], None]) -> None:
         self.key = f"{KEY_PREFIX}{name}".encode()
@@ -104,7 +105,7 @@ class _Sequence:
 
 
 class _Proxy:
-    """Follows the node that serves in the highest epoch, and has the model of its clients."""
+    """A simulated proxy with three clients and their model. It follows the node that serves in the highest epoch."""
 
     def __init__(self, name: str, workload: CircuitWorkload) -> None:
         self.name, self.workload, self.cluster, self.time = name, workload, workload.cluster, workload.cluster.time
@@ -127,7 +128,7 @@ class _Proxy:
         return not is_complete or any(client.expecting for client in self._clients)
 
     def _poll(self) -> None:
-        """A proxy may take a while to hear of a successor."""
+        """Look for a later leader, which may take several polls to be noticed, and maintain the clients' links."""
         if self.has_ended:
             return
         self.time.after(2 * POLL_MS * self.time.random.random(), self._poll)
@@ -141,7 +142,7 @@ class _Proxy:
             client.maintain_link()
 
     def end(self) -> None:
-        """A circuit is closed, so the model is of no more use. The other clients leave."""
+        """End this proxy and let its clients leave: once a circuit is closed, the model no longer predicts replies."""
         self.has_ended = True
         for client in self._clients:
             client.circuit.leave()
@@ -246,7 +247,7 @@ class _Connection:
         self.to_leader.send(lambda: None if self.is_reset else self.node.deliver(lambda _: action()), late_ms)
 
     def arrive(self, data: bytes) -> None:
-        """On the node: a frame, or with an empty string the end of the connection."""
+        """Deliver a frame on the node. An empty string stands for the end of the connection."""
         if self.link is None or self.link.is_closed:
             return
         if not data:
@@ -260,7 +261,7 @@ class _Connection:
 
 
 class _Client:
-    """One client, and the ports of its circuit."""
+    """One client of a proxy. It also provides the clock and the connections that the proxy's real circuit uses."""
 
     def __init__(self, name: str, proxy: _Proxy) -> None:
         self.name, self._proxy, self._workload, self._time = name, proxy, proxy.workload, proxy.time
@@ -348,7 +349,7 @@ class _Client:
                 self.maintain_link()
 
     def drop_link(self) -> None:
-        """What was sent may still arrive, and the node may learn of the end much later."""
+        """Drop the client's link. What was sent may still arrive, and the node may learn of the end much later."""
         if (connection := self._connection) is not None:
             self._time.note(self.name, "loses its link")
             self._connection = None
@@ -356,7 +357,7 @@ class _Client:
             connection.send(partial(connection.arrive, b""), 300 * self._time.random.random() ** 3)
 
     def _open(self, connection: _Connection, epoch: int, number: int) -> None:
-        """On the node: `PROXY OPEN`."""
+        """Handle `PROXY OPEN` on the node: accept the link if the node serves in this epoch."""
 
         def to_proxy(data: bytes) -> None:
             connection.to_proxy.send(partial(self._receive, connection, data))

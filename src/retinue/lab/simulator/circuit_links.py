@@ -75,7 +75,7 @@ class _Slot:
 
 
 class _Write(_Slot):
-    """`INCR`, `RPUSH`, `LPOP` or `PUBLISH`."""
+    """A command that writes or publishes: `INCR`, `RPUSH`, `LPOP` or `PUBLISH`."""
 
     reads = True
 
@@ -108,7 +108,7 @@ class _Write(_Slot):
 
 
 class _Read(_Write):
-    """A `GET` in the lane."""
+    """A `GET` that runs in the executor, behind the writes of its lane."""
 
     def run(self, state: State) -> Writes:
         self.commit_reply, self.needs_confirmation = _count_in(state.get(self.keys[0])), False
@@ -169,7 +169,7 @@ class SimulatedLink:
         self._beat()
 
     def soon(self, action: Callable[[], None], delay_ms: float = 0.0) -> None:
-        """Act when the node runs and its state is durable, unless this link has ended by then."""
+        """Call `action` when the node runs and its state is durable, unless this link has ended by then."""
         if delay_ms:
             self._executor.host.call_later(delay_ms / 1000, partial(self.soon, action))
         elif self._node.executor is self._executor:
@@ -233,7 +233,10 @@ class SimulatedLink:
             self.end.fence(self.defer())
 
     def _must_wait(self, name: bytes) -> bool:
-        """A read behind writes joins their lane, or waits for their replies."""
+        """Whether the next request must wait.
+
+        At random, a read behind writes joins their lane or awaits their replies.
+        """
         if self.slots and not isinstance(self.slots[-1], _Write):
             return True
         if name == b"GET":
@@ -280,7 +283,7 @@ class SimulatedLink:
     # --- the client's state, which consists of its subscriptions ---
 
     def portable_state(self) -> PortableState:
-        """What the next link needs of it."""
+        """The client's state that the next link of the circuit needs."""
         return PortableState(b"", 2, 0, "", {}, False, len(self.subscriptions), -1, False)
 
     def restore(self, state: PortableState) -> None:
@@ -302,12 +305,12 @@ class SimulatedLink:
         self._out += OK + END, missed
 
     def missed(self, after: int, channels: Container[bytes], patterns: Iterable[bytes]) -> Generator[None, None, bytes]:
-        """What these subscriptions would have got since a cursor."""
+        """The messages that these subscriptions have missed since the version `after`."""
         yield
         return _encoded(self._executor.messages.between(after, self.delivered_version), channels)
 
     def deliver(self, published: Sequence[Published]) -> None:
-        """Add those of these trusted messages to its output to which it has subscribed."""
+        """Send the client the trusted messages of the channels to which it has subscribed."""
         for version, messages in published:
             if (own := _encoded(messages, self.subscriptions.channels)) and self.end.takes_messages(version):
                 self._out.append(own)
@@ -317,7 +320,7 @@ class SimulatedLink:
     # --- output ---
 
     def write(self, reply: bytes) -> None:
-        """Add to the output buffer, which `advance` flushes."""
+        """Add a reply to the output buffer, which `advance` flushes."""
         self._out.append(reply)
 
     def take_output(self) -> list[bytes]:

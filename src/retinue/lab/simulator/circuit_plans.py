@@ -19,7 +19,10 @@ _SHORT_KEEP_MS = 200.0
 
 
 def draw_circuits(rng: random.Random) -> SeedPlan:
-    """Clients of proxies; in half of the runs with few faults, and in a quarter with leaders that forget early."""
+    """A plan with clients of proxies.
+
+    Half of the runs have few faults, and in a quarter leaders delete records early.
+    """
     plan = rng.choice(_BASES)(rng)
     is_calm = rng.random() < 0.5
     faults = {fault: min(count, 2) if is_calm else count for fault, count in plan.faults.items()}
@@ -28,5 +31,5 @@ def draw_circuits(rng: random.Random) -> SeedPlan:
 
 
 def draw_forgetful(rng: random.Random) -> SeedPlan:
-    """Clients of proxies that stay away for longer than leaders keep their records and messages."""
+    """A plan with clients of proxies that stay away for longer than leaders keep their records and messages."""
     return msgspec.structs.replace(draw_circuits(rng), circuit_keep_ms=_SHORT_KEEP_MS)

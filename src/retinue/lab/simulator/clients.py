@@ -11,7 +11,8 @@ history.
 * batches that write three keys whose numbers always have the same sum, and scans of them;
 * transactions: writes that take effect only if no key that the client has read has changed since.
 
-An operation is a generator. It yields a `_Request` and receives the response, or yields a pause in milliseconds.
+An operation is a *flow*: a generator that yields a `_Request` and receives the response, or yields a pause in
+milliseconds.
 """
 
 import json
@@ -60,7 +61,7 @@ _Flow = Generator[_Request | float, Any]
 
 
 class SimulatedClient:
-    """A correct client."""
+    """A simulated client that follows the rules for retries and sessions. Mutants break them."""
 
     KINDS = ("read", "write", "delete", "list", "counter", "set", "sum", "transaction")
 
@@ -82,7 +83,7 @@ class SimulatedClient:
         self.stopped = False
         self.busy = False
         self.known: dict[str, tuple[str | None, int]] = {}
-        """The value and version of each key that it has seen, unless the key may have changed since."""
+        """The value and version of each key that the client has seen, unless the key may have changed since."""
         self.session = (0, 0)
         self._count = 0
 
@@ -97,7 +98,7 @@ class SimulatedClient:
             self.do(getattr(self, f"_{kind}")())
 
     def do(self, flow: _Flow, response: CallResult | None = None) -> None:
-        """Resume these steps. After the last one, wait for a think time and start the next operation."""
+        """Resume an operation's flow. When it ends, wait for a think time and start the next operation."""
         try:
             yielded = flow.send(response)
         except StopIteration:
@@ -105,9 +106,8 @@ class SimulatedClient:
             return
         if isinstance(yielded, _Request):
             wait_ms = self.workload.timeout_ms * (1.2 + self.time.random.random())
-            self.cluster.calls.send(
-                Call(yielded.node, partial(self.do, flow), yielded.request_id), yielded.make, wait_ms
-            )
+            call = Call(yielded.node, partial(self.do, flow), yielded.request_id)
+            self.cluster.calls.send(call, yielded.make, wait_ms)
         else:
             self.time.after(yielded, self.do, flow)
 
@@ -158,7 +158,7 @@ class SimulatedClient:
         )
 
     def _transaction(self) -> _Flow:
-        """Write one or two registers, provided that none of those that the client knows has changed."""
+        """Write one or two registers, provided that no register has changed since the client last saw it."""
         registers = self.workload.registers
         unknown = [key for key in registers if key not in self.known]
         if unknown:

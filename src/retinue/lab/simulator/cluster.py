@@ -44,7 +44,10 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SimulatedCluster:
-    """Nodes on virtual time. The first member is the configured leader. `mutant`: see `part`."""
+    """A cluster of nodes on virtual time. The first member is the configured leader.
+
+    `mutant` is a subclass that replaces one part of the simulation (`part`).
+    """
 
     def __init__(
         self, setup: Setup, seed: int, network_faults: NetworkFaults, *, mutant: type = object, tracing: bool = False
@@ -61,7 +64,7 @@ class SimulatedCluster:
         self.on_second_cluster: Callable[[], None] = lambda: None
         """Called when a node of another cluster has found that out."""
         self.on_event: Callable[[SimulatedNode, Event, Sequence[Effect]], None] | None = None
-        """Called after each step of a node of this cluster."""
+        """Called after each event that a node of this cluster has handled."""
         self._mutant = mutant
         self._isolated: set[str] = set()
         for name in self.names:
@@ -123,7 +126,7 @@ class SimulatedCluster:
     # --- leadership ---
 
     def serving(self) -> list[SimulatedNode]:
-        """Nodes that lead, as far as they know, except in a second cluster."""
+        """The nodes that serve as the leader, as far as they know. Those of a second cluster are left out."""
         return [node for node in self.nodes.values() if node.serving and not node.is_astray]
 
     def can_write(self) -> bool:
@@ -188,7 +191,7 @@ class SimulatedCluster:
             self.network.cut(self._links(name))
 
     def heal(self, name: str) -> None:
-        """Undo `cut_off`. Does nothing unless the node is cut off."""
+        """Reconnect a node that `cut_off` has partitioned. Does nothing for any other."""
         if name in self._isolated:
             self._isolated.remove(name)
             self.network.heal(self._links(name))

@@ -46,7 +46,7 @@ class CommandRun(msgspec.Struct):
     is_blocking: bool
     result: Result | None = None
     is_heard: bool = True
-    """Its client was there for the reply."""
+    """The command's client was still connected when the reply came."""
 
     @property
     def popped(self) -> bytes:
@@ -66,7 +66,7 @@ class _Shown(NamedTuple):
     first: int
     last: int
     epoch: int = 0
-    """It need not be committed, if it is in the log of this epoch's leader."""
+    """If set, the state need not be committed, as long as it was in the log of this epoch's leader."""
 
 
 class _Delivery(NamedTuple):
@@ -76,13 +76,13 @@ class _Delivery(NamedTuple):
 
 
 class CollectionLedger:
-    """What the nodes and the clients have done with collections."""
+    """Records what nodes and clients do with collections, and checks it against the model at the end."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self.report = cluster.oracle.report
         self.runs: dict[object, CommandRun] = {}
-        """By command."""
+        """The last run of each command."""
         self.numbers = itertools.count(1)
         self._shown: list[_Shown] = []
         self._acknowledged = dict.fromkeys(COLLECTION_KEYS, 0)
@@ -94,7 +94,7 @@ class CollectionLedger:
     # --- observing ---
 
     def note_event(self, replica: Replica, event: Event, effects: Sequence[Effect]) -> None:
-        """Note the entries, restarts, snapshots and transfers of a step."""
+        """Note the entries, restarts, snapshots and transfers of one event."""
         if type(event) is Started:
             self.note_trusted(f"{replica.name} after a restart", replica.log)
             replica.log.on_trusted = lambda entry: self._trusted.update({entry.version: entry})
@@ -220,7 +220,8 @@ class CollectionLedger:
 def _unreported(receipts: KeyHistory, version: int, key: str, runs: Sequence[CommandRun]) -> set[bytes]:
     """The elements or members of a key that an entry may move without a result for any client.
 
-    It may give back those of the receipts that it removes. And a pop whose client has gone ends as if it had given up.
+    The entry may give back the elements of the pop receipts that it removes. And a pop whose client has gone ends as if
+    it had given up.
     """
     before, after = (set(() if each is None else each.elements) for each in map(receipts.at, (version - 1, version)))
     moved = Counter(

@@ -27,7 +27,7 @@ FINAL_HOLD_MS = 50.0
 """Pop receipts are held this long once the faults are over."""
 
 STALLED_TICKS = 2
-"""A waiter whose key has elements is woken within fewer ticks."""
+"""The number of ticks after which it is a violation that a waiter has not been woken although its key has elements."""
 
 _FIELDS = [b"f%d" % number for number in range(12)]
 
@@ -94,7 +94,7 @@ class _BlockingPop:
         self.attempts: list[int] = []
         """The number of each attempt, in the order of all commands."""
         self.misses: list[int] = []
-        """Those that found nothing."""
+        """The numbers of the attempts that found nothing."""
 
     def attempt(self, state: State) -> Found | None:
         self.attempts.append(next(self.ledger.numbers))
@@ -110,7 +110,7 @@ class _BlockingPop:
         return None
 
     def _check_turn(self) -> None:
-        """No older waiter for all of its keys has been left waiting since this one last found nothing."""
+        """Report a violation if an older waiter for these keys had no attempt since this one last found nothing."""
         for other in self.others if self.misses else ():
             is_older = other.misses and other.misses[0] < self.attempts[0] and other.attempts[-1] < self.misses[-1]
             if is_older and other.is_waiting and {*self.waiter.keys} <= {*other.waiter.keys}:

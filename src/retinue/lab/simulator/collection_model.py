@@ -25,12 +25,12 @@ class Value(NamedTuple):
 
     type: int
     elements: tuple[Any, ...]
-    """Of a list, its elements; of a string, its bytes; else sorted pairs of field and value."""
+    """The elements of a list, the bytes of a string, or else sorted pairs of field and value."""
     expires_ms: int = 0
 
 
 def value_of(row: Row | None) -> Value | None:
-    """What a row shows a reader."""
+    """Convert a row of the store to the model's `Value`; `None` for an absent key."""
     if row is None:
         return None
     if not isinstance(row, CollectionRow):
@@ -59,7 +59,7 @@ class ModelCommand(NamedTuple):
     """A command on one key."""
 
     name: str
-    """`push`, `pop`, `put`, `expire`, `read`; or, without reading the key, `set` and `delete`."""
+    """The command: `push`, `pop`, `put`, `expire` or `read`; or `set` or `delete`, which do not read the key."""
     key: str
     type: int = 0
     argument: Any = None
@@ -67,11 +67,11 @@ class ModelCommand(NamedTuple):
 
     @property
     def reads(self) -> bool:
-        """Whether it depends on what the key has."""
+        """Whether the command depends on the key's current value."""
         return self.name not in ("set", "delete")
 
     def outcome(self, old: Value | None) -> Value | None:
-        """What it makes of a value."""
+        """The value that the key has after this command, if it had `old` before; `None` for an absent key."""
         if not self.reads:
             return None if self.argument is None else Value(0, (self.argument,))
         if self.name == "read" or (old is not None and old.type != self.type):

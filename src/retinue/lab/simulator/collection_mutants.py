@@ -124,7 +124,7 @@ class _TransfersUndrained(LeadershipTransfer):
 
 @mutant("a waiter that takes nothing passes the wake on", draw_waiting)
 class _WakeNotPassedOn(Waiters):
-    """Both methods pass the wake on, and on a healthy cluster either makes up for the other."""
+    """Breaks both places in which a waiter wakes the next: on a healthy cluster either makes up for the other."""
 
     def turns(self, state: State) -> Iterator[Lane]:
         for lane in super().turns(state):

@@ -39,7 +39,7 @@ class SimulatedDisk(MemoryStore):
             self._unfinished = 0
 
     def install(self, save: Install) -> None:
-        """Replace everything up to the snapshot."""
+        """Install a snapshot: it replaces the slices, and the log up to its version."""
         super().install(save)
         self.slices, self.covered, self._unfinished = [*save.slices], save.trusted, 0
 

@@ -27,7 +27,7 @@ from retinue.node.writes.watched_keys import WatchedKeys
 # --- same cycle ---
 
 
-@mutant("commands run in the step that gives their entry its version", draw_pipelined)
+@mutant("commands run in the cycle that gives their entry its version", draw_pipelined)
 class _VersionsComeLater(Executor):
     late: Sequence[Write] = ()
 
@@ -56,7 +56,7 @@ class _ConditionsOnPending(KeyConflicts):
         return False
 
 
-@mutant("a command waits for the other entries of its own step", draw_pipelined)
+@mutant("a command waits for the other entries of its own pass", draw_pipelined)
 class _ReadsPastClosedBatch(KeyConflicts):
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
         self.owners.clear()

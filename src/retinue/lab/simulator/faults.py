@@ -27,11 +27,14 @@ SUPERVISION_MS = 150.0
 PROMOTION_DEADLINE_MS = 1000.0
 
 LONG_STEP_MS = 600.0
-"""How long an announcement holds. A step repeats it after up to half of that."""
+"""How long the announcement of a long step holds. A busy node repeats it after up to half of that time."""
 
 HEALED_PROMISE_BYTES = 300
-"""During faults a promise carries about one entry a message, to stress its reassembly. At that rate a long log needs
-more round trips than fit before the deadline for convergence, so this slowdown ends with the faults."""
+"""The size limit of a promise's chunk once the faults are over.
+
+During faults a promise carries about one entry a message, to stress its reassembly. At that rate a long log needs more
+round trips than fit before the deadline for convergence.
+"""
 
 
 class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,11 +62,11 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
     ambush: float = 0.0
     """Probability that a node with another disk starts partitioned from the leader, just before a take-over there."""
     disaster: bool = False
-    """First, so many disks are lost that one replica of each write is left; an operator must accept the loss."""
+    """The run first loses so many disks that one replica of each write is left; an operator must accept the loss."""
     pipelines: int = 0
     """The number of `PipelineClient`s, in addition to `clients`."""
     flushes: bool = False
-    """Those clients also flush, so the others must not write."""
+    """The pipeline clients also flush, so the other clients must not write."""
     collection_clients: int = 0
     """The number of clients in `collection_clients.py`, in addition to the others."""
     collection_think_ms: float = 0.0
@@ -83,7 +86,7 @@ class SeedPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_only_long_steps(self) -> bool:
-        """Whether nothing else happens, so that the first leader must stay."""
+        """Whether long steps are the only fault, so that the first leader must stay."""
         return self.faults.keys() == {"long_step"}
 
     def has(self, *faults: str) -> bool:
@@ -164,7 +167,10 @@ class FaultInjector:
             self._later(1500, self._resume, node, node.incarnation)
 
     def long_step(self) -> None:
-        """A node is stalled by its work. If that is the only kind of fault, it needs all links to be up."""
+        """A node is silent in a long step.
+
+        If that is the only kind of fault, it happens only while all links are up.
+        """
         node = self._any()
         is_linked = len(self.cluster.network.links) == len(self.names) - 1 and any(
             all(each.promised for each in leader.leadership.progress.values())
@@ -337,7 +343,7 @@ class FaultInjector:
     # --- leadership and entries ---
 
     def promote(self) -> None:
-        """One take-over after another, each before the previous one has reached all nodes."""
+        """Promote a burst of random nodes, each before the previous take-over has reached all nodes."""
         wait_ms = 0.0
         for _ in range(self.plan.burst):
             self.time.after(wait_ms, self._do, self._promote_one_of, self.names)
@@ -398,7 +404,7 @@ class FaultInjector:
             self.time.after(100 * self.time.random.random(), self._do, self._cut, pairs, 300.0, flaps - 1)
 
     def _draw_cut(self) -> Pairs:
-        """Two sides, one node alone, or single pairs; in both directions or in one."""
+        """Draw a partition: two sides, one node alone, or a single pair; in both directions or in one."""
         random, names = self.time.random, self.names
         kind = random.random()
         if kind < 0.4:
@@ -486,7 +492,7 @@ def draw_plan(rng: random.Random) -> SeedPlan:
 
 
 def draw_mixed(rng: random.Random) -> SeedPlan:
-    """The usual faults, each with a random count."""
+    """A plan with the usual faults, each with a random count."""
     write_quorum = rng.choice((3, 3, 3, 3, 2, 4, 1, 5))
     fixed_leader = rng.random() < 0.12
     stormy = rng.random() < 0.5
@@ -571,7 +577,7 @@ def _changed(plan: SeedPlan, faults: Mapping[str, int], **changes: object) -> Se
 
 
 def draw_scattered(rng: random.Random) -> SeedPlan:
-    """Reordered and lost entries under frequent take-overs: holes and conflicting entries."""
+    """A plan with reordered and lost entries under frequent take-overs: holes and conflicting entries."""
     plan = draw_mixed(rng)
     return _changed(
         plan,
@@ -592,12 +598,12 @@ def draw_scattered(rng: random.Random) -> SeedPlan:
 
 
 def draw_injected(rng: random.Random) -> SeedPlan:
-    """Like `draw_scattered`, with entries that clients inject under the same versions."""
+    """A plan with reordered and lost entries under frequent take-overs, and clients that inject entries."""
     return _changed(draw_scattered(rng), {"inject": 200})
 
 
 def draw_deserted(rng: random.Random) -> SeedPlan:
-    """Leaders that are partitioned and deposed without noticing, and clients that keep reading from them."""
+    """A plan with partitioned leaders that are deposed without noticing, and clients that keep reading from them."""
     plan = draw_mixed(rng)
     attempts = min(2, plan.workload.attempts)
     return _changed(
@@ -616,7 +622,7 @@ def draw_deserted(rng: random.Random) -> SeedPlan:
 
 
 def draw_impatient(rng: random.Random) -> SeedPlan:
-    """Clients that retry early, while their first attempt is still in flight."""
+    """A plan with clients that retry early, while their first attempt is still in flight."""
     plan = draw_mixed(rng)
     return msgspec.structs.replace(
         plan,
@@ -629,7 +635,7 @@ def draw_impatient(rng: random.Random) -> SeedPlan:
 
 
 def draw_replaced(rng: random.Random) -> SeedPlan:
-    """Disks that are replaced, and old ones that come back, during replication and take-overs."""
+    """A plan with disks that are replaced, and old ones that come back, during replication and take-overs."""
     plan = draw_mixed(rng)
     return _changed(
         msgspec.structs.replace(
@@ -661,13 +667,13 @@ def draw_replaced(rng: random.Random) -> SeedPlan:
 
 
 def draw_damaged(rng: random.Random) -> SeedPlan:
-    """Disks that lose their newest commits, shortly before other nodes need them."""
+    """A plan with disks that lose their newest commits, shortly before other nodes need them."""
     plan = draw_replaced(rng)
     return _changed(plan, {"wipe": rng.choice((0, 0, 4)), "damage": rng.choice((4, 8, 12))})
 
 
 def draw_rolled_back(rng: random.Random) -> SeedPlan:
-    """One disk that is set back to a snapshot, among so few other faults that its leader often outlives it."""
+    """A plan that sets one disk back to a snapshot, with so few other faults that the leader often stays."""
     plan = draw_mixed(rng)
     return _changed(
         plan,
@@ -679,13 +685,13 @@ def draw_rolled_back(rng: random.Random) -> SeedPlan:
 
 
 def draw_disaster(rng: random.Random) -> SeedPlan:
-    """More disks are lost at once than the others can replace; later old ones come back, one by one."""
+    """A plan in which more disks are lost at once than the others can replace; later old ones come back, one by one."""
     plan = draw_replaced(rng)
     return _changed(plan, {"reconfigure": 0}, write_quorum=rng.choice((3, 3, 4)), disaster=True)
 
 
 def draw_rebootstrapped(rng: random.Random) -> SeedPlan:
-    """A leader on an empty disk that could bootstrap a cluster while the nodes with all the data are down.
+    """A plan in which a leader on an empty disk could bootstrap a cluster while the nodes with the data are down.
 
     An operator then promotes another node: if a write needs every node, the others cannot elect one.
     """
@@ -701,7 +707,7 @@ def draw_rebootstrapped(rng: random.Random) -> SeedPlan:
 
 
 def draw_elected(rng: random.Random) -> SeedPlan:
-    """Leaders that crash, pause and are partitioned, with automatic failover and no manual promotion."""
+    """A plan with leaders that crash, pause and are partitioned, with automatic failover and no manual promotion."""
     plan = draw_mixed(rng)
     return _changed(
         plan,
@@ -717,7 +723,7 @@ def draw_elected(rng: random.Random) -> SeedPlan:
 
 
 def draw_long_steps(rng: random.Random) -> SeedPlan:
-    """Long steps on a healthy cluster with elections."""
+    """A plan with long steps on a healthy cluster with elections."""
     plan = draw_elected(rng)
     return msgspec.structs.replace(
         plan,
@@ -728,7 +734,7 @@ def draw_long_steps(rng: random.Random) -> SeedPlan:
 
 
 def draw_pipelined(rng: random.Random) -> SeedPlan:
-    """Pipelines, transactions and TTLs on a few keys; in half of the runs with few faults, so that much commits."""
+    """A plan with pipelines, transactions and TTLs on a few keys. Half of the runs have few faults, so much commits."""
     plan = draw_mixed(rng)
     is_calm = rng.random() < 0.5
     return _changed(
@@ -741,19 +747,19 @@ def draw_pipelined(rng: random.Random) -> SeedPlan:
 
 
 def draw_flushing(rng: random.Random) -> SeedPlan:
-    """Pipelines with flushes among their commands."""
+    """A plan with pipelines that have flushes among their commands."""
     plan = draw_pipelined(rng)
     reading = msgspec.structs.replace(plan.workload, mix=(1, 0, 0, 0, 0, 0, 0, 0))
     return msgspec.structs.replace(plan, clients=1, workload=reading, flushes=True)
 
 
 def draw_transferring(rng: random.Random) -> SeedPlan:
-    """Pipelines, while nodes request leadership transfers and many of them crash before completing one."""
+    """A plan with pipelines, while nodes request leadership transfers and many crash before completing one."""
     return _changed(draw_pipelined(rng), {"promote": 0, "wipe": 0, "abort_transfer": 12}, fixed_leader=False)
 
 
 def draw_stale_leaders(rng: random.Random) -> SeedPlan:
-    """Pipelines on a fast network, with leaders that take long to notice that they are replaced."""
+    """A plan with pipelines on a fast network, and leaders that take long to notice that they are replaced."""
     plan = msgspec.structs.replace(draw_pipelined(rng), faults={"replace_leader": 10}, fixed_leader=False)
     return msgspec.structs.replace(
         plan,
@@ -765,7 +771,7 @@ def draw_stale_leaders(rng: random.Random) -> SeedPlan:
 
 
 def draw_collections(rng: random.Random) -> SeedPlan:
-    """Busy collections; in half of the runs with few faults, and in half with a short log, which needs snapshots."""
+    """A plan with busy collections. Half of the runs have few faults, and half a short log, which needs snapshots."""
     plan = rng.choice((draw_mixed, draw_mixed, draw_scattered))(rng)
     is_calm = rng.random() < 0.5
     faults = {fault: min(count, 2) if is_calm else count // 2 for fault, count in plan.faults.items()}
@@ -778,7 +784,7 @@ def draw_collections(rng: random.Random) -> SeedPlan:
 
 
 def draw_waiting(rng: random.Random) -> SeedPlan:
-    """Slow clients of collections on a healthy cluster, so that no new command hides a wake that is missed."""
+    """A plan with slow clients of collections and no faults, so that no new command hides a missed wake."""
     plan = draw_collections(rng)
     return _changed(
         plan,

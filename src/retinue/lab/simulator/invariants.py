@@ -15,7 +15,7 @@ from retinue.core.sizes import LARGE_BYTES
 
 
 def broken_invariants(replica: Replica) -> Iterator[str]:
-    """Those that a replica has broken, between two of its steps."""
+    """Yield the invariants that a replica has broken. Call this between two events."""
     yield from _of_log(replica.log)
     if (leadership := replica.leadership) is not None:
         if leadership.epoch != replica.promised or owner_of(leadership.epoch, replica.nodes) != replica.index:

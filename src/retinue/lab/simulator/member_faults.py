@@ -77,7 +77,7 @@ class MemberFaults(FaultInjector):
         return Location(f"{self.time.now_ms}", "")
 
     def _draw_quorum(self, followers: int, present: int) -> int | None:
-        """A write quorum for so many followers, never below that of the plan; `None` if there is none."""
+        """A write quorum for this many followers, never below that of the plan; `None` if there is none."""
         choices = range(self.plan.write_quorum, followers + 1 - self._spare_followers)
         if not choices:
             return None
@@ -100,7 +100,7 @@ class MemberFaults(FaultInjector):
             self.time.after(40 * self.time.random.random() ** 2, self._do, self._split, node.name)
 
     def _on_result(self, removed: str, result: CallResult) -> None:
-        """Half of the machines whose removal is reported never run again."""
+        """Handle the result of a member change: half of the machines whose removal is reported never run again."""
         if removed and isinstance(result, Result) and result.outcome is Outcome.COMMITTED and self.time.chance(0.5):
             self.cluster.kill(removed)
             self.nodes[removed].is_retired = True
@@ -116,7 +116,7 @@ class MemberFaults(FaultInjector):
     # --- a second cluster, which the first node bootstraps if its disk is lost and its settings stay ---
 
     def _end_second_cluster(self) -> None:
-        """Do what its nodes advise: give them empty disks, and start the first one as a follower."""
+        """End a second cluster as its nodes advise: give them empty disks, and start the first as a follower."""
         for node in [node for node in self.nodes.values() if node.is_astray]:
             self.cluster.kill(node.name)
             node.wipe()
@@ -125,7 +125,7 @@ class MemberFaults(FaultInjector):
             self.cluster.start(node.name)
 
     def end(self) -> None:
-        """Also end a second cluster that no member has reached, and let no further one begin."""
+        """End all faults and repair everything. Also end a second cluster, and let no further one begin."""
         self._end_second_cluster()
         first = self.nodes[self.names[0]]
         if self.cluster.cluster_id and not first.disk.hard.cluster_id:
@@ -146,7 +146,11 @@ class MemberFaults(FaultInjector):
         return {best.name, *best.membership.others_in([best.trusted_configuration, *above])}
 
     def _may_lose(self, node: SimulatedNode) -> bool:
-        """One disk of a member at a time, by every roster that a member still goes by; any other at any time."""
+        """Whether this node may lose its disk now.
+
+        A member may only while all members vote, by every roster that one of them still uses. Any other node may too,
+        except the first.
+        """
         if not node.up or not all((each.up or each.is_retired) and not each.is_astray for each in self.nodes.values()):
             return False
         members = self._possible_members()
@@ -174,7 +178,7 @@ def _running(node: SimulatedNode) -> Replica:
 
 
 def draw_members(rng: random.Random) -> SeedPlan:
-    """One to six founders, whose members change many times."""
+    """A plan with one to six founders, whose members change many times."""
     plan = rng.choice((draw_mixed, draw_scattered, draw_elected))(rng)
     founders = rng.choice((1, 2, 3, 3, 3, 4, 4, 5, 6))
     quorum = rng.randint(min(1, founders - 1), min(2, founders - 1))

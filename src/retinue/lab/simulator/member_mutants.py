@@ -111,7 +111,7 @@ class _ReportedAtCommit(MemberChanges):
         return True
 
 
-@mutant("a roster is saved in the step that trusts it", draw_members)
+@mutant("a roster is saved in the event that trusts it", draw_members)
 class _RosterSavedLazily(Membership):
     def save_roster(self, saved_version: int) -> None:
         pass

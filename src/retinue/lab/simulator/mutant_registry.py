@@ -40,11 +40,11 @@ class Mutant(msgspec.Struct, frozen=True):
     """A part of the simulation with one rule removed."""
 
     breaks: str
-    """The rule."""
+    """The rule that the mutant breaks, as a sentence."""
     part: type
-    """The class that breaks it."""
+    """The class that breaks the rule, and replaces a part of the simulation."""
     draw: Callable[[random.Random], SeedPlan]
-    """Draws the kind of plan that exposes it best."""
+    """Draws the kind of plan that exposes the mutant best."""
 
     def simulation(self, seed: int, tracing: bool = False) -> Simulation:
         """The simulation of one seed with this mutant."""

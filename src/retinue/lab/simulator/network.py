@@ -255,7 +255,7 @@ class SimulatedNetwork:
                     node.deliver(LinkDown(peer))
 
     def _is_refused(self, dialer: SimulatedNode, peer: SimulatedNode, *, is_new: bool) -> bool:
-        """Whether the two may have no link. Before a new one, they exchange their standings."""
+        """Whether a link between two nodes is refused. Before a new link, they exchange their standings."""
         if is_new:
             peer.hear_of(dialer, peer.name)
             dialer.hear_of(peer)
@@ -313,9 +313,9 @@ class Call(msgspec.Struct, eq=False):
 
     node: str
     on_response: Callable[[CallResult], None]
-    """Called exactly once."""
+    """Called exactly once, with the response or with the reason for its absence."""
     request_id: str = ""
-    """Empty except for writes."""
+    """The request id of a write; empty for any other request."""
     arrived: bool = False
     """The node has received the request."""
     replied: bool = False

@@ -1,9 +1,9 @@
 """A simulated node: a driver of the core on virtual time, with its inbox, disk and failure modes.
 
-All events in the inbox are stepped together and committed as one transaction (group commit). The core is not stepped
-while a commit is in flight. The other effects are performed once the transaction is durable; only new entries are sent
-to the followers immediately. A crash loses the replica, the inbox, and at random the transaction in flight. A paused
-node does nothing, but its disk completes the transaction in flight.
+In one cycle, the core handles all events in the inbox, and their saves are committed as one transaction (group commit).
+No cycle runs while a commit is in flight. The other effects are performed once the transaction is durable; only new
+entries are sent to the followers immediately. A crash loses the replica, the inbox, and at random the transaction in
+flight. A paused node does nothing, but its disk completes the transaction in flight.
 """
 
 import enum
@@ -80,7 +80,7 @@ class SimulatedNode:
         self.cluster = cluster
         self.time = cluster.time
         self.disks = 1
-        """The number of disks that it has had."""
+        """The number of disks that the node has had."""
         self.disk = cluster.part(SimulatedDisk)(f"{name}.1")
         self.former: list[SimulatedDisk] = []
         """The disks that were replaced."""
@@ -89,9 +89,12 @@ class SimulatedNode:
         """Incremented by every start and crash. Actions scheduled in an earlier incarnation are dropped."""
         self.paused = False
         self.is_retired = False
-        """It was removed, and is never started again."""
+        """The node was removed, and is never started again."""
         self.may_bootstrap = True
-        """Its settings were not corrected after it had bootstrapped a second cluster."""
+        """Whether the node's settings still let it bootstrap.
+
+        They are corrected once it has bootstrapped a second cluster.
+        """
         self.verdict: ExclusionReason | None = None
         """Why the running process is shut out."""
         self.commit_ms = cluster.setup.commit_ms
@@ -110,27 +113,27 @@ class SimulatedNode:
 
     @property
     def cluster_id(self) -> str:
-        """The cluster that it belongs to; empty if it is blank."""
+        """The cluster that the node belongs to; empty if it is blank."""
         return (self.replica or self.disk.hard).cluster_id
 
     @property
     def is_astray(self) -> bool:
-        """Whether it belongs to a second cluster. The oracle ignores that, and clients name the one that they want."""
+        """Whether the node belongs to a second cluster, which the oracle ignores and whose nodes clients do not use."""
         return self.cluster_id not in ("", self.cluster.cluster_id)
 
     @property
     def serving(self) -> bool:
-        """Whether it leads, as far as it knows, and has passed its recovery barrier."""
+        """Whether the node leads, as far as it knows, and has passed its recovery barrier."""
         return self.replica is not None and self.replica.serving
 
     @property
     def leadership(self) -> Leadership | None:
-        """Its leader state, if it believes that it leads. It may not be serving yet."""
+        """The node's leader state, if it believes that it leads. It may not be serving yet."""
         return None if self.replica is None else self.replica.leadership
 
     @property
     def has_quorum(self) -> bool:
-        """Whether it leads and can reach as many followers as a write needs."""
+        """Whether the node leads and can reach as many followers as a write needs."""
         return self.leadership is not None and self.leadership.reachable >= self.leadership.quorum
 
     @property
@@ -229,7 +232,10 @@ class SimulatedNode:
         self.time.note(self.name, "pauses")
 
     def announce_long_step(self) -> None:
-        """Announce a long step as the watcher does, unknown to the core. A pause stands in for the step itself."""
+        """Announce a long step as the watcher process does, unknown to the core.
+
+        A pause stands in for the step itself.
+        """
         assert self.replica is not None
         self.time.note(self.name, "is seen to work")
         self.cluster.network.announce(self.name, self.replica.long_steps.announcement(self.time.now_ms))
@@ -263,7 +269,7 @@ class SimulatedNode:
         self.deliver(StrongRead(self._requests.enter(on_result), "", deadline, by_lease=True))
 
     def schedule(self) -> None:
-        """Schedule a step, because the executor has work."""
+        """Schedule a cycle, because the executor has work."""
         self._is_due = True
         self._wake()
 
@@ -274,7 +280,7 @@ class SimulatedNode:
 
     @property
     def _idle(self) -> bool:
-        """Whether the core may be stepped: no commit is in flight, and no effects wait for the end of a pause."""
+        """Whether a cycle may run: no commit is in flight, and no effects wait for the end of a pause."""
         return not self.paused and self._committing is None and self._held is None
 
     def _tick(self, incarnation: int) -> None:
@@ -295,7 +301,7 @@ class SimulatedNode:
             compaction.aged = compaction.overdue = max(0, self.replica.log.trusted - self.incarnation % 2 * 5)
 
     def run_task(self, task: Generator[None]) -> None:
-        """Run sliced work, a step every `TASK_SLICE_MS`."""
+        """Run a task, one slice every `TASK_SLICE_MS`."""
 
         def run_slice() -> None:
             if not self.paused:
@@ -308,7 +314,7 @@ class SimulatedNode:
         _Timer(self, TASK_SLICE_MS, run_slice)
 
     def _run(self, incarnation: int) -> None:
-        """Step all queued events, then commit."""
+        """Run one cycle: pass all queued events to the core, then commit its saves."""
         if incarnation != self.incarnation:
             return
         self._scheduled = False
@@ -339,10 +345,13 @@ class SimulatedNode:
             raise BrokenPromise(broken, f"{self.name} at {self.time.now_ms:.1f} ms")
 
     def _events(self, others: list[Effect]) -> Iterator[Event]:
-        """Requests that need no event come first, on what is durable. Then the inbox, then the executor's writes."""
+        """Yield the events of one cycle: those in the inbox, then the executor's writes.
+
+        Requests that need no event are served before them, so that they see only durable state.
+        """
         assert self.replica is not None
         waiting, self.inbox = self.inbox, []
-        self._scheduled = True  # What these requests schedule is done in this step.
+        self._scheduled = True  # What these requests schedule is done in this cycle.
         for item in waiting:
             if not isinstance(item, msgspec.Struct):
                 item(self.replica)
@@ -488,7 +497,7 @@ class SimulatedHost:
         return not self._node.cluster.network.delays.quiet
 
     def request_flag(self, flag: Mapping[str, str]) -> None:
-        """Begin to commit a flag."""
+        """Begin to commit a feature flag."""
         node = self._node
         assert node.replica is not None
         request = flag_request(node.replica, node.cluster.calls.new_call_id(), math.inf, flag)

@@ -41,7 +41,7 @@ class Oracle:
 
     def __init__(self, members: Sequence[str], write_quorum: int) -> None:
         self.ambiguous = False
-        """The write quorum changes, or disks are replaced.
+        """Whether the write quorum changes in this run, or disks are replaced.
 
         The oracle then counts replicas that the nodes did not, and several entries of a version may seem to have
         enough.

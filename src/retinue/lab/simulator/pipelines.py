@@ -47,13 +47,13 @@ class _Operation:
         self.expires_ms = 0
         self.watched: WatchedKeys | None = None
         self.watched_at = 0
-        """The last version when its keys were watched."""
+        """The last version when the operation's keys were watched."""
         self.replica: Replica | None = None
         self.arrived_ms = 0.0
         self.passed_ms = 0.0
-        """Its arrival, or when a later write of its keys last committed while it was waiting to run."""
+        """When the operation arrived, or when a later write of its keys last committed while it was waiting to run."""
         self.passes_left = 0
-        """Writes may pass it once for each client that was waiting before it."""
+        """How many more writes may overtake the operation: at first, one for each client that was waiting before it."""
         self.has_run = False
         self.found: Values = {}
         self.written: Values = {}
@@ -110,7 +110,7 @@ class Ledger:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self.operations: list[_Operation] = []
-        """In the order of their arrival."""
+        """All operations, in the order of their arrival."""
         self.expiries_ms: dict[str, float] = {}
         self.waiting: dict[str, _Operation] = {}
         """The first operation of each client's latest pipeline."""
@@ -166,7 +166,7 @@ class PipelineClient:
     """One connection. It sends a few commands at once, and waits for all their results."""
 
     checks_ttl_on_arrival = True
-    """A rule that a mutant breaks: see `ttl.read_time`."""
+    """Whether a strong read checks TTLs as of its arrival (`ttl.read_time`). A mutant breaks this rule."""
 
     def __init__(self, name: str, cluster: SimulatedCluster, ledger: Ledger, think_ms: float, flushes: bool) -> None:
         self.flushes = flushes
@@ -174,7 +174,7 @@ class PipelineClient:
         self.time, self.random = cluster.time, cluster.time.random
         self.stopped = self.busy = False
         self.connections = 0
-        """A client that has timed out reconnects: what it sent before may still take effect."""
+        """How often the client has reconnected after a timeout. What it sent before may still take effect."""
         self._round = self._values = 0
         self._unfinished: set[_Operation] = set()
 
@@ -261,7 +261,7 @@ class PipelineClient:
         return write
 
     def _puts(self, executor: Executor) -> None:
-        """The fast path of puts."""
+        """Send puts through the executor's fast path, or through a lane if that declines them."""
         operations, puts = [], []
         for _ in range(self.random.choice((1, 1, 3))):
             key, value = self.random.choice(KEYS), self._new_value()
@@ -282,7 +282,7 @@ class PipelineClient:
                 executor.submit(lane, operation)
 
     def _update(self, executor: Executor) -> None:
-        """The fast path of counters."""
+        """Send an update through the executor's fast path for counters, or through a lane if that declines it."""
         key = self.random.choice(KEYS)
         (operation,) = self._arrived(executor, [_Operation(self, (key,), {key: self._new_value()}, lambda _: True)])
         if not executor.fast_paths.try_update(operation):
@@ -328,7 +328,10 @@ class PipelineClient:
     # --- reads ---
 
     def _read(self, executor: Executor) -> None:
-        """`MGET` of all keys. A replaced leader may serve that stale, so it gets a write that changes nothing."""
+        """Read all keys, as `MGET` does.
+
+        A replaced leader may return stale values, so it gets a no-op write instead.
+        """
         replica, now_ms = executor.replica, executor.host.wall_ms()
         if self.ledger.is_current(replica):
             self._note(

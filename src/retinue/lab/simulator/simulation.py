@@ -67,7 +67,10 @@ class SeedReport(msgspec.Struct, frozen=True):
 
 
 class Simulation:
-    """One run, by the plan that the seed draws or by the given `plan`. `mutant`: see `SimulatedCluster.part`."""
+    """One simulated run, by the plan that the seed draws or by the given `plan`.
+
+    `mutant` is a subclass that replaces one part of the simulation (`SimulatedCluster.part`).
+    """
 
     def __init__(
         self, seed: int, *, mutant: type = object, tracing: bool = False, plan: SeedPlan | None = None
@@ -109,7 +112,7 @@ class Simulation:
             self._all_clients.append(self.circuits)
 
     def run(self) -> SeedReport:
-        """Run and check."""
+        """Run the simulation, check it, and return the report."""
         self.time.note("", f"seed {self.seed}: {self.plan}")
         verdict = CheckResult()
         try:
@@ -127,7 +130,7 @@ class Simulation:
             + len(self.collections.runs)
             + self.circuits.replies,
             take_overs=self.oracle.take_overs,
-            events=self.time.callbacks_run,
+            events=self.time.actions_run,
             virtual_ms=self.time.now_ms,
             trace=self.time.trace or (),
         )

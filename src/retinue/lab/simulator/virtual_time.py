@@ -33,7 +33,7 @@ class VirtualTime:
         self.now_ms = 0.0
         self.random = random.Random(seed)
         self.trace: list[str] | None = [] if tracing else None
-        self.callbacks_run = 0
+        self.actions_run = 0
         self._interrupted = False
         self._order = 0
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
@@ -62,7 +62,7 @@ class VirtualTime:
         heap, pop = self._heap, heapq.heappop
         while heap and heap[0][0] <= end_ms:
             self.now_ms, _, action, arguments = pop(heap)
-            self.callbacks_run += 1
+            self.actions_run += 1
             action(*arguments)
             if self._interrupted:
                 return False

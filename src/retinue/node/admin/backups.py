@@ -22,7 +22,7 @@ _LAST_BACKUP = "last_backup_ms"
 
 
 class BackupState(NamedTuple):
-    """The committed state at `version`."""
+    """The source of one backup: the committed state at `version`, and the features that it uses."""
 
     cluster_id: str
     version: int

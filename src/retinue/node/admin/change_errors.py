@@ -29,7 +29,7 @@ def replace_command(cluster: ClusterView, name: str) -> str:
 
 
 def lacks_followers(cluster: ClusterView, reach: Reach, required: int) -> str:
-    """Which followers a change lacks, and how to get them."""
+    """A message that says which followers a change lacks, and how to get them."""
     why = lack_of_followers(reach, required, cluster.naming._replace(is_in_home=False))  # A replacement is the cure.
     if not reach.missing:
         return why
@@ -40,7 +40,10 @@ def lacks_followers(cluster: ClusterView, reach: Reach, required: int) -> str:
 def change_error(
     cluster: ClusterView, result: Result, member: str = "", location: Location | None = None, problem: str = ""
 ) -> RetinueError:
-    """The error for the core's result. `problem` is that of the link to the new node at `location`."""
+    """The error for a change that the core has not committed.
+
+    `problem` describes the link to the node at `location`.
+    """
     reason, leadership = result.reason, cluster.leadership
     if result.outcome is Outcome.UNKNOWN:
         if reason is Reason.DISK_LOW:

@@ -70,7 +70,7 @@ class Control:
         A leader publishes the delays: responsive followers have them when this returns. Everything is validated before
         anything changes. Raises `InvalidValue`, `SettingsConflict`, `NotLeader`, and the errors of a write.
         """
-        self._driver.adopt_delays()  # Adopted later, they would undo this change.
+        self._driver.adopt_delays()  # Adopted later, the leader's delays would undo this change.
         peers = tuple(member.name for member in self._cluster.members if member.name != self._cluster.name)
         network = _by_member_names(network, {self._cluster.naming.name(name): name for name in peers})
         copy(self._driver.network).configure(network, peers)

@@ -1,8 +1,8 @@
 """The peer secrets of the clusters that `retinue recover` has replaced by this one.
 
-Their members believe only a node that knows their secret. So a rotation keeps these secrets, for the one purpose of
-proving to such a member that it is superseded (`node/links/inquiry.py`). They are in the metadata, where later members
-find them too, encrypted with the new secret: the log reveals none, and no secret leads to a later one.
+The members of those clusters believe only a node that knows their secret. So a rotation keeps these secrets, for the
+one purpose of proving to such a member that it is superseded (`node/links/inquiry.py`). They are in the metadata, where
+later members find them too, encrypted with the new secret: the log reveals none, and no secret leads to a later one.
 """
 
 import base64

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 
 def fingerprint(secret: bytes) -> bytes:
-    """Identifies a secret, and grants nothing."""
+    """A digest that identifies a secret, but cannot be used to authenticate."""
     return hmac.digest(secret, b"retinue secret fingerprint 1", "sha256")
 
 
@@ -46,7 +46,7 @@ class Keyring:
         driver.peers.on_rotation = self._on_request
 
     def state(self) -> RotationReply:
-        """Which secrets this node has."""
+        """The report of which secrets this node has, by their fingerprints."""
         rotation = self.rotation
         return RotationReply(
             node_id=self._driver.peers.identity().node_id,

@@ -1,4 +1,4 @@
-"""Tokens that hold on every node. Their names, roles and hashes are in the replicated metadata.
+"""Access tokens that are valid on every node. Their names, roles and hashes are in the replicated metadata.
 
 A token is a random part, a dot, and the version from which it is valid. Only the random part is checked; the version
 lets a node that is behind tell "not yet" from "not valid".
@@ -29,11 +29,11 @@ POLL_S = 0.005
 _PREFIX = "token/"
 _VERSION_DIGITS = 19
 _CANDIDATES = re.compile(rb"(?=(rt_[\w-]{%d}))" % TOKEN_LENGTH)
-"""What may be a token up to its dot. The matches can overlap."""
+"""Matches any text that may be the part of a token before its dot. The matches can overlap."""
 
 
 class StoredToken(msgspec.Struct, frozen=True):
-    """What the cluster keeps of a token."""
+    """The stored record of a token. It has only the hash of the token itself."""
 
     role: str
     sha256: str
@@ -62,7 +62,9 @@ class ClusterTokens:
         return _stored(self._requests.metadata)
 
     def role_of(self, token: bytes) -> Role | None:
-        """The role of a token; `None` if it is none of these. Raises `NotServing` if it may be too new for this node.
+        """The role of a cluster-wide token; `None` for any other.
+
+        Raises `NotServing` if it may be too new for this node.
 
         The lookup is by hash, so its duration tells nothing about a valid token.
         """
@@ -83,7 +85,7 @@ class ClusterTokens:
         return role
 
     def name_of(self, token: bytes) -> str:
-        """The name of a token; empty if it is none of these."""
+        """The name of a cluster-wide token; empty for any other token."""
         return self._look_up(token)[0]
 
     def occur_in(self, text: bytes) -> bool:

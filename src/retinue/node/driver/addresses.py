@@ -56,7 +56,7 @@ def refuse_members(settings: Settings, hard: HardState, caller: str, name: str, 
 
 
 def refuse_roster(settings: Settings, hard: HardState, caller: str, name: str, members: tuple[Member, ...]) -> str:
-    """Like `refuse_members`, for a caller whose members have changed."""
+    """Why this node refuses the name and member list of a caller that has a roster; empty if it accepts."""
     if not members or not all(map(is_member_name, [caller, name, *(member.name for member in members)])):
         return f"{caller} sends names that no member can have: check which program that is."
     cure = "a new member needs an empty data directory, and no follower_id"
@@ -107,7 +107,7 @@ def known_members(settings: Settings, stored: str | None, nodes: int) -> tuple[M
 def members_at_start(
     settings: Settings, stored: str | None, hard: HardState
 ) -> tuple[tuple[Member, ...], tuple[str, ...]]:
-    """The `known_members`, and the names of the founders. With a roster, the settings need not match the data."""
+    """The members at startup, and the names of the founders. With a roster, the settings need not match the data."""
     has_roster = hard.configuration is not None and bool(hard.configuration.roster)
     members = known_members(settings, stored, 0 if has_roster else hard.nodes)
     return members, founder_names(hard.nodes) if hard.nodes else tuple(member.name for member in members)

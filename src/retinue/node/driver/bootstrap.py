@@ -21,14 +21,20 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 LISTEN_S = 2.0
-"""Members call a missing node once a second (`exclusion.ASK_EVERY_S`, `peers.MAX_BACKOFF_S`)."""
+"""How long an empty leader listens before it bootstraps.
+
+Members call a missing node once a second (`exclusion.ASK_EVERY_S`, `peers.MAX_BACKOFF_S`).
+"""
 
 LOOPBACK_LISTEN_S, LOOPBACK_CALL_EVERY_S = 0.25, 0.05
-"""On one machine, calls are cheap and new clusters are frequent. So members call more often, and the wait is short."""
+"""On loopback: how long an empty leader listens, and how often members call it.
+
+Both are short, because calls are cheap there, and new clusters are frequent.
+"""
 
 
 class BootstrapGuard:
-    """Both sides of the rule: the empty leader listens, and the members call."""
+    """Prevents a second bootstrap: an empty first leader listens for members, and the members call it."""
 
     def __init__(self, driver: Driver) -> None:
         self.listen_s = 0.0
@@ -55,12 +61,12 @@ class BootstrapGuard:
         self._listened.set()
 
     def on_inquiry(self, caller: Standing, called: str) -> None:
-        """Consider an authenticated inquiry for the member `called`."""
+        """Cancel the bootstrap if an authenticated inquiry shows that `called` is a member of an existing cluster."""
         if called in caller.configuration.roster:
             self._on_member(caller.name, caller.cluster_id)
 
     def on_hello(self, hello: Hello) -> str:
-        """Consider an authenticated dialer. Returns a refusal, or ""."""
+        """Cancel the bootstrap if an authenticated dialer belongs to an existing cluster. Returns a refusal, or ""."""
         if isinstance(hello, RosterOffer) or len(hello.members) == len(self._driver.members):
             self._on_member(hello.name, hello.cluster_id)
         elif self._would_bootstrap and not self._listened.is_set():  # These settings never belonged to that cluster.
@@ -85,7 +91,7 @@ class BootstrapGuard:
             self._calling = asyncio.create_task(self._keep_calling(), name="calling the first leader")
 
     async def stop(self) -> None:
-        """End the calls."""
+        """Stop calling the first leader."""
         if self._calling is not None:
             self._calling.cancel()
             await asyncio.wait([self._calling])

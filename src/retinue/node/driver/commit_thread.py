@@ -14,7 +14,7 @@ from queue import SimpleQueue
 
 
 class Work[T]:
-    """One call in the thread."""
+    """One call of a function in the commit thread, with its outcome."""
 
     def __init__(self, function: Callable[[], T]) -> None:
         self.is_done = False
@@ -34,18 +34,21 @@ class Work[T]:
         self._unfinished.release()
 
     def wait(self, timeout_s: float) -> bool:
-        """Block until it is done, but at most so long. Returns whether it is done."""
+        """Block until the call has ended, for at most `timeout_s`. Returns whether it has."""
         return self.is_done or self._unfinished.acquire(timeout=timeout_s)
 
     def result(self) -> T:
-        """Once it is done: return what the function has returned, or raise what it has raised."""
+        """Return the result of the finished call, or raise its exception."""
         if self._error is not None:
             raise self._error
         return self._result
 
 
 class CommitThread:
-    """Runs work in order, in a thread that starts on demand. To its work, an exit without `stop` is a crash."""
+    """Runs work in order, in a thread that starts on demand.
+
+    If the process exits without `stop`, work in progress is cut off as in a crash.
+    """
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[tuple[Work[object], Callable[[], None]] | None] = SimpleQueue()

@@ -1,11 +1,12 @@
 """Group commit: one transaction at a time, whose effects are performed only once it is durable.
 
 Fast commits run in the event loop, because dispatching one to a thread takes longer than its fsync. If recent commits
-were slow, they run in a thread and the loop continues; so does a large one, such as a snapshot. A transaction
-that hits a full disk is retried until there is space: the core has already reclaimed, so nothing can be dropped or
+were slow, they run in a thread and the loop continues; so does a large one, such as a snapshot. A transaction that hits
+a full disk is retried until there is space: the core has already handled its events, so nothing can be dropped or
 reordered. One that meets damage is *stalled* until a fresh store has its saves (`rewriting.py`).
 
-While the store has space to reclaim, it gets a bounded step between two transactions, with a pause after each.
+While the store has space to reclaim, it reclaims a bounded chunk between two transactions, with a pause after each
+chunk.
 """
 
 import asyncio
@@ -32,7 +33,7 @@ SLOW_MS = 3.0
 """Commits run in a thread while their moving average is above this."""
 
 WEIGHT = 0.1
-"""The weight of one commit in that average: a single commit of 30 ms moves the next ones to the thread."""
+"""The weight of one commit in the moving average: a single commit of 30 ms moves the next ones to the thread."""
 
 REST_AFTER_S, REST_S = 0.003, 0.001
 """During a commit in the thread, the event loop rests this long after each `REST_AFTER_S` of its own CPU time."""
@@ -59,10 +60,11 @@ class GroupCommit:
         self.busy = False
         """Whether a transaction is in flight; no other may begin."""
         self.pauses = 0
-        """While this is not 0, no transaction may begin."""
+        """The number of callers that have paused commits. While it is not 0, no transaction may begin."""
         self.is_stalled = False
         """Whether the transaction in flight has met damage."""
-        self._waiting: tuple[Sequence[Save], Callable[[], None]] | None = None  # for space, or for a fresh store
+        # a commit that waits for space or a fresh store
+        self._waiting: tuple[Sequence[Save], Callable[[], None]] | None = None
         self._in_thread: asyncio.Future[None] | None = None  # `_in_flight`, while the thread has that transaction
         self._on_resume = on_resume
         self._store = store
@@ -94,7 +96,8 @@ class GroupCommit:
     def is_at_work(self, longer_than_s: float) -> bool:
         """Whether the thread has held up the core for so long, and is not hung.
 
-        It shows that by using CPU time between two calls. A wait for the disk uses none, and is judged by its bytes.
+        The thread shows that by using CPU time between two calls. A wait for the disk uses none, and is judged by its
+        bytes.
         """
         if self._work is None or self._work.is_done:
             return False
@@ -152,7 +155,7 @@ class GroupCommit:
             return working.result()
 
     def complete_stalled(self) -> None:
-        """Go on after a fresh store has made all saves durable, also those that met damage or a full disk."""
+        """Resume commits after a fresh store has made all saves durable, also those that met damage or a full disk."""
         if self._waiting is not None:
             (_, then), self._waiting = self._waiting, None
             self.is_stalled = self.disk_full = False
@@ -180,7 +183,7 @@ class GroupCommit:
             self._on_done(error, saves, then)
 
     def reclaim(self, then: Callable[[], None]) -> None:
-        """Let the store reclaim space until it is done, unless it does already. `then` is called after each step."""
+        """Let the store reclaim space until it is done, unless it does already. `then` is called after each chunk."""
         if self._store.can_reclaim and not self._is_reclaiming:
             self._is_reclaiming = True
             self._loop.call_later(RECLAIM_PAUSE_S, self._reclaim_once, then)

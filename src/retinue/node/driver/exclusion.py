@@ -1,4 +1,4 @@
-"""Finding out that this node is not the member that it takes itself for, and shutting it out.
+"""Shutting a node out: it stops serving once it finds that it was removed, replaced, cloned or superseded.
 
 A node asks the others for their standing (`core/standing.py`) before it starts, and then whenever it has no leader or
 leads without a member. It also asks at its own address, where a clone finds its original.
@@ -50,24 +50,27 @@ _HEALED = {
 
 
 class VerdictRecord(msgspec.Struct, frozen=True):
-    """A verdict with its evidence. It is stored as JSON."""
+    """The reason why a node is shut out, with the evidence for it. It is stored as JSON."""
 
     verdict: ExclusionReason
     own_cluster_id: str
-    """The verdict ends when the data directory belongs to another cluster."""
+    """This node's cluster id at the verdict, which ends when the data directory belongs to another cluster."""
     cluster_id: str
-    """That of the node which gave the evidence, or of its successor."""
+    """The cluster id of the node that gave the evidence, or of that cluster's successor."""
     address: str
     configured: int
-    """A later configuration that admits this disk ends the verdict on a clone or a replaced node."""
+    """The configuration version of the evidence.
+
+    A later one that admits this disk ends a verdict of clone or replaced.
+    """
 
 
 class Exclusion:
-    """Whether this node is shut out, and why."""
+    """Finds out whether this node must be shut out, and keeps the verdict."""
 
     def __init__(self, driver: Driver) -> None:
         self.verdict: ExclusionReason | None = None
-        """While it is set, the node serves no data."""
+        """Why this node is shut out; `None` if it is not. While it is set, the node serves no data."""
         self._driver = driver
         self._replica = driver.replica
         stored = driver.store.get_meta(_META)
@@ -113,7 +116,7 @@ class Exclusion:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def poll(self) -> None:
-        """Follow the core, and ask again when that is due. Called at each tick."""
+        """Update the verdict from the core, and ask the members again when that is due. Called at each tick."""
         replica, record = self._replica, self._record
         if replica.membership.is_removed(replica.name):
             self._shut_out(ExclusionReason.REMOVED, replica.cluster_id)
@@ -164,7 +167,7 @@ class Exclusion:
 
     @property
     def membership_verdict(self) -> ExclusionReason | None:
-        """The verdict, if it says that this node is not the member."""
+        """Why this node is shut out; `None` if it is not, or only because its store is damaged."""
         return None if self.verdict is ExclusionReason.DAMAGED else self.verdict
 
     def refusal(self) -> NotServing:
@@ -241,7 +244,7 @@ class Exclusion:
     # --- evidence ---
 
     def _on_hello(self, hello: Hello) -> str:
-        """Consider an authenticated dialer. Returns a refusal, or ""."""
+        """Check whether an authenticated dialer's cluster supersedes this node's. Returns a refusal, or ""."""
         self._consider(Standing(hello.name, hello.node_id, hello.cluster_id), "")
         is_ended = self.verdict is not None and self.verdict.ends_cluster
         if is_ended and hello.cluster_id in ("", self._replica.cluster_id):

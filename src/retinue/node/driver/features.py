@@ -1,4 +1,4 @@
-"""The gate of features that a member of the previous release cannot decode. A version of the peer protocol names each.
+"""Features that the previous release cannot decode, and when they may be used. Each has a peer protocol version.
 
 A feature is open once every member was seen to speak its version. Only a leader sees them all, so it sends the common
 version with its pings, and every node stores it: it holds after a restart, under a new leader, and with members down.
@@ -48,12 +48,18 @@ class Features:
 
     @property
     def _has_just_bootstrapped(self) -> bool:
-        """A new or restored cluster has no members of an earlier release, unless a link shows one."""
+        """Whether this node has just bootstrapped or restored its cluster.
+
+        Such a cluster has no members of an earlier release, unless a link shows one.
+        """
         replica = self._driver.replica
         return replica.bootstrapped and replica.log.trusted == base_version(replica.cluster_id)
 
     def _adopt(self, sender: str, version: int) -> None:
-        """The leader's links are newer than this node's. Its first ping comes before it is known to lead."""
+        """Adopt the common version from a ping, if this node has stored none or the sender leads.
+
+        The leader's links are newer than this node's. Its first ping comes before it is known to lead.
+        """
         peers = self._peers
         if 0 < version != self._stored and (not self._stored or sender == self._driver.replica.heard_leader):
             peers.spoken.clear()

@@ -1,4 +1,4 @@
-"""The damage that a node knows of: looking for it, healing it from memory, and reporting both."""
+"""Damage to the store of a running node: looking for it, healing it from memory, and reporting both."""
 
 import asyncio
 import logging
@@ -31,7 +31,7 @@ MIN_RETRY_S, MAX_RETRY_S = 0.5, 30.0
 
 CPU_SHARE = 0.003
 BYTES_PER_S = 4 << 20
-"""The pause after each step keeps the scrub within these two."""
+"""The scrub's limits: its share of the CPU time, and its read rate. The pause after each chunk enforces both."""
 
 _STATES = {
     "rewriting": "It serves from memory until it has written a fresh store from there.",
@@ -64,7 +64,10 @@ _TORN_COPY = (
 
 
 async def scrub(store: Store, commits: GroupCommit) -> bool:
-    """Make one pass, and return whether it was complete. Damage is left in `store.damage`."""
+    """Check the whole store once, and return whether that was completed. Damage is left in `store.damage`.
+
+    The store is read slowly in the background, so that damage is found while memory still has all keys.
+    """
     try:
         with closing(Scrub(store).run()) as chunks:
             while True:
@@ -81,7 +84,10 @@ async def scrub(store: Store, commits: GroupCommit) -> bool:
 
 
 def _read_chunk(chunks: Iterator[int]) -> float | None:
-    """Return the pause after the next step, or `None` at the end. This runs in a thread, because a disk may stall."""
+    """Check the next chunk, and return the pause after it; `None` at the end.
+
+    It runs in a thread, as a disk may stall.
+    """
     began_s = time.thread_time()
     if (read_bytes := next(chunks, None)) is None:
         return None
@@ -94,7 +100,7 @@ class Healing:
     def __init__(self, driver: Driver, commits: GroupCommit) -> None:
         self.scrubs = 0
         self.rewrite: Rewrite | None = None
-        """The attempt in progress."""
+        """The rewrite of the store that is in progress, if any."""
         self.obstacle: str | None = None
         self._driver, self._commits = driver, commits
         self._what, self._found = "", 0
@@ -120,7 +126,7 @@ class Healing:
         self._what, self._found = what, 1
 
     def poll(self) -> None:
-        """Begin what is due, and log what has changed. Called at each tick, and when damage is found."""
+        """Start a scrub or a rewrite if one is due, and log changes. Called at each tick, and when damage is found."""
         store = self._driver.store
         if isinstance(store, Store) and self._rewriting is None and not self._stopping.is_set():
             if store.damage:

@@ -19,7 +19,7 @@ NOTES_PER_PERIOD = 60
 """A node that is written to takes this many notes in `history_s`. An idle node takes none."""
 
 READ_BYTES = 256 << 10
-"""The versions that age together are read for the `Past` only up to this size, which bounds the pause."""
+"""The most bytes of log that one poll reads into the `Past`, which bounds its pause."""
 
 _META = "history"
 
@@ -50,7 +50,7 @@ class History:
         self.poll()
 
     def note(self) -> None:
-        """Note the trusted version if it is new. The last note gives way if it is close to the one before it."""
+        """Note the trusted version if it is new. The last note is replaced if the one before it is recent."""
         log, notes = self._replica.log, self._notes
         now_ms = self._noted_ms = ttl.now_ms()
         if log.trusted > (notes[-1].version if notes else log.floor):
@@ -60,7 +60,7 @@ class History:
             self._is_saved = False
 
     def poll(self) -> None:
-        """Take a note if one is due, and let the history age."""
+        """Take a note if one is due, and tell the compaction which versions have become too old."""
         log, compaction, now_ms = self._replica.log, self._replica.compaction, ttl.now_ms()
         if abs(now_ms - self._noted_ms) >= self._interval_ms:
             self.note()

@@ -106,7 +106,7 @@ class Leaders:
         return None
 
     def _why_no_election(self) -> str:
-        """What the responses to this node's pre-vote show."""
+        """Explain why no leader is elected, from the responses to this node's pre-vote."""
         replica, election, names = self._replica, self._replica.election, self._naming.names
         responses = {
             name: response

@@ -21,7 +21,7 @@ class LoadingTable(Table):
 
 
 def load_snapshot(log: Log, effect: LoadSnapshot) -> Generator[None, None, Received]:
-    """The task that performs `effect`. The core must not be stepped before it gets the event that this returns."""
+    """The task that loads a snapshot. The core must get no other event before the one that this returns."""
     old, log.rows = log.rows, LoadingTable()
     yield from old.release()
     del old

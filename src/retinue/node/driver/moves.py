@@ -49,7 +49,7 @@ class Moves:
         self.pending |= {name: Move(_ANY_ADDRESS, url) for name, url in driver.settings.local_members.items()}
 
     def current(self, name: str, location: Location) -> Location:
-        """Where the member is that has this location in a roster."""
+        """The present location of a member that a roster lists at `location`: the new one if it has moved."""
         move = self.pending.get(name)
         if move is None or not self._applies(move, location.peer_address):
             return location
@@ -67,7 +67,9 @@ class Moves:
         self._save({name: move for name, move in moves.items() if _peer_address(move.url) != move.old_peer_address})
 
     def narrow(self, listed: Mapping[str, Location]) -> None:
-        """Once this node has the rosters of all earlier epochs, limit the moves of its start to the `listed` addresses.
+        """Limit the moves from `Settings.local_members` to the `listed` addresses, once this node has caught up.
+
+        It has then seen the rosters of all earlier epochs.
 
         Any later address is an operator's choice, as for a member that is replaced.
         """

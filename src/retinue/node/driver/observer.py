@@ -9,7 +9,7 @@ from retinue.core.events import Effect, ReadResult, Received, Replicate, Result,
 
 
 class WriteObserver(Protocol):
-    """Called inside steps of the driver. A hook must not raise, and must not change its arguments."""
+    """The hooks that the driver calls within its cycles. A hook must not raise, and must not change its arguments."""
 
     def needs_single_write(self) -> bool:
         """Whether the next write must be a log entry of its own, so that it can be traced."""
@@ -21,7 +21,7 @@ class WriteObserver(Protocol):
         """Commands were refused before they reached the core."""
 
     def on_replicate(self, replicate: Replicate, effects: list[Effect], sent_ms: float) -> None:
-        """New entries leave for the followers. `effects` are all effects of this step of the core."""
+        """New entries leave for the followers. `effects` are all effects of the same event."""
 
     def on_received(self, received: list[Received]) -> None:
         """Messages from other nodes have arrived, before the core sees them."""

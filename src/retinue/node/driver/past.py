@@ -47,7 +47,10 @@ class Past(msgspec.Struct):
         return min(self.changed.get(slot, self.begins) for slot in _slots(prefix))
 
     def skip_to(self, version: int, *, may_delete: bool = True) -> None:
-        """Assume that all keys have changed in this version. With deletions it counts as the next; see `extend`."""
+        """Record that any key may have changed in `version`.
+
+        If it may have deleted keys, the next version is recorded.
+        """
         self.begins = version + 1 if may_delete else version
         self.ends, self.changed = version, {}
 

@@ -19,15 +19,18 @@ QUIET_TICKS = 10
 
 
 class Ticker:
-    """Calls `on_tick`. `is_busy` tells whether the driver has work that the core does not know of."""
+    """Calls `on_tick` at each tick of a node. `is_busy` tells whether the driver has work unknown to the core."""
 
     def __init__(
         self, replica: Replica, peers: Peers, on_tick: Callable[[], None], is_busy: Callable[[], bool]
     ) -> None:
         self.is_idle = False
-        """While this is set, the driver must call `wake` for anything but heartbeats and their responses."""
+        """Whether the node is idle.
+
+        The driver must then call `wake` for anything but heartbeats and their responses.
+        """
         self.quiet_ticks = 0
-        """The driver resets this with each save."""
+        """The number of ticks in a row without work. The driver resets it with each save."""
         self.due_s = 0.0
         """When the next tick is due."""
         self._replica = replica

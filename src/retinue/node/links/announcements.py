@@ -1,8 +1,8 @@
 """The announcements of long steps (`core/long_steps.py`) on a link.
 
 An announcement skips the link's queue, and simulated delays and loss. Only the event loop can write to a link. So the
-watcher sends its announcements on connections of their own, each as a `Bypass`. That is signed for one link, and its
-number makes a replay useless.
+watcher process sends its announcements on connections of their own, each as a `Bypass`. That is signed for one link,
+and its number makes a replay useless.
 """
 
 import hmac
@@ -24,7 +24,7 @@ REPEAT_FRACTION = 0.1
 """An announcement is repeated only after this part of its duration."""
 
 ARRIVING_S = 0.1
-"""The interval of `FrameArriving`."""
+"""The shortest time between two `FrameArriving` events of a link."""
 
 PROOF_BYTES = 32
 
@@ -34,12 +34,12 @@ class Announcements:
 
     def __init__(self, link: Link, peers: Peers) -> None:
         self.busy_until_s = 0.0
-        """The peer may be silent until then."""
+        """The time until which the peer may be silent, because it has announced a long step."""
         self._link, self._peers = link, peers
         self._last = LongStep(0, 0, 0)
         self._repeat_s = self._arriving_s = self._large_frame_s = 0.0
         self._received_number = 0
-        self._targets: tuple[object, list[Target]] = None, []  # with all that they were made from
+        self._targets: tuple[object, list[Target]] = None, []  # cached, with their inputs
 
     def _carries(self, step: LongStep) -> bool:
         link = self._link
@@ -47,7 +47,7 @@ class Announcements:
         return is_usable and (link.dialed or not step.needs_dialed_link) and not self._peers.network.cut(link.peer)
 
     def send(self, step: LongStep) -> None:
-        """Send an announcement or an end at once, unless the peer cannot use it or knows as much."""
+        """Send an announcement or an end at once, unless the peer cannot use it or has just got the same."""
         last, now_s = self._last, clock.node_s()
         if not self._carries(step) or step.number < last.number:
             return
@@ -58,7 +58,7 @@ class Announcements:
         self._link.send_first(encode_frame(step))
 
     def targets(self, step: LongStep, address: str | None) -> list[Target]:
-        """What the watcher needs to announce this step to the peer at `address`; nothing if that is of no use.
+        """The targets by which the watcher process announces a long step to the peer at `address`, if any.
 
         The watcher looks up no names, so there is a target for each IP address at which the peer may listen.
         """
@@ -79,7 +79,10 @@ class Announcements:
         return self._targets[1]
 
     def _signed(self, step: LongStep, *, is_own: bool = True) -> bytes:
-        """The text of a proof. It names the sender's end of the link, so a `Bypass` cannot be sent back."""
+        """The bytes that the proof of a `Bypass` signs.
+
+        They name the sender's end of the link, which prevents reflection.
+        """
         link = self._link
         return b"bypass" + link.proof(link.secret, of_dialer=link.dialed == is_own) + encode_frame(step)
 

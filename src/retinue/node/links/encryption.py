@@ -9,10 +9,10 @@ from retinue.plumbing.tls.credentials import Credentials
 from retinue.plumbing.tls.layer import NotTls, TlsLayer, TlsPort
 
 SILENCE_S = 2.0
-"""A dialer with TLS speaks first. One that is silent for this long is waiting for a challenge in plain text."""
+"""How long an acceptor waits for a TLS hello. A dialer that stays silent expects a challenge in plain text."""
 
 TLS_HELLO = b"\x16\x03"
-"""How a dialer with TLS begins. As the length of a frame, this is far above the limit."""
+"""The first bytes that a dialer with TLS sends. As the length of a frame, they would be far above the limit."""
 
 ONLY_REMOTE_HAS_TLS = "The remote node uses TLS and this one does not: set tls=true on all nodes, or on none."
 _ONLY_LOCAL_HAS_TLS = "This node uses TLS and the remote one does not: set tls=true on all nodes, or on none."

@@ -83,7 +83,7 @@ class RotationRequest(msgspec.Struct, frozen=True, array_like=True, tag="rotatio
     recipients: dict[str, str] = {}
     """`TRUST`: the member name of each node id that may have got it."""
     proof: bytes = b""
-    """`SIGN` and `DROP`: made with the new secret, for this link."""
+    """`SIGN` and `DROP`: a proof for this link, made with the new secret."""
 
 
 class RotationReply(msgspec.Struct, frozen=True, array_like=True, tag="rotation-reply"):
@@ -96,7 +96,7 @@ class RotationReply(msgspec.Struct, frozen=True, array_like=True, tag="rotation-
     signing: bytes = b""
     """The fingerprint of the signing secret."""
     new: bytes = b""
-    """That of the new secret; empty outside a rotation."""
+    """The fingerprint of the new secret; empty outside a rotation."""
     recipients: dict[str, str] = {}
     public_key: bytes = b""
 
@@ -194,7 +194,7 @@ def append_frames(epoch: int, start: int, commit: int, entries: list[msgspec.Raw
 
 
 def split_append(message: Append) -> list[Append]:
-    """The same entries in appends of about `CHUNK_BYTES`. A larger entry is alone, so that it fits into a frame."""
+    """Split an append into appends of about `CHUNK_BYTES`. A larger entry is alone, so that it fits into a frame."""
     runs = _runs(entry.size_bytes for entry in message.entries)
     return [msgspec.structs.replace(message, entries=message.entries[run]) for run in runs]
 

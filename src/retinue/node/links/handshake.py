@@ -41,9 +41,12 @@ class Protocols(NamedTuple):
 
 
 PROTOCOLS = Protocols(14, 15)
-"""A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
-link of that version, and an entry only when all members have it (`node/driver/features.py`). `oldest` is the
-`newest` of the previous release."""
+"""The versions of the peer protocol that this release speaks.
+
+A new kind of message or entry, or a field that must not be dropped, raises `newest`. A message may use it only on a
+link of that version, and an entry only when all members have it (`node/driver/features.py`). `oldest` is the `newest`
+of the previous release.
+"""
 
 BYTES_PROTOCOL = 15
 """The version from which a node decodes `Encoding.BYTES`."""
@@ -91,7 +94,7 @@ class PeerIdentity(msgspec.Struct, frozen=True):
     name: str
     node_id: str
     cluster_id: str
-    """Empty while the node belongs to no cluster."""
+    """The id of the node's cluster; empty while it belongs to none."""
     promised: int
     """The promised epoch."""
     http_url: str
@@ -173,7 +176,7 @@ class InquiryResponse(msgspec.Struct, frozen=True, array_like=True, tag="report"
 
 
 class Bypass(msgspec.Struct, frozen=True, array_like=True, tag="bypass"):
-    """The only frame of a watcher, which announces a long step past its node's link; see `announcements.py`."""
+    """The only frame that a watcher process sends: it announces a long step outside the link (`announcements.py`)."""
 
     name: str
     step: LongStep

@@ -2,14 +2,15 @@
 
     acceptor  Challenge
     dialer    Inquiry(expected acceptor name, standing, nonce, proof)
-    acceptor  Report(standing, proof)
+    acceptor  InquiryResponse(standing, proof)
 
-Both standings are authenticated like a handshake. An inquiry displaces no link, and crosses the border of a cluster.
+Both standings are authenticated like a handshake. An inquiry displaces no link, and also works between nodes of
+different clusters.
 
 An acceptor that has a link to the caller's member first asks at that member's address. On a cloned machine, the
 member's host name may resolve to the clone itself, so only another node can find the original.
 
-A member whose store is damaged (`node/rescue.py`) may ask for a snapshot, whose frames then follow the report.
+A member whose store is damaged (`node/rescue.py`) may ask for a snapshot, whose frames then follow the response.
 
 A caller with a former secret (`node/admin/former_secrets.py`) is not believed. If its cluster is superseded, it gets
 the id of the successor, and nothing else.
@@ -70,8 +71,8 @@ log = logging.getLogger(__name__)
 class Inquiries:
     """Both ends of a node's inquiries.
 
-    `standing` returns this node's, or `None` if it cannot tell now. `on_inquiry(standing, called)` gets that of a
-    caller, and the name by which it has called this node.
+    `standing` returns this node's standing, or `None` if it cannot tell now. `on_inquiry(standing, called)` gets that
+    of a caller, and the name by which it has called this node.
     """
 
     snapshot_for: Callable[[Standing], SendSnapshot | None] | None = None
@@ -136,7 +137,7 @@ class Inquiries:
         return msgspec.msgpack.decode(report.standing, type=Standing) if is_genuine else None
 
     async def respond(self, link: Link, challenge: Challenge, inquiry: Inquiry) -> None:
-        """Send the report, and a snapshot if that is wanted. Then close the connection."""
+        """Send the response to an inquiry, and a snapshot if that is wanted. Then close the connection."""
         reported = await self._report(challenge, inquiry, link.remote)
         if reported is None:
             link.abort()
@@ -157,7 +158,7 @@ class Inquiries:
     async def _report(
         self, challenge: Challenge, inquiry: Inquiry, host: str
     ) -> tuple[InquiryResponse, SendSnapshot | None] | None:
-        """What a caller at `host` gets; `None` if it knows no peer secret, or gets nothing for another reason."""
+        """The response and snapshot for a caller at `host`; `None` if it gets none, as when it knows no peer secret."""
         peers = self._peers
         for secret in (*peers.credentials.trusted, *peers.credentials.former()):
             if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
@@ -216,9 +217,9 @@ async def _while_moving(end: asyncio.Future[Any], moved_bytes: Callable[[], int]
 
 
 class _Connection(asyncio.Protocol):
-    """The dialer's end. `frames` gets `None` when the connection ends, or sends anything but handshake frames.
+    """The dialer's end of an inquiry. `frames` gets `None` when the connection ends, or sends a malformed frame.
 
-    With `assembly`, the frames after the report are those of a snapshot.
+    With `assembly`, the frames after the response are those of a snapshot.
     """
 
     def __init__(self, assembly: SnapshotAssembly | None = None) -> None:

@@ -84,7 +84,8 @@ class Link(asyncio.Protocol):
         self.is_closed = False
         self.challenge: Challenge | None = None
         self.hello: Hello | None = None
-        # Signs the hello, even if it is replaced during the handshake. Then: the last secret that both ends proved.
+        # The secret that signs the hello, even if a rotation replaces it during the handshake. Once the link is open,
+        # it is the last secret that both ends have proved.
         self.secret = peers.credentials.secret
         self.opened: asyncio.Future[bool] = loop.create_future()  # the outcome of the handshake
         self.lost: asyncio.Future[None] = loop.create_future()  # resolved when the socket is closed
@@ -196,7 +197,10 @@ class Link(asyncio.Protocol):
         return renewal_proof(secret, self.challenge, self.hello, of_dialer=of_dialer)
 
     async def ask(self, request: RotationRequest, timeout_s: float) -> RotationReply | None:
-        """Send a request and return its reply. Without one the link is closed: it could be taken for the next one's."""
+        """Send a request and return its reply.
+
+        A timeout closes the link, or a late reply could be taken for the next.
+        """
         reply = self._reply = self._loop.create_future()
         self.send_now(encode_frame(request))
         awaited: list[asyncio.Future[Any]] = [reply, self.lost]

@@ -10,7 +10,7 @@ conditions unless one overrides them. They can be changed at run time.
   blocking). Otherwise entries can be reordered.
 * A cut affects both directions of the link, at whichever end it is set. TCP stays open, as with a pulled cable.
 * A node that is held back drops the entries and snapshots that a leader sends it, and nothing else. So it remains a
-  follower in good standing, which serves ever older data.
+  follower that counts as healthy, which serves ever older data.
 
 Only a leader sends entries, so its delays are those of the cluster. Its followers adopt them, and simulate the same
 when they lead. Everything else stays local to the node on which it is set.

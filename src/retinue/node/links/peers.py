@@ -102,7 +102,7 @@ class Peer:
         self.accepted: Link | None = None
         self.dialer: Dialer | None = None
         self.refused = ""  # why this node refused the peer's last connection
-        self.refused_s = 0.0  # and when
+        self.refused_s = 0.0  # the time of that refusal
         self.advertise_url = ""  # from its last welcome
         self.sent_bytes = self.received_bytes = 0  # totals of closed links
 
@@ -113,7 +113,7 @@ class Peer:
         return self.refused if self.accepted is None and now_s - self.refused_s < REFUSAL_TTL_S else ""
 
     def status(self, now_s: float) -> LinkStatus:
-        """The current status; `now_s` is `clock.node_s`."""
+        """The status of the links with this peer; `now_s` is `clock.node_s`."""
         links = [link for link in (self.dialed, self.accepted) if link is not None]
         round_trips = [link.round_trip_ms for link in links if link.round_trip_ms is not None]
         return LinkStatus(
@@ -341,7 +341,7 @@ class Peers:
     # --- sending ---
 
     def send(self, to: str, message: Message, *, more: bool = False) -> None:
-        """Send without a simulated delay. The message is silently dropped if there is no link.
+        """Send a message without a simulated delay. The message is silently dropped if there is no link.
 
         With `more`, it is queued until `flush`, so that all messages for one link go out in one write.
         """
@@ -358,7 +358,7 @@ class Peers:
             link.announcements.send(step)
 
     def watcher_targets(self, step: LongStep) -> list[Target]:
-        """What the watcher needs to announce this step on each link."""
+        """The targets by which the watcher process announces this long step, for all links."""
         return [
             target
             for link in self._links
@@ -593,7 +593,7 @@ class Peers:
         )
         if reason:
             if supersedes(self.identity().cluster_id, frame.cluster_id):
-                self._refuse_inbound(link, "", SUPERSEDED)  # It says nothing about the member that has its name now.
+                self._refuse_inbound(link, "", SUPERSEDED)  # The caller is not the member that has its name now.
             else:
                 is_former = not is_genuine and link.tls is not None  # Only a former secret gets this far with TLS.
                 self._refuse_inbound(link, "" if is_former else frame.name, reason)

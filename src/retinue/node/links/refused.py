@@ -6,13 +6,13 @@ from retinue.plumbing import clock
 from retinue.plumbing.status import RefusedPeer
 
 REFUSAL_TTL_S = 5.0
-"""A refused dialer retries every second, so an older refusal is stale."""
+"""How long a refusal is reported. A refused dialer retries every second, so an older refusal is stale."""
 
 LASTING_S = 1.5
 """A caller is reported once it has been refused for this long. A port scan, or a node that gives up, is not."""
 
 CALLER_LIMIT = 32
-"""Unauthenticated peers must not fill the memory or the log."""
+"""The most refused callers that are recorded, so that unauthenticated peers cannot fill the memory or the log."""
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class RefusedCallers:
         self._times = {caller: times for caller, times in self._times.items() if caller.host != host}
 
     def lasting(self) -> list[RefusedPeer]:
-        """The callers that keep trying."""
+        """The refused callers that have kept trying for `LASTING_S`."""
         self._expire()
         return [caller for caller, (first_s, last_s) in self._times.items() if last_s - first_s >= LASTING_S]
 

@@ -1,4 +1,4 @@
-"""A node's end of its watcher (`watcher_program.py`): it starts the process, and keeps it informed."""
+"""A node's end of its watcher process (`watcher_program.py`): it starts the process, and keeps it informed."""
 
 import logging
 import marshal
@@ -20,13 +20,16 @@ if TYPE_CHECKING:
     from retinue.node.links.watcher_program import Target
 
 RESTART_S = 5.0
-"""The least time between two starts."""
+"""The least time between two starts of the watcher process."""
 
 log = logging.getLogger(__name__)
 
 
 class Watcher:
-    """The process starts with the first link, so a single node has none. It excuses a loop for up to `limit_s`."""
+    """Runs the watcher process, which announces long steps while the event loop is late, for up to `limit_s`.
+
+    The process starts with the first link, so a single node has none.
+    """
 
     def __init__(self, peers: Peers, limit_s: float) -> None:
         self._peers, self._limit_s = peers, limit_s
@@ -36,7 +39,7 @@ class Watcher:
         self._problem = ""
 
     def expect(self, due_s: float, step: LongStep | None) -> None:
-        """Have `step` announced if the node is still at work after `due_s`, and has not called this again."""
+        """Have the long step announced if the node is still at work after `due_s`, and has not called this again."""
         targets = [] if step is None else self._peers.watcher_targets(step)
         if (due_s, targets) == (self._due_s, self._targets):
             return

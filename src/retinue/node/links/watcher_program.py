@@ -1,6 +1,7 @@
 """The watcher: a process that announces a long step for its node while the node's event loop is late and at work.
 
-A frozen node uses no CPU time, and the watcher of a node that is cut off reaches nobody. So neither is excused.
+A frozen node uses no CPU time, and the watcher of a node that is cut off reaches nobody. So the peers of both still
+time out.
 
 The node (`watcher.py`) runs this file as a script, and writes to its standard input. The script ends with that input.
 It imports nothing of retinue, and most other modules only in the first long step, so it starts fast and stays small.
@@ -28,16 +29,22 @@ LOOK_S = 0.1
 """The interval at which the CPU time of a late node is read. The first reading is taken after half of it."""
 
 WORK_S = 0.0002
-"""More CPU time between two readings is work. Reading from a slow disk takes little."""
+"""The CPU time between two readings above which a node is working. It is low, as reading a slow disk takes little."""
 
 ROUND_TRIPS = 4
-"""An announcement takes up to this many, from its connection to the close."""
+"""The most round trips that an announcement takes, from its connection to the close."""
 
 OVERLAP_S, TIMEOUT_S = 0.3, 5.0
-"""The next announcement waits only `OVERLAP_S` for one that the network delays. A near, busy peer gets longer."""
+"""How long the next announcement to a peer waits for the last one.
+
+It waits `OVERLAP_S` if the network is slow, and up to `TIMEOUT_S` for a near peer that is busy.
+"""
 
 FIRST_NUMBER = 1 << 32
-"""The number in the texts of a target. The time in microseconds is added to it, as in `core/long_steps.py`."""
+"""The placeholder for an announcement's number in a `Target`.
+
+The time in microseconds is added to it, as in `core/long_steps.py`.
+"""
 
 
 class WorkMeter:
@@ -85,7 +92,10 @@ class Watch:
             hang_up.poll(1000 * (LOOK_S if late_s >= 0 else -late_s))
 
     def _read(self) -> bool:
-        """Take in when the loop is due, and any new targets. Returns whether the node is still there."""
+        """Read the node's messages: when its loop is due, and any new targets.
+
+        Returns whether the node is still there.
+        """
         try:
             while data := os.read(0, 1 << 16):
                 self._input += data
@@ -136,7 +146,7 @@ class Watch:
 
 
 def _load_certificate(context: SSLContext, pem: bytes, password: bytes) -> None:
-    """`ssl` loads keys only from files. The file is in memory, where Python can do that."""
+    """Load a certificate and its key into `context`. `ssl` needs a file for that, which is in memory if possible."""
     if hasattr(os, "memfd_create") and os.access("/proc/self/fd", os.R_OK):
         with os.fdopen(os.memfd_create("certificate"), "wb", buffering=0) as in_memory:
             in_memory.write(pem)
@@ -150,7 +160,7 @@ def _load_certificate(context: SSLContext, pem: bytes, password: bytes) -> None:
 
 
 def _numbered(text: bytes, number: int) -> bytes:
-    """MessagePack has eight bytes for each number from `FIRST_NUMBER` on."""
+    """Replace the placeholder in encoded bytes by `number`. MessagePack has eight bytes for each such number."""
     return text.replace(FIRST_NUMBER.to_bytes(8), number.to_bytes(8))
 
 

@@ -43,7 +43,7 @@ _INDEX_BITS = 32
 
 _INDEX_MASK = (1 << _INDEX_BITS) - 1
 _MEMBER_BYTES = 32
-"""So much of a member of a sorted set is part of its position."""
+"""The number of leading bytes of a sorted set's member that are part of its position."""
 
 _SIGN = 1 << 63
 

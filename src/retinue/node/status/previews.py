@@ -40,7 +40,7 @@ _EPOCHS = 16
 """A node reports the start of so many epochs."""
 
 _AMBIGUOUS = re.compile(rb'\A[ "]|, |: |[ ,:]\Z|\A\Z')
-"""What could make an element look like several, or like none."""
+"""Matches text that could make an element look like several elements, or like none."""
 
 _ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})")
 _LONG_KEY = re.compile(r"((?:[^\\]|\\[\\x])*)\\#([0-9a-f]{8})")
@@ -81,7 +81,7 @@ class LogPosition(Struct):
 
 
 class KeyCopy(NamedTuple):
-    """What a node has of a key, as `ReplicaReport` describes it."""
+    """One node's replica of a key, as `ReplicaReport` describes it."""
 
     item: Preview | None
     committed: bool
@@ -110,7 +110,7 @@ def _in_hex(character: str) -> str:
 
 
 def unescaped(text: str) -> bytes:
-    """The inverse of `escaped`. A backslash that begins no escape stands for itself."""
+    """The bytes that an escaped text stands for. A backslash that begins no escape stands for itself."""
     return _ESCAPE.sub(lambda found: b"\\" if found[1] == b"\\" else bytes([int(found[1][1:], 16)]), text.encode())
 
 
@@ -121,7 +121,10 @@ def key_text(names: Names, name: str) -> str:
 
 
 def _name_of(node: Node, database: Database, text: str) -> str:
-    """The inverse of `key_text`. For a long key that is not here, it is a name that no key has, just before it."""
+    """The name of the key that a preview shows as `text`.
+
+    For a long key that is not here, the result is a name that no key has, and that sorts just before that key.
+    """
     if (found := _LONG_KEY.fullmatch(text)) is None:
         return database.name_of(unescaped(text))
     log, place = node.replica.log, int(found[2], 16)
@@ -267,13 +270,13 @@ async def newest(node: Node, db: int, key: str) -> tuple[str, Row | None]:
 
 
 async def local(node: Node, db: int, key: str) -> KeyCopy:
-    """What this node has of a key."""
+    """This node's replica of a key: its preview, whether it is committed, and which followers have it."""
     name, row = await newest(node, db, key)
     replica, leadership = node.replica, node.replica.leadership
     write = replica.log.newest(name, replica.promised)
     is_committed = replica.is_committed(0 if write is None else write.version)
     uncommitted = None if write is None or is_committed else LogPosition(write.epoch, write.version)
-    if row is None:  # Which version has deleted it is not recorded.
+    if row is None:  # The version that deleted the key is not recorded.
         holders = [each.name for each in node.cluster.followers() if each.contiguous >= replica.log.last]
         return KeyCopy(None, is_committed, uncommitted, holders)
     followers = () if leadership is None else leadership.progress.values()

@@ -12,8 +12,8 @@ from retinue.plumbing.status import JOBS_PAUSED, Status, Summary, Tolerance
 
 
 def summarize(node: Node, status: Status) -> Summary:
-    """The summary for the rest of this node's `status`."""
-    if node.exclusion.verdict:  # What it knows of the cluster is out of date.
+    """The summary of the cluster's state, derived from the other fields of this node's `status`."""
+    if node.exclusion.verdict:  # What this node knows of the cluster is out of date.
         reason = node.exclusion.refusal().detail
         return Summary(warning=reason, lines=["The state of the cluster is unknown.", f"warning: {reason}"])
     leader, tolerance = _leader(node), status.failures_survivable
@@ -62,7 +62,7 @@ def _refusal_by_leader(node: Node, leadership: Leadership) -> Result | None:
 
 
 def _cause_of_refusal(node: Node, status: Status, leader: str | None) -> str | None:
-    """The cause and the cure, if the refusal does not name them."""
+    """The cause of refused writes and its cure, if the refusal itself does not name them."""
     if leader is None and not node.replica.election.enabled:
         return "With failover_ms=0, no leader is elected. Start the leader, or run `retinue promote` on a follower."
     return status.no_leader or status.cluster_conflict or (JOBS_PAUSED if status.jobs_paused else None)
@@ -87,7 +87,7 @@ def _stall(node: Node) -> str | None:
 
 
 def _risks(status: Status, stall: str | None) -> str | None:
-    """What slows writes, or may soon stop them."""
+    """Warnings about anything that slows writes, or may soon stop them."""
     warnings = [stall, status.failures_survivable.warning if status.failures_survivable else None]
     if status.is_full:
         warnings.append(

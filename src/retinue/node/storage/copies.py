@@ -55,7 +55,7 @@ def has_copy(data_dir: Path) -> bool:
 
 
 def make_way_for_copy(data_dir: Path, *, lost_commits: bool) -> None:
-    """Delete the earlier copy.
+    """Delete the earlier copy of damaged files, to make room for a new one.
 
     A node that has lost commits and is not admitted yet keeps it instead, because only that copy may have them.
     """

@@ -47,9 +47,9 @@ class DamagedStore(MemoryStore):
     """Stands in for the store while the node serves no data. It holds the directory, and has no key and no vote."""
 
     head: StoreHead | None = None
-    """`None` if the small tables are damaged too."""
+    """The store's small tables; `None` if they are damaged too."""
     needed: int | None = None
-    """A state of this version or a later one rebuilds the store; `None` if nothing does."""
+    """The lowest version of a state from which the store can be rebuilt; `None` if it cannot be rebuilt."""
     _has_current_rows = False
 
     def __init__(self, data_dir: Path, what: str) -> None:
@@ -215,7 +215,8 @@ def _checkpoint_rows(db: SqliteConnection, first: int) -> Iterator[tuple[object,
 def _with_snapshot(head: StoreHead, snapshot: Snapshot) -> StoreHead:
     """The hard state and the epochs after a snapshot is installed.
 
-    The node also promises the sender's epoch: an earlier leader would take its trust for that of its own entries.
+    The node also promises the sender's epoch. Otherwise an earlier leader would take the node's new trusted prefix for
+    an acknowledgement of its own entries.
     """
     hard = head.hard
     if snapshot.trusted <= hard.trusted:

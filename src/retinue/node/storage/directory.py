@@ -34,7 +34,7 @@ STORE_FILES = (DATABASE_NAME, f"{DATABASE_NAME}-wal", f"{DATABASE_NAME}-shm", WA
 COPY_NAME = "damaged"
 """The subdirectory with the files that were last found damaged."""
 STAGING_NAME = "healing"
-"""The subdirectory in which their replacement is written."""
+"""The subdirectory in which the replacement of a damaged store is written."""
 _REPLACEMENT_NAME = f"{DATABASE_NAME}-healed"
 _OWN_NAMES = (f"{DATABASE_NAME}*", WATERMARK_NAME, LOCK_NAME, COPY_NAME, STAGING_NAME, "restoring")
 
@@ -61,11 +61,11 @@ _UNREADABLE = (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _SQLI
 
 @dataclass(frozen=True)
 class Rollback:
-    """The versions without which an only member continues (`rollback.py`)."""
+    """The range of versions that the only member of a cluster has lost, and continues without (`rollback.py`)."""
 
     first: int
     last: int | None
-    """`None` if the watermark names no missing version."""
+    """The last missing version; `None` if the watermark names none."""
 
     @property
     def summary(self) -> str:
@@ -87,7 +87,7 @@ class OpenReport:
     lost_commits: bool
     """Whether commits that were durable are missing."""
     rows_checked: int
-    """Log entries plus state rows."""
+    """The number of log entries and state rows that were verified."""
     duration_ms: float = 0.0
     migrated_from: int | None = None
     """The previous format, if the file was migrated."""
@@ -181,7 +181,7 @@ class _LockInfo(msgspec.Struct, frozen=True):
     unchecked: WalIndex | None = None
     """The previous process's WAL index, kept until it is checked for lost commits."""
     writes_watermark: bool = False
-    """False in releases up to 0.8.0."""
+    """Whether the process keeps a watermark. Releases up to 0.8.0 do not."""
 
 
 def is_abandoned(path: Path) -> bool:
@@ -312,7 +312,7 @@ class DataDirectory:
             replace_file(database, b"")
 
     def release(self) -> None:
-        """Release the lock, unless that was done."""
+        """Release the directory's lock, unless it is released already."""
         self._close_database_file()
         if self._lock_file >= 0:
             os.close(self._lock_file)
@@ -465,7 +465,7 @@ def damaged(where: str, what: str) -> StoreDamaged:
 
 
 def salvage_advice(data_dir: Path) -> str:
-    """How to save what is left in a directory."""
+    """Advice on how to save what is left in a damaged data directory."""
     return f"save what can be read with `retinue salvage FILE --data-dir {shlex.quote(str(data_dir.absolute()))}`"
 
 

@@ -1,4 +1,4 @@
-"""Reading whose data a directory has, before a node opens it."""
+"""Reading which member and cluster a data directory belongs to, before a node opens it."""
 
 from contextlib import closing
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Whether a store has forgotten something, by the evidence of all files in its directory. Nothing here writes."""
+"""Detection of lost commits, from the evidence of all files in a data directory. Nothing here writes."""
 
 import os
 from contextlib import closing, suppress
@@ -28,7 +28,8 @@ _SELECT_LAST_OF_EPOCH = "SELECT max(version) FROM entries WHERE version > ? AND 
 def has_outdated_wal(database: Path) -> bool:
     """Whether a database is whole and cleanly closed by itself, and the WAL beside it would only undo commits.
 
-    A copy in two passes leaves such a WAL if an earlier release or an `sqlite3` shell has closed the database.
+    A copy in two runs, as with rsync, leaves such a WAL if an earlier release or an `sqlite3` shell has closed the
+    database.
     """
     where, mark = str(database), read_watermark(database.parent)
     if is_empty(database) or not size_of(wal_of(database)):
@@ -61,7 +62,7 @@ def _is_earlier(db: SqliteConnection, head: StoreHead, closed_db: SqliteConnecti
 
 
 def _progress(db: SqliteConnection, head: StoreHead) -> tuple[int, int, int]:
-    """A position that needs no manifest. It never falls, because only entries of earlier epochs become ghosts."""
+    """A measure of a store's progress that needs no manifest. It never falls: only earlier epochs leave ghosts."""
     hard = head.hard
     [(last,)] = db.execute(_SELECT_LAST_OF_EPOCH, (hard.trusted, hard.promised))
     return hard.promised, hard.trusted, last or 0
@@ -129,7 +130,10 @@ class Evidence:
         return not is_wal_broken and (head.manifest is None or not head.is_behind(db, (0, 0)))
 
     def _wal_lacks_commits(self, *, has_watermark: bool) -> bool:
-        """A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge."""
+        """Whether the WAL lacks commits, judging by its own frames and by the previous process's WAL index.
+
+        A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge.
+        """
         wal, index = self._wal, self._index
         if has_watermark and index is not None and index.frames == 1:  # The scrub leaves one frame without data.
             index = None

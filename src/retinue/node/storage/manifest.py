@@ -29,13 +29,13 @@ _COUNT_RECORDS = "SELECT (SELECT count(*) FROM epochs) + (SELECT count(*) FROM m
 
 
 class Manifest(msgspec.Struct, frozen=True):
-    """The content of the store at one commit."""
+    """A summary of what the store contains at one commit."""
 
     serial: int
     weight: int
-    """That of the whole log."""
+    """The weight of the whole log."""
     trusted_weight: int
-    """That of the log up to the trusted prefix."""
+    """The weight of the log up to the trusted prefix."""
     records: int
     """The number of epochs and of the driver's metadata values. Neither is ever deleted."""
 
@@ -50,7 +50,7 @@ def encode_state_row(hard: HardState, manifest: Manifest) -> str:
 
 
 def decode_state_row(text: str) -> tuple[HardState, Manifest | None]:
-    """The reverse of `encode_state_row`. Raises `msgspec.MsgspecError`."""
+    """The hard state and the manifest in the value of the row `state`. Raises `msgspec.MsgspecError`."""
     state = msgspec.json.decode(text, type=HardState)
     return state, msgspec.json.decode(text, type=_StateRow).manifest
 

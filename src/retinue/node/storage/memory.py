@@ -33,7 +33,7 @@ class MemoryStore:
         return Image(self.hard, dict(self.epochs), [self.log[version] for version in sorted(self.log)])
 
     def stream(self) -> Image:
-        """The same as `load`."""
+        """Return the hard state, the epochs and the log. In memory there is nothing to stream."""
         return self.load()
 
     def commit(self, saves: Sequence[Save]) -> None:
@@ -70,7 +70,7 @@ class MemoryStore:
         self._floor = max(self._floor, floor)
 
     def read_range(self, after: int, upto: int, max_bytes: int) -> list[Entry]:
-        """See `Store.read_range`."""
+        """The entries from version `after + 1` to `upto`, stopping at the first gap or at about `max_bytes`."""
         found: list[Entry] = []
         size = 0
         for version in range(after + 1, upto + 1):
@@ -82,22 +82,22 @@ class MemoryStore:
         return found
 
     def get_meta(self, key: str) -> str | None:
-        """See `Store.get_meta`."""
+        """Read a metadata value of the driver; `None` if it was never set."""
         return self._meta.get(key)
 
     def set_meta(self, key: str, value: str) -> None:
-        """See `Store.set_meta`."""
+        """Set a metadata value of the driver."""
         self._meta[key] = value
 
     def check_files(self) -> None:
-        """Do nothing."""
+        """Do nothing: this store has no files."""
 
     def report_missing(self, version: int) -> NoReturn:
         """Raise `StorageError` for a version that the log must have."""
         raise StorageError(f"The node stops, its log lacks version {version}. Report that.")
 
     def close(self) -> None:
-        """Do nothing."""
+        """Do nothing: this store has nothing to release."""
 
 
 AnyStore = Store | MemoryStore

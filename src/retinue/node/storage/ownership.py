@@ -42,7 +42,10 @@ def _has_other_owner(directory: Path) -> bool:
 
 
 def _container_id() -> str:
-    """Docker mounts /etc/hostname from a directory that is named after the container. Empty under other engines."""
+    """The short id of this Docker container; empty under other engines.
+
+    Docker mounts /etc/hostname from a directory that is named after the container.
+    """
     with suppress(OSError):
         mounts = Path("/proc/self/mountinfo").read_bytes()
         if found := re.search(rb"/containers/([0-9a-f]{64})/hostname ", mounts):

@@ -32,7 +32,7 @@ class StoreHead:
     format: int
     hard: HardState
     manifest: Manifest | None
-    """`None` if an earlier release has saved the hard state."""
+    """The last manifest; `None` if an earlier release has saved the hard state."""
     epochs: dict[int, int]
     meta: dict[str, str]
     """The driver's metadata."""
@@ -93,7 +93,7 @@ class StoredRows:
             raise DamagedRow(f"the state at version {self._hard.floor}", "a part of it is missing")
 
     def entries(self) -> Iterator[Entry]:
-        """The log."""
+        """The entries of the log in order, each verified."""
         with self._select(SELECT_ENTRIES, ANY_VERSION) as rows:
             for entry in check_order(entries_of(rows), self._hard.floor, self._hard.trusted):
                 self.count += 1

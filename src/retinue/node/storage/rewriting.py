@@ -1,4 +1,4 @@
-"""Writing a fresh store beside a damaged one, and putting it in that one's place."""
+"""Writing a fresh store beside a damaged one, and putting it in the damaged store's place."""
 
 import shutil
 from collections.abc import Mapping
@@ -22,7 +22,7 @@ class ReplacementStore:
         directory.check_in_place()
         shutil.rmtree(self._staging, ignore_errors=True)
         self.store = Store(self._staging, synchronous="OFF")
-        """It is synced as a whole."""
+        """The fresh store. Its commits are not synced: `sync` and `finish` sync the whole file."""
         self.store.load()  # Only then does it close cleanly.
 
     def sync(self) -> None:
@@ -31,7 +31,10 @@ class ReplacementStore:
             sync_path(self.store.directory.database)
 
     def finish(self, hard: HardState, epochs: Mapping[int, int], meta: Mapping[str, str], what: str) -> None:
-        """Save the rest, and make the database durable for `DataDirectory.replace_database`. `what` was the damage."""
+        """Save the hard state, epochs and metadata, and make the database durable for `DataDirectory.replace_database`.
+
+        `what` was the damage.
+        """
         store = self.store
         store.commit([*(SaveEpoch(epoch, start) for epoch, start in epochs.items()), SaveState(hard)])
         for key, value in meta.items():

@@ -1,4 +1,4 @@
-"""How an only member continues from a store that was rolled back: copied while in use, put back, or deleted.
+"""How a cluster's only member continues from a store that was rolled back: copied while in use, put back, or deleted.
 
 The watermark guards a vote, and an only member outvotes nobody. So the node keeps what it has, and skips all versions
 that the missing commits may have had. Functions raise `DamagedRow` and `sqlite3.Error`.
@@ -63,7 +63,10 @@ def skip_missing_versions(tables: Tables, mark: Watermark | None) -> Rollback:
 
 
 def _unused_version(last: int) -> int:
-    """It follows the clock, as in a restore, because the node may have gone on after its watermark was copied."""
+    """A version above `last` that the node cannot have used.
+
+    It follows the clock, as in a restore, because the node may have gone on after its watermark was copied.
+    """
     return max(time.time_ns() // 1_000_000, last // BASE_STEP + 1) * BASE_STEP
 
 

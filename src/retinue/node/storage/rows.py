@@ -120,7 +120,7 @@ SELECT_ENTRIES = (
     " CAST(request_id AS BLOB), checksum FROM entries WHERE version BETWEEN ? AND ? ORDER BY version"
 )
 ANY_VERSION = (-1 << 63, (1 << 63) - 1)
-"""The bounds for all rows, also those whose version is damaged."""
+"""The version bounds that select all rows, also those whose version is damaged."""
 
 _SLICES = "SELECT number, version, place, is_last, CAST(state AS BLOB), checksum FROM slices"
 SELECT_SLICES = f"{_SLICES} ORDER BY number"
@@ -134,7 +134,7 @@ _pack_entry = struct.Struct("<qqqqqqq").pack
 _pack_slice = struct.Struct("<qqqq").pack
 
 _LONG_VALUE_BYTES = 1 << 20
-_NOT_ESCAPED = b"\t\n\r" + bytes(range(0x20, 0x100))  # with six characters
+_NOT_ESCAPED = b"\t\n\r" + bytes(range(0x20, 0x100))  # the bytes that JSON does not escape as \u00XX
 
 _BATCH, _BYTES = int(Kind.BATCH), int(Encoding.BYTES)
 _MARK = b'"encoding":%d' % _BYTES  # No key or value looks like this, because JSON escapes their quotes.
@@ -197,7 +197,7 @@ def entries_of(rows: Iterable[Any]) -> Iterator[Entry]:
 
 
 def check_order(entries: Iterator[Entry], floor: int, trusted: int) -> Iterator[Entry]:
-    """Pass the entries on. Raises `DamagedRow` unless they are above `floor`, and none up to `trusted` is missing."""
+    """Yield the entries. Raises `DamagedRow` unless they are above `floor`, and none up to `trusted` is missing."""
     expected = floor + 1
     for entry in entries:
         if entry.version != expected and (expected <= trusted or entry.version <= floor):
@@ -227,7 +227,7 @@ def format_of_state(state: bytes) -> int:
 
 
 def _content_in_slice(row: Row) -> str | RichValue:
-    """A long value with control characters becomes base64: as text it could be six times as long."""
+    """The content of a row in a slice. A long value with many control characters becomes base64, which is shorter."""
     value = row.value
     if len(value) > _LONG_VALUE_BYTES and len(value.translate(None, _NOT_ESCAPED)) > len(value) // 16:
         return RichValue("", value, row.encoding, row.expires_ms)

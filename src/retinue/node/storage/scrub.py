@@ -1,4 +1,4 @@
-"""One pass of the scrub: all that a start would check of the rows, in short steps, while the store is in use."""
+"""The scrub: it checks the rows of a store as a start would, but in short chunks while the store is in use."""
 
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -18,19 +18,22 @@ class Scrub:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._version = self._slice = LOWEST  # the next ones to read
+        self._version = self._slice = LOWEST  # the next version and slice to read
         self._weight = 0
         self._read_bytes = 0
 
     def run(self) -> Generator[int]:
-        """Yield the bytes that each step has read. Take none during a commit. Raises `StorageError`."""
+        """Check the whole store, and yield the bytes read after each chunk. Raises `StorageError`.
+
+        The generator must not be resumed during a commit.
+        """
         store = self._store
         with store.reading(), closing(store.connect_uncached()) as db:
             tables = store.tables  # Before the head is read: a thread may commit metadata in between.
             head = read_head(db, store.where)
             if head.is_behind(db, (tables.position.serial, tables.position.weight)):
                 raise DamagedRow("its newest commits", "they are missing")
-            # The pass ends at the rows of its beginning, however fast others are added.
+            # The scrub covers only the rows that exist now, however fast others are added.
             last, next_slice = tables.position.last, tables.next_slice
             yield from self._repeat(lambda: self._read_entries(db, head, last))
             if store.tables.hard.floor == head.hard.floor:

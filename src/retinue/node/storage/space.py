@@ -1,15 +1,16 @@
 """Returning free space to the file system.
 
 SQLite keeps the pages of deleted rows for later writes, which is right for a steady workload. After the state has
-shrunk or the log has aged, the store returns them in bounded steps with `PRAGMA incremental_vacuum`, which moves pages
+shrunk or the log has aged, the store returns them in bounded chunks with `PRAGMA incremental_vacuum`, which moves pages
 from the end of the file into the gaps. SQLite searches its list of free pages for each of them: with 2 GB free, one
 page takes a millisecond. So the pages are returned as fast as they are freed, and the list stays short.
 
 Free pages still hold deleted values. So they are also returned after a snapshot, and after a start, because a stop may
-have interrupted the steps.
+have interrupted the reclaiming.
 
 A database of an earlier release lacks the pointer map that this needs. It gets one from a `VACUUM` at a start. A start
-and a snapshot also `VACUUM` a file that is mostly free: they pass over all its data anyway, and steps would be slow.
+and a snapshot also `VACUUM` a file that is mostly free: they read or write all its data anyway, and chunks would be
+slow.
 """
 
 import logging
@@ -24,7 +25,7 @@ log = logging.getLogger(__name__)
 RECLAIM_BYTES = 4 << 20
 RECLAIM_CPU_S = 0.02
 RECLAIM_SLICES = 32
-"""The limits of one step."""
+"""The limits of one call of `Space.reclaim`: bytes freed, CPU time, and slices deleted."""
 
 KEPT_BYTES = 4 << 20
 """This much free space is not worth a `VACUUM`."""
@@ -89,7 +90,9 @@ class Space:
         self._db.execute(f"DELETE FROM slices WHERE number IN ({old})", (before, limit)).close()  # noqa: S608
 
     def reclaim(self, first_slice: int, is_shrinking: bool) -> None:
-        """One step, inside a transaction: delete slices before `first_slice`, and return free pages if `is_shrinking`.
+        """Delete some slices before `first_slice`, and return some free pages if `is_shrinking`.
+
+        Call it in a transaction.
 
         The file shrinks at the next WAL checkpoint.
         """

@@ -99,10 +99,10 @@ class Store:
     """
 
     opened: OpenReport
-    """Set once everything is loaded."""
+    """The report on opening the store. It is set once everything is loaded."""
     tables: Tables
     meta: dict[str, str]
-    """These two are as of the last commit."""
+    """The driver's metadata. Like `tables`, it is as of the last commit."""
     is_broken = False
     """Whether a sync has failed."""
     damage = ""
@@ -110,7 +110,7 @@ class Store:
     can_reclaim = False
     """Whether a commit without saves may find old slices to delete or free space to return."""
     is_behind = False
-    """Whether more than one step of free space waits to be returned."""
+    """Whether more than `RECLAIM_BYTES` of free space waits to be returned."""
 
     def __init__(
         self,
@@ -137,7 +137,7 @@ class Store:
         self._reader: SqliteConnection | None = None
         self._closed = self._loaded = self._is_shrinking = self._is_writing = False
         self._watermark = WatermarkWriter(data_dir, synchronous)
-        self._has_filled_wal = False  # since the last pass of the scrub
+        self._has_filled_wal = False  # since the last scrub
         self._inodes: list[int] = []
         self._rollback: Rollback | None = None
         with ExitStack() as on_error, self.reading():
@@ -227,7 +227,10 @@ class Store:
         self._inodes = self._read_inodes()
 
     def _keep_copy(self) -> None:
-        """The first commit overwrites what is left of the lost ones. Only other members can make up for that."""
+        """Copy the files aside before the first commit overwrites what is left of the lost commits.
+
+        If that fails, the start goes on only if other members may have those commits.
+        """
         try:
             copy_files(self.directory, LOST_COMMITS, blames_disk=self._lost_commits)
         except OSError as error:
@@ -267,14 +270,14 @@ class Store:
         return self.tables.format
 
     def load(self) -> Image:
-        """Load everything into lists; see `stream`."""
+        """Return the node's durable state, with its slices and entries read into lists. `stream` reads them lazily."""
         with self._lock:
             image = self.stream()
             slices = list(image.slices)
             return msgspec.structs.replace(image, slices=slices, entries=list(image.entries))
 
     def stream(self) -> Image:
-        """The image, whose slices and then entries are read as they are iterated. Do that before the first commit.
+        """The node's durable state, whose slices and then entries are read lazily. Read them before the first commit.
 
         Every checksum is verified, so the iterators raise `StorageError` too. After an unclean shutdown, the file's
         structure is checked first.
@@ -346,7 +349,7 @@ class Store:
     def commit(self, saves: Sequence[Save]) -> None:
         """Write all saves in one transaction, durable on return. `DiskFull` changes nothing; retry later.
 
-        Without saves, take one step of reclaiming space (`can_reclaim`).
+        Without saves, reclaim one chunk of space (`can_reclaim`).
         """
         with self._lock:
             if not saves:
@@ -398,12 +401,12 @@ class Store:
         return True
 
     def _reclaim(self, *, is_dropping: bool = False) -> None:
-        """Take one step of deleting old slices and, while the store is shrinking, of returning free space.
+        """Delete some old slices and, while the store is shrinking, return some free space.
 
-        `is_dropping`: more of the log may be dropped next, so this is not the last step.
+        `is_dropping`: more of the log may be dropped next, so reclaiming is not finished.
         """
         space, is_done = self._space, False
-        with suppress(DiskFull):  # The step needs room in the write-ahead log; a later one tries again.
+        with suppress(DiskFull):  # This needs room in the write-ahead log; a later call tries again.
             self._transact(Tables.reclaim, self._is_shrinking)
             with self.reading():
                 surplus_bytes = space.surplus_bytes if self._is_shrinking else 0
@@ -507,7 +510,7 @@ class Store:
             raise damaged(self.where, f"version {version}: it is missing")
 
     def renew_side_files(self) -> None:
-        """End a pass of the scrub, which has verified the rows but neither the watermark nor the WAL's own checksums.
+        """Repair the watermark and restart the WAL after a scrub, which verifies neither of the two.
 
         A busy store replaces its WAL all the time. A quiet one would keep it for days, so it is restarted here,
         with a commit that changes nothing: an empty WAL could not vouch for a damaged watermark.
@@ -525,7 +528,7 @@ class Store:
             self._has_filled_wal = False
 
     def continue_as(self, fresh: Store) -> None:
-        """Set the damaged files aside, and go on with the database of a finished `Replacement`."""
+        """Set the damaged files aside, and go on with the database of a finished `ReplacementStore`."""
         with self._lock, self.reading():
             self._close_connections()
             self.is_broken = True  # Until the new database is open.
@@ -557,7 +560,10 @@ class Store:
             self.directory.release()
 
     def _close_connections(self) -> None:
-        """The last connection to close would run a WAL checkpoint and delete the WAL, which is not always safe."""
+        """Close the connections, but keep the WAL if the store is damaged, broken or not yet written to.
+
+        The last connection to close would otherwise run a WAL checkpoint and delete the WAL.
+        """
         self._watermark.close()
         if self._reader is not None:
             self._reader.close()

@@ -47,7 +47,7 @@ class Tables:
     """The first slice that is not obsolete."""
     next_slice: int = 0
     place: int = 0
-    """That of the next slice in its checkpoint."""
+    """The place of the next slice within its checkpoint, counted from 0."""
     wal_bytes: int = 0
     """An estimate of what was written since the last WAL checkpoint."""
 
@@ -79,7 +79,7 @@ class Tables:
         self._put("clean", clean_marker(self.db, self.hard.trusted))
 
     def reclaim(self, is_shrinking: bool) -> None:
-        """Take one step of `Space.reclaim`."""
+        """Delete some obsolete slices, and return some free pages if `is_shrinking`."""
         self.space.reclaim(self.first_slice, is_shrinking)
 
     def apply(self, saves: Sequence[Save]) -> None:
@@ -98,7 +98,7 @@ class Tables:
             self._put_state()
 
     def _save_entries(self, save: SaveEntries) -> bool:
-        """Returns whether that needs a manifest."""
+        """Write and remove entries, and return whether the commit needs a new manifest for that."""
         for version in save.removed:
             self._delete_entries(version, version)
         if self.format < NEWEST_FORMAT:

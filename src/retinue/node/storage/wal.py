@@ -28,11 +28,11 @@ class WalIndex(msgspec.Struct, frozen=True):
     """
 
     salts: str
-    """Identifies the generation of the log."""
+    """The salts of the WAL's header, which identify its generation."""
     frames: int
     """The number of committed and synced frames."""
     copied: int
-    """How many of these a checkpoint had begun to copy into the database file."""
+    """How many of the frames a checkpoint had begun to copy into the database file."""
 
 
 def wal_of(database: Path) -> Path:
@@ -138,7 +138,10 @@ class RecoveredWal:
     def __init__(self, database: Path) -> None:
         self.salts, self.frames = "", 0
         self.has_later_commits = False
-        """Whether two commits lie beyond that part. The first of them was synced, so it was not torn."""
+        """Whether two commits lie beyond the part that SQLite accepts.
+
+        The first of them was synced, so it was not torn.
+        """
         self.has_bad_header = False
         if is_empty(database) or not size_of(wal_of(database)):
             return
@@ -161,10 +164,10 @@ class RecoveredWal:
         )
 
     def is_shorter_than(self, known: WalIndex) -> bool:
-        """Whether this is the generation that an earlier index describes, with fewer frames."""
+        """Whether this WAL is the generation that an earlier index describes, with fewer frames."""
         return self.salts == known.salts and self.frames < known.frames
 
     def is_older_than(self, known: WalIndex) -> bool:
-        """Whether this is neither the generation of an earlier index that has frames, nor a later one."""
+        """Whether this WAL is neither the generation of an earlier index that has frames, nor a later one."""
         is_current = self.salts and (self.salts == known.salts or _is_newer(self.salts, known.salts))
         return known.frames > 0 and not is_current

@@ -32,7 +32,7 @@ _PRIME = (1 << 31) - 1
 
 
 class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The position of a commit, and whose data it is."""
+    """The content of the watermark file: the position of a commit, and the member and cluster that it belongs to."""
 
     serial: int
     cluster_id: str
@@ -43,7 +43,7 @@ class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
     boot: str = ""
     """If commits are not synced: the boot id. After another boot, missing commits are then no damage."""
     lost_commits: bool = False
-    """Whether the node once had more, and has not been admitted since."""
+    """Whether the node has lost commits, and has not been admitted as a voter since."""
     weight: int = 0
     last: int = 0
     """The highest version."""

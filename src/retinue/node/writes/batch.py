@@ -74,11 +74,11 @@ class Batch:
 
     def __init__(self, since_ms: float, deadline: float) -> None:
         self.since_ms = since_ms
-        """Arrival time of the first write."""
+        """The arrival time of the first write."""
         self.deadline = deadline
         self.clients: list[Finish] = []
         self.internal_clients = 0
-        """So many of the clients are internal commands. They do not write again, so nobody lingers for them."""
+        """How many of the clients are internal commands. They do not write again, so no write lingers for them."""
         self.commands = 0
         """Number of commands in the batch; a pipelining client has several."""
         self.free_bytes = FULL_BYTES
@@ -86,13 +86,13 @@ class Batch:
         """The latest content of each key."""
         self.has_patches = False
         self.has_listed_keys = False
-        """One of its commands has listed or counted the keys; see `Write.involves_all_keys`."""
+        """One of the batch's commands has listed or counted the keys; see `Write.involves_all_keys`."""
         self.exclusive: set[str] = set()
         """Keys that no other write in this batch may change: a client gets the version as the ETag of its value."""
         self.reads: dict[str, int] = {}
-        """See `Write.reads`."""
+        """The keys that the commands have read from committed state; see `Write.reads`."""
         self.fingerprints: dict[str, int] = {}
-        """See `Write.fingerprints`."""
+        """The request ids of the commands, each with its fingerprint."""
         # Writes are stored as dictionaries without repeated keys. Usually there is just one, `contents` itself.
         self._part = self.contents
         self._parts: list[dict[str, Content]] = []
@@ -154,7 +154,10 @@ class Batch:
 
 
 class State(msgspec.Struct):
-    """The view of one lane's commands: the batch so far over committed state, without expired values."""
+    """The state that the commands of one lane read: the batch so far on top of committed state.
+
+    `get` hides expired values.
+    """
 
     _replica: Replica
     batch: Batch
@@ -167,19 +170,22 @@ class State(msgspec.Struct):
     work: float = 0
     """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
     has_refusal: bool = False
-    """One of the lane's commands was refused in this step."""
+    """One of the lane's commands was refused in this pass."""
     has_listed_keys: bool = False
-    """One of the lane's commands has listed or counted the keys in this step."""
+    """One of the lane's commands has listed or counted the keys in this pass."""
     has_read_batch: bool = False
     has_written: bool = False
-    """After a write, or a read of the batch, the replies are valid only if the batch commits."""
+    """One of the lane's commands has written. Then, as after a read of the batch, the replies wait for its commit."""
     overwritten: Container[str] = ()
     """The keys to which the running command gave a value before their last write. The command sets them."""
     internal_writes: Sequence[tuple[str, Content]] = ()
     messages: Sequence[tuple[bytes, bytes]] = ()
-    """A command sets these to have them logged with its writes, unless it is refused. No limit on data counts them."""
+    """The messages that the running command publishes.
+
+    Like its `internal_writes`, they are logged with its writes unless it is refused. No limit on data counts them.
+    """
     fingerprints: dict[str, int] | None = None
-    """Likewise the request ids of the running command; see `Write.fingerprints`."""
+    """The request ids that the running command wants logged with its writes, each with its fingerprint."""
     _is_new: dict[str, bool] = {}
     """For the keys of the batch that `added_keys` has looked up: whether committed state lacks them."""
 
@@ -189,7 +195,7 @@ class State(msgspec.Struct):
         return row if row is None or not row.expires_ms else alive(self._replica, key, row, self.now_ms)
 
     def stored(self, key: str) -> Row | None:
-        """Like `get`, but also returns an expired row."""
+        """The row of a key, even if it has expired; `None` if it is absent. A read of committed state is recorded."""
         contents = self.batch.contents
         if key in contents:
             self.has_read_batch = True

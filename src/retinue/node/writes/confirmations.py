@@ -55,7 +55,7 @@ class Confirmations:
         self._host.post(SessionRead(call_id, "", result.epoch, result.version, deadline))
 
     def tick(self) -> None:
-        """Give up if too few followers respond, as other writes do: the clients should look for another leader."""
+        """Fail all waiting confirmations if too few followers respond, so that the clients look for another leader."""
         leadership = self._replica.leadership
         if self._call_ids and leadership is not None and leadership.reachable < leadership.quorum:
             for call_id in list(self._call_ids):

@@ -9,12 +9,12 @@ from retinue.node.writes.queue import WriteQueue
 
 
 class KeyConflicts:
-    """Compares the keys of a command with those of waiting commands, of this step's batches, and of pending entries."""
+    """Compares the keys of a command with those of waiting commands, of this pass's batches, and of pending entries."""
 
     def __init__(self, queue: WriteQueue) -> None:
         self._queue = queue
         self.owners: dict[str, Batch] = {}
-        """During a step: the last of its batches that writes each key, or else the first that reads it."""
+        """For each key, the last batch of the current pass that writes it, or else the first that reads it."""
 
     def add_reads(self, state: State) -> None:
         """Record in a batch what its commands have read from committed state (*commit order*, *pinned TTLs*)."""
@@ -23,7 +23,10 @@ class KeyConflicts:
             self.owners.setdefault(key, state.batch)
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
-        """Whether the core would hold an entry back, so that its keys would not count as undecided (*same cycle*)."""
+        """Whether a leadership transfer is in progress, during which no command may run (*same cycle*).
+
+        The core would hold the command's entry back, so its keys would not count as undecided.
+        """
         return bool(leadership.transfer.transferee)
 
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
@@ -34,10 +37,10 @@ class KeyConflicts:
         if not (self.owners or held or batch.exclusive or log.above):
             return False
         for key in keys:
-            # A blind write delays no waiting command further if this step has an entry on its key anyway.
+            # A blind write delays no waiting command further if this pass has an entry on its key anyway.
             if (key in held and (reads or key not in self.owners)) or key in batch.exclusive:
                 return True
-            # A blind write may follow another batch of this step, but not be put before it.
+            # A blind write may follow another batch of this pass, but not be put before it.
             is_owned = self.owners.get(key, batch) is not batch
             if is_owned and (reads or (batch.clients and batch is not self._queue.open)):
                 return True

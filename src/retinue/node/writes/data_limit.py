@@ -40,13 +40,16 @@ class DataLimit:
         self.max_bytes = 0
         """The limit; 0 for none. A change takes effect at the next `recount`."""
         self.spare_bytes = 0
-        """What may be charged before the limit is near; negative from then on. The fast paths charge it directly."""
+        """The bytes that may be charged before the limit is near; negative from then on.
+
+        The fast paths charge it directly.
+        """
         self.refused_at_s: float | None = None
         """When the limit last refused a write, by the monotonic clock."""
         self._replica = replica
         self._near_bytes = 0
         self._recounted_bytes = 0
-        """`spare_bytes` without the charges that `_pending` lacks."""
+        """The value of `spare_bytes` after the last `recount`. The difference is what was charged since."""
         self._pending: deque[tuple[int, int]] = deque()
         """Charges, each with the version from which the table includes it."""
         self._pending_bytes = 0
@@ -105,7 +108,10 @@ class DataLimit:
         return POP_RECEIPTS_NAME in sizes or self._admit_exactly(sizes, reserve_bytes)
 
     def admit_solo(self, write: SoloWrite) -> bool:
-        """Like `admit`. The retry of a write that this step has admitted is free: the core returns the first result."""
+        """Charge a solo write. False if it adds data and there is no room.
+
+        The retry of a write that was admitted since the last `recount` is free: the core returns the first result.
+        """
         if write.request_id in self._request_ids:
             return True
         loaded = write.collections if isinstance(write, CollectionLoad) else {}

@@ -6,8 +6,8 @@ are free (`conflicts.py`), and batches the writes that the limits allow (`admiss
 
 The rules, each with a mutant in `lab/simulator/executor_mutants.py` or `collection_mutants.py`:
 
-- *Same cycle.* Commands run in the step of the core that gives their entry its version, and never during a leadership
-  transfer. So no other write gets between what they read and what they write, and nothing is retried.
+- *Same cycle.* Commands run in the cycle of the driver that gives their entry its version, and never during a
+  leadership transfer. So no other write gets between what they read and what they write, and nothing is retried.
 - *No dirty reads.* A command reads the batch that it joins, else committed state. It waits while another entry with a
   write of its keys is uncommitted, because that write may be dropped. A flush counts as a write of every key.
 - *One entry per lane.* A connection has writes in at most one entry in flight, because versions commit in any order.
@@ -19,7 +19,8 @@ The rules, each with a mutant in `lab/simulator/executor_mutants.py` or `collect
 - *Watched keys.* A put marks the transactions that watch its key (`watched_keys.py`).
 - *Pinned TTLs.* A value that a command read as present does not expire before its entry is trusted (`node/ttl.py`).
 - *Commit order.* No entry overtakes an earlier one that it would split for a reader (`core/commit_order.py`).
-- *Flag first.* No patch or marked name gets a version before its flag is trusted. Its command requests it, and waits.
+- *Flag first.* No patch or marked name gets a version before its feature flag is trusted. Its command requests the
+  flag, and waits.
 - *Confirmed no-ops.* A write that changes nothing has no entry, and waits for a confirmation (`confirmations.py`).
 - *Final failures.* If the condition of a retry fails, a noop keeps earlier attempts from committing (`failures.py`).
 
@@ -93,7 +94,7 @@ class Executor:
     def take(self) -> tuple[list[Write], list[Reply]]:
         """Run all commands that can run now. The core must get the writes as its very next event.
 
-        The replies are for commands that need no entry. They may be sent once this step is durable.
+        The replies are for commands that need no entry. They may be sent once this cycle's saves are durable.
         """
         queue = self.queue
         if queue.linger.behind is None:
@@ -105,7 +106,7 @@ class Executor:
         return queue.take()
 
     def follow_leadership(self) -> None:
-        """Reset the parts if this node has begun or ceased to serve. A driver calls this after each step of the core.
+        """Reset the parts if this node has begun or ceased to serve. A driver calls this after each event.
 
         The circuits come first, because a link that is cut hands its pop receipt over to `pop_receipts`.
         """

@@ -1,4 +1,4 @@
-"""Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`ttl.py`).
+"""Active TTL expiry: the leader deletes expired values. Reads treat them as absent before that (`node/ttl.py`).
 
 The leader's table keeps an index of its TTLs up to date (`core/keyspace/ttl_index.py`); a task fills it after a
 take-over. Each tick takes the keys that are due out of it, and deletes them with ordinary commands of the executor,
@@ -21,7 +21,7 @@ from retinue.node.writes.commands import Lane, Writes
 from retinue.node.writes.queue import WriteQueue
 
 COMMAND_KEYS = 1000
-"""Keys in one delete command, and in one step of the task that fills the index."""
+"""Keys in one delete command, and in one slice of the task that fills the index."""
 
 MIN_WINDOW, MAX_WINDOW = 2 * COMMAND_KEYS, 128 * COMMAND_KEYS
 RETRY_MS = 1000
@@ -48,7 +48,7 @@ class Expiry:
         self._stopped = True
 
     def tick(self) -> None:
-        """Follow a flush that has replaced the table, and delete what is due."""
+        """Rebuild the index if a flush has replaced the table, and delete the keys that are due."""
         if self._table is not None and self._table is not self._replica.log.rows:
             self.reset()
         if self._table is not None and self._table.ttl_count:
@@ -110,7 +110,7 @@ class Expiry:
 
 
 def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) -> None:
-    """Index those of these keys whose values expire after `after_ms`."""
+    """Index the given keys whose values expire after `after_ms`."""
     for key in keys:
         row = table.find(key)
         if row is not None and row.expires_ms > after_ms and not is_internal(key):

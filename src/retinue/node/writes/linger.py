@@ -14,10 +14,10 @@ IN_FLIGHT_S = 0.005
 """The longest that a write waits for the result of the entry in flight."""
 
 REFILL_S = 0.001
-"""How long it then waits for the clients of that entry to write again."""
+"""How long, after the result of an entry, a write waits for the clients of that entry to write again."""
 
 REFILL_PER_CLIENT_S, REFILL_MAX_S = 20e-6, 0.005
-"""What each of these clients adds to that time, and the cap on the total."""
+"""What each client of the last entry adds to `REFILL_S`, and the cap on the total."""
 
 
 class Timer(Protocol):
@@ -53,7 +53,10 @@ class Linger:
             self._timer = self._call_later(IN_FLIGHT_S, self.end)
 
     def finished(self, clients: int, waiting: int) -> None:
-        """The entry `behind` has returned its result to `clients`; `waiting` others had written before."""
+        """Wait for the `clients` of the entry `behind`, which has its result, to write again.
+
+        `waiting` others already have.
+        """
         if clients > 1:
             self.follow(self.behind)
             self.enough = waiting + clients - 1
@@ -62,6 +65,6 @@ class Linger:
             self.end()
 
     def end(self) -> None:
-        """End the wait."""
+        """End the wait, so that the queued writes are proposed."""
         self.follow(None)
         self._on_end()

@@ -19,9 +19,11 @@ from retinue.node.writes.commands import Writes
 from retinue.node.writes.queue import WriteQueue
 
 LOGGED_BYTES = 21 << 20
-"""The most that an entry takes of one command's messages, or of a circuit's replies. Of more, it only has a mark.
+"""The most bytes that an entry stores of one command's messages, or of a circuit's replies.
 
-It covers a value of the default limit. Twice this in base64 fits into a frame beside the largest entry.
+Above that, it stores only placeholders.
+
+The size covers a value of the default limit. Twice this in base64 fits into a frame beside the largest entry.
 """
 
 KEEP_MS, KEEP_BYTES = 60_000.0, 32 << 20
@@ -65,7 +67,7 @@ class MessageLog:
         self._kept_bytes = self._collected = 0
 
     def reset(self) -> None:
-        """A new leader finds the messages in its state. It has no subscriber that waits for those yet."""
+        """Start over after a change of leadership. A new leader finds the kept messages in its state."""
         self.pending, self._kept, self._kept_bytes = {}, deque(), 0
         rows = self._replica.log.rows.internal_rows(MESSAGES_PREFIX) if self._replica.serving else {}
         for version, name in sorted((row.version, name) for name, row in rows.items()):
@@ -93,7 +95,7 @@ class MessageLog:
         return [(name, internal_content(value))]
 
     def note_versions(self) -> None:
-        """Find the versions of pending messages, and forget those that were refused. Call it after each step."""
+        """Find the versions of pending messages, and forget those that were refused. Call it after each cycle."""
         log = self._replica.log
         for name in [name for name, each in self.pending.items() if not each.version]:
             if (row := log.newest(name)) is not None:
@@ -129,7 +131,7 @@ class MessageLog:
         return found
 
     def forget(self, deleted: Sequence[Kept]) -> None:
-        """These rows from `outdated` are gone."""
+        """Forget rows that `outdated` has returned, now that they are deleted."""
         for each in deleted:
             if self._kept and self._kept[0] is each:
                 self._kept_bytes -= self._kept.popleft().size_bytes

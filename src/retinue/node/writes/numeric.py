@@ -29,7 +29,7 @@ class NumericCommand:
 
     reads = True
     on_result: Finish
-    """The node sets it before it submits the command."""
+    """The callback for the result. The node sets it before it submits the command."""
 
     def __init__(self, keys: Sequence[str], request_id: str, request: str) -> None:
         self.keys = keys
@@ -42,7 +42,7 @@ class NumericCommand:
 
     @property
     def needs_confirmation(self) -> bool:
-        """Always: an error or a count of 0 is true only if this node still leads."""
+        """True, because an error or a count of 0 is correct only if this node still leads."""
         return True
 
     @abstractmethod
@@ -63,7 +63,7 @@ class NumericCommand:
         return writes
 
     def finish(self, result: Result) -> None:
-        """Pass the result on."""
+        """Pass the result to `on_result`."""
         self.on_result(result)
 
     def retry(self, log: Log, since_ms: float, deadline: float) -> SoloWrite | None:
@@ -96,7 +96,7 @@ class Increment(NumericCommand):
 
     @property
     def number(self) -> int:
-        """The sum."""
+        """The counter's value after the increment."""
         number: int = _NUMBER.unpack(_WORDS.pack(*self.words))[0]
         return number
 
@@ -125,6 +125,6 @@ class PageDelete(NumericCommand):
         self._has_more = has_more
 
     def compute(self, state: State) -> tuple[Words, Writes]:
-        """Skip a key that has gone since the listing, so that it is counted and watched as deleted only once."""
+        """Delete the listed keys that still exist, so that a key is counted and watched as deleted only once."""
         deletes = [(name, None) for name in self.keys if state.get(name) is not None]
         return (len(deletes), 1 if self._has_more else 0), deletes

@@ -1,4 +1,4 @@
-"""One step of the executor: each queued lane runs its commands into a batch, or is held for a later step."""
+"""One pass of the executor: each queued lane runs its commands into a batch, or is held for a later pass."""
 
 from collections.abc import Sequence
 
@@ -21,14 +21,14 @@ from retinue.node.writes.waiters import Waiters
 from retinue.node.writes.watched_keys import WatchedIndex
 
 PASS_BYTES = 1 << 20
-"""A step runs commands for about this many bytes of writes, so that followers can start while the rest waits."""
+"""A pass runs commands for about this many bytes of writes, so that followers can start while the rest waits."""
 
 LARGE_PENDING_BYTES = 32 << 20
 """No command runs while large entries of this total size are pending."""
 
 
 class PassRunner:
-    """Runs the lanes of the queue, within the budgets of a step."""
+    """Runs the lanes of the queue, within the budgets of a pass."""
 
     def __init__(
         self,
@@ -45,12 +45,12 @@ class PassRunner:
         self._waiters, self._pop_receipts = waiters, waiters.pop_receipts
         self._bytes_left, self._items_left = 0, 0.0
         self._failure_ids: set[str] = set()
-        """The request ids of the final failures of this step, which the log does not have yet."""
+        """The request ids of the final failures of this pass, which the log does not have yet."""
         self._flush_version = 0
-        """The version of the last flush, unless the core has refused a write of its step."""
+        """The version of the last flush, unless the core has refused a write of the same pass."""
 
     def run(self) -> None:
-        """Run one step. If it makes an entry, the pop receipts that are due are removed in that entry."""
+        """Run one pass. If it makes an entry, the pop receipts that are due are removed in that entry."""
         queue, leadership = self._queue, self._replica.leadership
         if leadership is None:
             queue.refuse_lanes(not_leading(self._replica))
@@ -70,7 +70,10 @@ class PassRunner:
         self._failure_ids.clear()
 
     def _byte_budget(self, lanes: list[Lane], leadership: Leadership) -> int:
-        """Bytes to run in this step. Above `max_pending_bytes` the core gets all small entries, and refuses some."""
+        """The bytes to run in this pass.
+
+        Above `max_pending_bytes` the core gets all small entries, and refuses some.
+        """
         if leadership.pending.large_bytes >= LARGE_PENDING_BYTES and leadership.able:
             return 0
         solo_bytes = 0
@@ -122,7 +125,7 @@ class PassRunner:
             self._append_solo(lane, retry)
 
     def _batch_read_by(self, lane: Lane, first: Command) -> Batch | None:
-        """The batch of this step on which the first command of a lane depends, if any (*separate delays*)."""
+        """The batch of this pass on which the first command of a lane depends, if any (*separate delays*)."""
         keys = (*first.keys, *lane.waiter_keys) if first.reads else lane.waiter_keys
         return next((self._conflicts.owners[key] for key in keys if key in self._conflicts.owners), None)
 
@@ -157,7 +160,7 @@ class PassRunner:
             self._queue.reply(lane, ran, Result(Outcome.COMMITTED, Reason.OK, state.version), confirm=confirm)
 
     def _run_command(self, lane: Lane, state: State, leadership: Leadership, is_first: bool) -> Command | None:
-        """Run the next command of a lane. Returns it, or the `FailedCommand` in its place; `None` if it must wait."""
+        """Run the next command of a lane. Returns the command, or a `FailedCommand`; `None` if it must wait."""
         command, conflicts, batch = lane.commands[0], self._conflicts, state.batch
         if isinstance(command, SoloWrite) or conflicts.must_wait(command.keys, command.reads, state, leadership):
             return None
@@ -168,7 +171,7 @@ class PassRunner:
         known_keys, lane.wanted_jobs = len(command.keys), ()
         try:
             writes = command.run(state)
-        except Exception:  # This is a step of the driver: an exception would stop the node.
+        except Exception:  # In a cycle of the driver, an exception would stop the node.
             log.exception("a command failed and wrote nothing")
             command, writes, state.has_refusal = FailedCommand(command), (), True
         keys, free_bytes = command.keys, batch.free_bytes
@@ -233,7 +236,7 @@ class PassRunner:
         return state.has_written or state.has_read_batch
 
     def may_be_replaced(self, leadership: Leadership) -> bool:
-        """Whether a take-over can do without this node (*confirmed no-ops*): only if writes need a follower."""
+        """Whether another node could have taken over unnoticed (*confirmed no-ops*): only if writes need a follower."""
         return leadership.required > 0
 
     # --- writes with an entry of their own ---
@@ -275,7 +278,7 @@ class PassRunner:
             self._append_solo(lane, write)
 
     def fails_finally(self, write: SoloWrite, failure: Result | None, leadership: Leadership) -> bool:
-        """Whether the log is to have the failure of a write's condition, or has it already (*final failures*)."""
+        """Whether the failure of a write's condition must be logged, or is logged already (*final failures*)."""
         if not write.failure_id:
             return False
         has_failed = write.failure_id in self._failure_ids or leadership.log.request(write.failure_id) is not None
@@ -291,14 +294,14 @@ class PassRunner:
         flush.keeps_internal = any(HORIZONS_NAME in names for names in (log.rows, log.versions_of, *unproposed))
         may_delete = flush.database is not None or flush.keeps_internal
         is_too_early = log.flushes or (may_delete and (is_deleting or not leadership.recovered))
-        if is_cut and flush.rest is None:  # One that has begun goes on, as it does if a direct client leaves.
+        if is_cut and flush.rest is None:  # A flush that has begun goes on, as it does if a direct client leaves.
             queue.refuse_lane(lane, Result(Outcome.NOT_WRITTEN, Reason.NOT_LEADER))
         elif is_too_early or self._messages.lacks_versions or not self._pop_receipts.drop_before(flush):
             queue.hold(lane)
         else:
             flush.prepare(log, unproposed)
             self._append_solo(lane, flush)
-            self._items_left = 0  # The next step finds the flush in the log.
+            self._items_left = 0  # The next pass finds the flush in the log.
             self._flush_version = log.last + len(queue.closed)
 
     def _append_solo(self, lane: Lane, write: SoloWrite) -> None:

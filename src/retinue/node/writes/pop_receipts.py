@@ -48,7 +48,7 @@ class Popped(msgspec.Struct, frozen=True, array_like=True):
     key: str
     type: int
     elements: list[Any]
-    """In the order in which they were taken; of a sorted set, pairs of score and member."""
+    """The elements, in the order in which they were taken; for a sorted set, pairs of score and member."""
     is_left: bool = False
     expires_ms: int = 0
 
@@ -78,15 +78,15 @@ class PopReceipts(InternalCommand):
         self.keys = [POP_RECEIPTS_NAME]
         self._numbers = itertools.count()
         self._held: dict[object, HeldReceipt] = {}
-        """By client, oldest first."""
+        """The pop receipts whose replies were sent, by client and oldest first."""
         self.due: dict[bytes, bool] = {}
         """Pop receipts to remove, and whether to give their elements back."""
         self._removed: list[bytes] = []
         self._orphans: dict[bytes, float] = {}
-        """Each orphan with the `_able_ms` since which it is one."""
+        """The orphaned pop receipts, each with the value of `_able_ms` at which it lost its circuit."""
         self._able_ms = self._ticked_ms = 0.0
         self._settling: dict[bytes, tuple[list[bytes], Callable[[], None]]] = {}
-        """By owner, the pop receipts that a settlement waits for, and its reply."""
+        """For each circuit in `settle`: the pop receipts that must be removed, and the callback for afterwards."""
 
     @property
     def is_draining(self) -> bool:
@@ -123,7 +123,10 @@ class PopReceipts(InternalCommand):
                 self.submit()
 
     def give_back(self, pop_receipt: bytes) -> None:
-        """The client does not get these elements. If the pop has not happened, there is no such pop receipt."""
+        """Give the elements of a pop receipt back to their key, as the client does not get them.
+
+        If the pop has not happened, there is no such pop receipt, and nothing is given back.
+        """
         if self._replica.serving:
             self.due[pop_receipt] = True
             self.submit()
@@ -137,7 +140,7 @@ class PopReceipts(InternalCommand):
                     yield held, _decode(encoded)
 
     def give_back_held(self, held: HeldReceipt) -> None:
-        """The client has got these elements, but drops them."""
+        """Give back the elements of a held pop receipt, because the client has got them but drops them."""
         del self._held[held.client]
         self.give_back(held.pop_receipt)
 
@@ -177,7 +180,10 @@ class PopReceipts(InternalCommand):
             self.submit()
 
     def reset(self) -> None:
-        """Pop receipts belong to the next leader, even if that is this node."""
+        """Start over after a change of leadership.
+
+        A new leader gives back or orphans all pop receipts that it finds.
+        """
         self._held, self.due, self._orphans, self._settling = {}, {}, {}, {}
         for pop_receipt in self.inherited() if self._replica.serving else ():
             if len(pop_receipt) == _ID.size:
@@ -188,18 +194,21 @@ class PopReceipts(InternalCommand):
     # --- owners ---
 
     def orphan(self, owner: bytes, unacknowledged: bytes) -> None:
-        """A circuit has lost its link. It may have a pop receipt whose reply the proxy has not acknowledged."""
+        """Orphan the pop receipts of a circuit that has lost its link, also one that the proxy has not acknowledged."""
         held = self._held.pop(owner, None)
         for pop_receipt in filter(None, (unacknowledged, held.pop_receipt if held else b"")):
             self.await_owner(pop_receipt)
 
     def await_owner(self, pop_receipt: bytes) -> None:
-        """Make an orphan. If the pop has not happened, there is no such pop receipt."""
+        """Orphan a pop receipt: it waits for its circuit to come back.
+
+        If the pop has not happened, nothing comes of it.
+        """
         if self._replica.serving:
             self._orphans[pop_receipt] = self._able_ms
 
     def reclaim(self, owner: bytes, answered: int) -> None:
-        """A circuit is back. Hold the pop receipts of the requests before `answered` anew: its client has those."""
+        """Hold the pop receipts of a resumed circuit again, for the replies before `answered`, which its client has."""
         for pop_receipt, position in _owned(self._stored(), owner):
             if position < answered and self.due.get(pop_receipt, True):
                 self.due.pop(pop_receipt, None)
@@ -233,7 +242,7 @@ class PopReceipts(InternalCommand):
 
     def run(self, state: State) -> Writes:
         """Remove the pop receipts that are due."""
-        keys = [*self.keys]  # The step notices new keys by their number, so no key may leave.
+        keys = [*self.keys]  # The pass notices new keys by their number, so no key may leave.
         self._removed, writes = _remove(self.due, state, keys)
         self.keys = keys
         return writes
@@ -267,7 +276,7 @@ def _owned(stored: Hash, owner: bytes) -> list[tuple[bytes, int]]:
 
 
 def _remove(due: Mapping[bytes, bool], state: State, keys: list[str]) -> tuple[list[bytes], Writes]:
-    """Those of `due` that one command removes, and its writes. The keys that get elements back are added to `keys`.
+    """The due pop receipts that one command removes, and its writes. Keys that get elements back are added to `keys`.
 
     The latest go first, so that elements return in their old order.
     """

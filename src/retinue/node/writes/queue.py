@@ -41,7 +41,7 @@ class WriteQueue:
         """The number of commands without a result, and its limit."""
         self.lanes: list[Lane] = []
         self.held: set[str] = set()
-        """The keys of the commands that a step has left waiting."""
+        """The keys of the commands that a pass has left waiting."""
         self.updates: list[Update] = []
         self.updates_deadline = 0.0
         self.open: Batch | None = None
@@ -91,7 +91,7 @@ class WriteQueue:
             self.linger.begin()
 
     def lane_for(self, command: Command, *, is_internal: bool = False) -> Lane:
-        """A lane for a command that arises during a step. That step must run it or hold it."""
+        """A lane for a command that arises during a pass. That pass must run it or hold it."""
         self.pending += 1
         deadline = self.host.now_ms + self.timeout_ms
         return Lane(deque([command]), is_active=True, is_internal=is_internal, deadline=deadline)
@@ -105,7 +105,7 @@ class WriteQueue:
             self.host.schedule()
 
     def hold(self, lane: Lane) -> None:
-        """Defer a lane to the next step, and keep later writes of its keys behind it (*held keys*)."""
+        """Defer a lane to the next pass, and keep later writes of its keys behind it (*held keys*)."""
         self.lanes.append(lane)
         if lane.holds_all_keys:
             self.held = _AllKeys()
@@ -167,7 +167,7 @@ class WriteQueue:
         confirm: bool = False,
         by_lease: bool = False,
     ) -> None:
-        """Finish commands that have no entry, once this step is durable.
+        """Finish commands that have no entry, once this cycle's saves are durable.
 
         `confirm`: confirm the leadership first. `by_lease`: the read lease may do that.
         """

@@ -3,9 +3,10 @@
 A patch makes its key *ready*. Before the next command runs, even one of the same pipeline, the waiters of that key run,
 oldest first, while it has elements. They join the batch of the patch, so delivery costs no second commit.
 
-A waiter that cannot join that batch is *deferred* to a later step, and no pipeline passes it. A waiter that leaves
-without having run passes the wake on. Reading a stream leaves its entries in it, so all its waiters are woken, as far
-as their groups have entries left. The reader of a group also ends if its stream is gone, which the next tick finds.
+A waiter that cannot join that batch is *deferred* to a later pass, and no pipeline overtakes it. A waiter that leaves
+without having run hands its turn to the next. Reading a stream leaves its entries in it, so all its waiters are woken,
+as far as their groups have entries left. The reader of a group also ends if its stream is gone, which the next tick
+finds.
 
 A pop that draining (`pop_receipts.py`) keeps from an element does not time out, because that would call its key empty.
 A pop that a full store (`jobs/reserve.py`) keeps from an element does: that may last for hours, and workers exit if
@@ -31,7 +32,7 @@ DEPOSED = Result(Outcome.NOT_WRITTEN, Reason.LEADERSHIP_LOST)
 
 
 class Found(NamedTuple):
-    """The effect of an attempt."""
+    """What an attempt of a blocking command has found: its keys, its writes, and any popped elements."""
 
     keys: Sequence[str]
     """All keys that the command has read or written."""
@@ -39,7 +40,7 @@ class Found(NamedTuple):
     popped: Popped | None = None
     """What the command has removed from the store, and needs a pop receipt."""
     keeps_waiting: bool = False
-    """The command has only created its consumer. It joins the waiters at once, so that no reader passes it."""
+    """The command has only created its consumer. It joins the waiters at once, so that no reader overtakes it."""
 
 
 NO_ROOM = Found((), ())
@@ -55,13 +56,13 @@ class WaitingCommand(Protocol):
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether its client would not get a reply."""
+        """Whether the command's client would not get a reply."""
 
     def attempt(self, state: State) -> Found | None:
-        """Run, and keep the reply; `None` if it must wait. Of several calls only the last counts."""
+        """Run the command, and keep the reply; `None` if it must wait. Of several calls only the last counts."""
 
     def end(self, result: Result | None) -> None:
-        """Reply; `None` if it has given up. Called exactly once."""
+        """Send the reply. `result` is `None` if the command has given up waiting. Called exactly once."""
 
 
 class Waiter:
@@ -79,9 +80,9 @@ class Waiter:
         self.after_id = 0
         """If set, a stream has nothing for this waiter until it has a higher id."""
         self.group: bytes | None = None
-        """The consumer group that it reads."""
+        """The consumer group that the command reads, if any."""
         self.attempt: _Attempt | None = None
-        """Set while the command is about to run, or has found something; else it waits."""
+        """The current attempt, while the command is about to run or has found something; `None` while it waits."""
         self.is_pop = False
         """The command takes elements out of the store, so no patch wakes it while pop receipts are being drained."""
         self.is_creating = False
@@ -98,7 +99,7 @@ class Waiter:
         return not self.after_id or Stream(row.collection).last_id > self.after_id
 
     def wake(self) -> _Attempt:
-        """The next attempt, for the executor."""
+        """Create the next attempt, which the caller gives to the executor."""
         self.attempt = _Attempt(self)
         return self.attempt
 
@@ -121,7 +122,7 @@ class Waiter:
             self.end(None)
 
     def end(self, result: Result | None) -> None:
-        """Reply, unless that has happened."""
+        """Send the reply and leave the waiters, unless that was done."""
         if not self._has_ended:
             self._has_ended, self.attempt = True, None
             self.waiters.leave(self)
@@ -141,7 +142,7 @@ class _Attempt:
 
     @property
     def commit_reply(self) -> bytes | None:
-        """What a circuit records. A pop with a pop receipt needs no record."""
+        """The reply for a circuit's record; `None` for a pop with a pop receipt, which needs no record."""
         has_reply = self._waiter.attempt is self and not self._pop_receipt
         return self._waiter.command.commit_reply if has_reply else None
 
@@ -155,7 +156,7 @@ class _Attempt:
             if found is NO_ROOM:
                 waiter.waiters.awaits_room = True
             waiter.attempt = None
-            waiter.waiters.join(waiter)  # Now, so that no later push of this step is missed.
+            waiter.waiters.join(waiter)  # Now, so that no later push of this pass is missed.
             return ()
         keys, writes = found.keys, found.writes
         if found.keeps_waiting:
@@ -197,10 +198,10 @@ class _Attempt:
 
 
 class _Deferred(NamedTuple):
-    """A waiter that was woken, and runs in a later step."""
+    """A waiter that was woken, and runs in a later pass."""
 
     lane: Lane
-    """Empty if the waiter was refused."""
+    """The lane with the waiter's attempt; empty if the waiter was refused."""
     passes_wake_on: bool
     """Whether the waiters behind it have yet to be woken."""
 
@@ -285,7 +286,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
             del self.ready[key]
 
     def resume(self, lane: Lane, keys: Sequence[str]) -> None:
-        """A command on `keys` has run. If it was a deferred waiter, the next ones of its key have their turn."""
+        """Note that a command on `keys` has run.
+
+        If it was a deferred waiter, the next waiters of its key have their turn.
+        """
         for key in keys:
             if (deferred := self.deferred.get(key)) is not None and deferred.lane is lane:
                 del self.deferred[key]
@@ -297,7 +301,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
         return any(self.deferred[key].lane.commands for key in keys if key in self.deferred)
 
     def _wakes_all(self, type_: int) -> bool:
-        """A pop that is held back by draining must not keep a move from its turn."""
+        """Whether all waiters of a key are woken, and not only the first.
+
+        That is so for a stream, and during draining: a pop that is held back must not keep a move from its turn.
+        """
         return type_ == STREAM or self.pop_receipts.is_draining
 
     def look_again(self, key: str) -> None:
@@ -322,7 +329,7 @@ class Waiters(dict[str, dict[Waiter, None]]):
         return [*{waiter: None for waiters in self.values() for waiter in waiters if waiter.attempt is None}]
 
     def reset(self) -> None:
-        """This node may serve again before the next tick has ended the waits."""
+        """Note a change of leadership. If this node serves again before the next tick, that tick wakes the waiters."""
         self._may_have_missed = bool(self)
 
     def tick(self) -> None:

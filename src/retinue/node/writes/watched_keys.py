@@ -94,6 +94,6 @@ class WatchedIndex(dict[str, set[WatchedKeys]]):
         watched.versions = {}
 
     def mark(self, key: str) -> None:
-        """Break the transactions that watch `key`, which gets a value."""
+        """Make the transactions that watch `key` fail, because it gets a value."""
         for watched in self[key]:
             watched.is_dirty = True

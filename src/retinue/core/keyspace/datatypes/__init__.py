@@ -1,7 +1,7 @@
-"""A typed class for each type of collection. Only these classes read the containers.
+"""A typed class for each type of collection. Only these classes read the containers. Begin with `datatype.py`.
 
-Each is a `Patch`: it shows a collection with its own changes so far, and never alters the collection that it was given.
-So `Hash(row.collection).get(field)` reads a row, and after `put` the same object is what the log gets.
+Each class is a `Patch`: it shows a collection with its own changes so far, and never alters the collection that it was
+given. So `Hash(row.collection).get(field)` reads a row, and after `put` the same object is what the log gets.
 """
 
 from retinue.core.keyspace.datatypes.datatype import Budget, Datatype, Ranked

@@ -14,10 +14,10 @@ from retinue.core.keyspace.garbage import Garbage
 CHUNK = 4000
 
 INPUTS_PER_RESULT = 5
-"""The copy of an operand takes a fraction of the memory of a result."""
+"""The operands may have this many times the members of the largest result, because their copies take less memory."""
 
 LOOKUPS = 50_000
-"""A task looks up at most so many members in one step."""
+"""A task looks up at most this many members in one slice."""
 
 Scores = dict[bytes, float]
 Aggregate = Callable[[float, float], float]
@@ -36,7 +36,7 @@ class Operand(NamedTuple):
 
 
 def add_scores(first: float, second: float) -> float:
-    """The sum; 0 where it is not a number, as in Redis."""
+    """The sum of two scores; 0 if it is not a number, as in Redis."""
     total = first + second
     return 0.0 if math.isnan(total) else total
 
@@ -106,13 +106,13 @@ def in_order(scores: Scores, garbage: Garbage) -> Generator[None, None, Iterable
 
 
 def release(scores: Scores, garbage: Garbage) -> None:
-    """Have a large result freed in steps."""
+    """Hand a large result to `garbage`, which frees it in slices."""
     if len(scores) > SMALL_ELEMENTS:
         garbage.add([scores])
 
 
 def _in_parts[T](items: Iterable[T]) -> Iterator[list[T]]:
-    """The items, in lists for one step each. `itertools.batched` would allocate a whole step for a few items too."""
+    """The items, in lists of up to `CHUNK`. `itertools.batched` would allocate a whole chunk even for a few items."""
     rest = iter(items)
     while part := list(islice(rest, CHUNK)):
         yield part

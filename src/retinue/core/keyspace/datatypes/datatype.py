@@ -1,4 +1,4 @@
-"""What all five types share, and what the three ordered types share."""
+"""The base classes of the types: `Datatype` for all five, and `Ranked` for the three that have an order."""
 
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
@@ -11,7 +11,7 @@ class Budget(Protocol):
     """The limits under which many elements are changed at once."""
 
     def expect(self, count: int) -> None:
-        """Called before so many elements are changed. It raises if they are too many."""
+        """Announce that `count` elements are about to change. Raises if they are too many."""
 
     def cost(self, count: int, size_bytes: int) -> tuple[bool, int]:
         """Whether a patch with so many elements and bytes would be refused, and the memory that it takes."""
@@ -69,7 +69,10 @@ class Ranked[T](Datatype):
         return elements
 
     def remove_ranks(self, spans: Sequence[range], budget: Budget) -> None:
-        """Remove the elements with these ascending ranks. If that is cheaper, the others are written again instead."""
+        """Remove the elements with these ascending ranks.
+
+        The patch rewrites the remaining elements instead, if that is cheaper.
+        """
         if not (spans := list(filter(None, spans))):
             return
         removed = sum(map(len, spans))

@@ -28,7 +28,7 @@ def _ranks_under(stream: Stream, prefix: bytes) -> range:
 
 
 def _parts_at(stream: Stream, ranks: range) -> Iterator[Any]:
-    """The parts are copied at once, and decoded when they are needed."""
+    """The cursors, consumers or pending entries with these ranks. They are copied now, and decoded lazily."""
     return starmap(decode_part, stream.encoded_at(ranks))
 
 
@@ -43,7 +43,10 @@ def groups_of(stream: Stream) -> list[Group]:
 
 
 class Group:
-    """The group of a stream with one name. Unless it `exists`, it can only be created."""
+    """A consumer group of a stream, identified by its name.
+
+    The object can be made for a group that does not exist. Check `exists` first, or create the group with `put`.
+    """
 
     __slots__ = ("name", "stream")
 
@@ -67,7 +70,7 @@ class Group:
 
     @property
     def cursor(self) -> Cursor:
-        """How far the group has read."""
+        """The group's cursor: how far it has read the stream."""
         return cast(Cursor, self._part(CURSORS + self.name))
 
     def unread(self) -> range:
@@ -136,7 +139,10 @@ class Group:
         return _parts_at(self.stream, ranks)
 
     def pending_counts(self) -> dict[bytes, int]:
-        """How many pending entries each consumer has, if it has any. This takes a few searches for each of those."""
+        """How many pending entries each consumer has, if it has any.
+
+        This takes a few searches for each such consumer.
+        """
         counts, ranks = {}, _ranks_under(self.stream, prefix_of(OWNED, self.name))
         while ranks:
             consumer = next(self.pending_at(ranks[:1])).consumer
@@ -158,7 +164,7 @@ class Group:
 
 
 class _Count:
-    """What the counters of a stream with entries imply about its ids. The rules are Valkey's, for `entries-read`."""
+    """Derives a group's `entries-read` from the counters of a stream that has entries, by Valkey's rules."""
 
     def __init__(self, stream: Stream) -> None:
         self.head, self.first_id, self._length = stream.head, stream.first_id, stream.length

@@ -11,7 +11,7 @@ from retinue.core.keyspace.datatypes.datatype import Budget, Ranked
 SEARCH_STEP = 10_000
 
 SPREAD_GAP, SPREAD_REACHES = 16, (32, 128, 512, 2048)
-"""When an insertion finds no free position, so many neighbours on each side move away, to at most this distance."""
+"""An insertion without a free position moves its neighbours apart: the gap between them, and how many may move."""
 
 _element_of = itemgetter(1)
 
@@ -48,7 +48,7 @@ class List(Ranked[bytes]):
         return self.put(self._open().first_field() if is_left else self._open().last_field(), None)
 
     def pop_many(self, most: int, budget: Budget, *, is_left: bool) -> list[bytes]:
-        """See `Ranked`. Workers mostly pop one element, which needs no budget."""
+        """Remove and return up to `most` elements at one end. Popping one, as workers mostly do, needs no budget."""
         if most == 1 and (element := self.pop(is_left=is_left)) is not None:
             return [element]
         return super().pop_many(most, budget, is_left=is_left)
@@ -69,7 +69,7 @@ class List(Ranked[bytes]):
         return position
 
     def at_ranks(self, ranks: range) -> Iterable[bytes]:
-        """See `Ranked`."""
+        """A copy of the elements with these consecutive ranks, which may descend."""
         container = self._open()
         return map(_element_of, Elements(container.garbage, container.order.at_ranks(ranks)))
 
@@ -79,20 +79,21 @@ class List(Ranked[bytes]):
     def search(self, element: bytes, wanted: int, length: int, *, is_atomic: bool) -> Generator[None, None, list[int]]:
         """A task that finds the ranks of the first `wanted` matches among `length` elements; if negative, of the last.
 
-        Unless the task `is_atomic`, other commands run between its steps, so its first step copies what is left.
+        Unless the task `is_atomic`, other commands run between its slices, so its first slice copies the elements that
+        are left.
         """
         container = self._open()
         pairs = reversed(container.order) if wanted < 0 else iter(container.order)
         ranks = count(self.count - 1, -1) if wanted < 0 else count()
         found: list[int] = []
         for start in range(0, length, SEARCH_STEP):
-            step = min(SEARCH_STEP, length - start)
-            matches = compress(islice(ranks, step), map(eq, map(_element_of, pairs), repeat(element)))
-            found += islice(matches, min(abs(wanted) - len(found), step))
+            chunk = min(SEARCH_STEP, length - start)
+            matches = compress(islice(ranks, chunk), map(eq, map(_element_of, pairs), repeat(element)))
+            found += islice(matches, min(abs(wanted) - len(found), chunk))
             if len(found) == abs(wanted):
                 break
             if not start and not is_atomic:
-                pairs = iter(Elements(container.garbage, list(islice(pairs, length - step))))
+                pairs = iter(Elements(container.garbage, list(islice(pairs, length - chunk))))
             yield
         return found
 

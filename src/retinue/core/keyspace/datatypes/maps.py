@@ -19,10 +19,10 @@ class Rng(Protocol):
         """A number from 0 to `stop - 1`."""
 
     def sample(self, population: Sequence[int], /, k: int) -> list[int]:
-        """So many different numbers."""
+        """`k` different numbers from the population."""
 
     def choices(self, population: Sequence[int], /, *, k: int) -> list[int]:
-        """So many numbers, which may repeat."""
+        """`k` numbers from the population, which may repeat."""
 
 
 class Keyed[V](Datatype):
@@ -51,7 +51,7 @@ class Keyed[V](Datatype):
         return self.collection.elements()
 
     def items_among(self, fields: Iterable[bytes]) -> Iterable[tuple[bytes, V]]:
-        """A copy of those of the fields that exist, with their values."""
+        """A copy of the given fields that exist, with their values."""
         container = self._open()
         found = list(filter(container.items.__contains__, fields))
         return Elements(container.garbage, found, self.get_many(found))
@@ -80,7 +80,10 @@ class Keyed[V](Datatype):
                 return 0, items
 
     def pick(self, count: int, rng: Rng, *, may_repeat: bool = False) -> list[bytes]:
-        """So many fields at random; none if there are none. Unless they may repeat, there must be enough."""
+        """Pick `count` fields at random; none if the collection is empty.
+
+        Unless they may repeat, there must be enough.
+        """
         container, size = self._open(), self.count
         if not (count and size):
             return []
@@ -100,7 +103,7 @@ class Keyed[V](Datatype):
 
 
 class Hash(Keyed[bytes]):
-    """Fields with values."""
+    """A hash: fields with values."""
 
     __slots__ = ()
 
@@ -120,7 +123,7 @@ class Hash(Keyed[bytes]):
 
 
 class Set(Keyed[bytes]):
-    """Members, which are fields with an empty value."""
+    """A set. Its members are fields with an empty value."""
 
     __slots__ = ()
 

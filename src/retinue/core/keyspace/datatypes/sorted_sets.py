@@ -15,7 +15,7 @@ Scored = tuple[float, bytes]
 
 
 class SortedSet(Keyed[float], Ranked[Scored]):
-    """Members with scores, in the order of their scores and then of their bytes."""
+    """A sorted set: members with scores, in the order of their scores and then of their bytes."""
 
     __slots__ = ()
 
@@ -23,7 +23,7 @@ class SortedSet(Keyed[float], Ranked[Scored]):
     _open: Callable[[], ScoredMap]
 
     def at_ranks(self, ranks: range) -> Iterable[Scored]:
-        """See `Ranked`."""
+        """A copy of the scores and members with these consecutive ranks, which may descend."""
         container = self._open()
         return Elements(container.garbage, container.order.at_ranks(ranks))
 
@@ -32,7 +32,7 @@ class SortedSet(Keyed[float], Ranked[Scored]):
         return self.at_ranks(range(len(self._open().order)))
 
     def members_at(self, ranks: range) -> list[bytes]:
-        """Like `at_ranks`, without the scores."""
+        """The members with these consecutive ranks, without their scores."""
         return [member for _, member in self._open().order.at_ranks(ranks)]
 
     def _fields_at(self, spans: Sequence[range]) -> Changes:

@@ -21,7 +21,7 @@ NO_ID = id_field(0)
 
 
 class Stream(Ranked[tuple[bytes, list[bytes]]]):
-    """Entries in the order of their ids, which are numbers. `groups.py` has the consumer groups."""
+    """A stream: entries in the order of their ids, which are numbers. `groups.py` has the consumer groups."""
 
     __slots__ = ()
 
@@ -49,12 +49,12 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
 
     @property
     def head(self) -> Head:
-        """The head. Without stored counters, it is as if the stream had never had other entries than these."""
+        """The stream's last id and counters. If no counters are stored, the present entries count as all ever added."""
         head = Head.decode(self._stored_head)
         return head if head.has_counters else head._replace(entries_added=self.length)
 
     def start_counting(self) -> None:
-        """Store counters from now on. This creates the stream if it does not exist."""
+        """Store counters in the head from now on. This creates the stream if it does not exist."""
         if not self.has_counters:
             self.put(LAST_ID, self.head.encode())
 
@@ -88,7 +88,7 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
         return found[0][1] if found and found[0][0] == field else None
 
     def at_ranks(self, ranks: range) -> Iterable[tuple[bytes, list[bytes]]]:
-        """See `Ranked`. An entry is the text of its id, and its words."""
+        """A copy of the entries with these consecutive ranks, each as the text of its id and its words."""
         return ((id_text(field), decode_words(words)) for field, words in self.encoded_at(ranks))
 
     def encoded_at(self, ranks: range) -> Elements:
@@ -118,7 +118,10 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
         return True
 
     def bytes_without_oldest(self, count: int) -> int:
-        """The length of the fields and values that remain without the first `count` entries. This passes over them."""
+        """The length of the fields and values that remain without the first `count` entries.
+
+        This iterates over all that remain.
+        """
         return own_bytes_of(STREAM, self._fields_outside([range(1, 1 + count)]))
 
     def remove_oldest(self, count: int, budget: Budget) -> None:

@@ -15,11 +15,11 @@ from retinue.node.writes.commands import Writes
 from retinue.node.writes.jobs.payloads import is_digest_key, is_worker_key
 
 WORKER_KEYS = 16
-"""A worker's step changes at most so many keys."""
+"""The most keys that one command, transaction or script of a job worker changes."""
 
 
 class WriteEffect(NamedTuple):
-    """What the writes of a command do."""
+    """What the writes of a command do to their keys: which types grow, and whether elements or groups change."""
 
     grown: set[int]
     """The types of the keys without a TTL that get more elements; 0 for a string."""
@@ -80,7 +80,7 @@ def values_of(writes: Writes, *types: int) -> list[bytes]:
 
 
 def parts_of(writes: Writes) -> Iterator[bytes]:
-    """The first keys, and their values or first elements."""
+    """Yield the first keys of the writes, and their values or first elements, to be searched for job ids."""
     for key, content in writes[:WORKER_KEYS]:
         parts: list[object] = [key]
         if isinstance(content, PatchContent):

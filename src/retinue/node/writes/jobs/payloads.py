@@ -4,7 +4,7 @@ import re
 from itertools import islice
 
 MIN_JOB_BYTES = 64
-"""A shorter element, such as an id, may be part of a value that is not its record."""
+"""The least size of an element that counts as a job. A shorter one, such as an id, may occur in any value."""
 
 _SEARCHED_BYTES = 32 << 10
 _CHAIN_IDS = 8
@@ -32,12 +32,16 @@ _DIGEST_KEY = re.compile(rb"[0-9a-f]{32}")
 
 
 def _ends(data: bytes, size_bytes: int = _SEARCHED_BYTES) -> bytes:
-    """Libraries put a job's id before or after its arguments."""
+    """The first and last `size_bytes` of a job, joined. Libraries put a job's id before or after its arguments."""
     return data if len(data) <= 2 * size_bytes else data[:size_bytes] + data[-size_bytes:]
 
 
 def chain_ids(job: bytes) -> list[bytes]:
-    """The id of a job, then what may be the ids of its successors: dramatiq and huey nest those in the job."""
+    """The id of a job, then what may be the ids of its successors: dramatiq and huey nest those in the job.
+
+    In the job of an unknown library, the id is the first UUID or run of at least 24 lowercase hexadecimal digits. Only
+    the ends of a long job are searched.
+    """
     ends = _ends(job)
     if stated := _OWN_ID.findall(ends)[-_CHAIN_IDS:]:
         return [each[_FIRST_HYPHEN:] if _UUID.fullmatch(each, _FIRST_HYPHEN) else each for each in reversed(stated)]

@@ -1,4 +1,4 @@
-"""Records: right after a blocking pop, Celery stores the job in a hash, on another connection.
+"""Job records: right after a blocking pop, Celery stores the job in a hash, on another connection.
 
 Its worker drops the job and exits if that write fails. So each pop may have one record however full the store is, and
 a job whose record fails for another reason goes back to its queue.
@@ -15,14 +15,17 @@ from retinue.node.writes.jobs.payloads import MIN_JOB_BYTES
 from retinue.node.writes.pop_receipts import HeldReceipt, PopReceipts
 
 NAME_BYTES = 1500
-"""What a new collection with a name in it takes."""
+"""The approximate memory of a new collection that holds one name."""
 
 INDEX_BYTES = 7 << 10
-"""What the write of a record may add beside the record, such as its hash and an index."""
+"""The bytes that the write of a job's record may add beside the record, such as its hash and an index."""
 
 
 def claim_record(pop_receipts: PopReceipts, writes: Writes, size_bytes: int) -> bool:
-    """Whether these writes are little more than the first record of a popped job. A proxy may send that again."""
+    """Whether these writes are little more than the first record of a popped job, or a proxy's repeat of it.
+
+    If so, they are noted as that job's one record.
+    """
     added_bytes = size_bytes + NAME_BYTES * len(writes)
     for held, job in _recorded_in(pop_receipts, values_of(writes, HASH)):
         if added_bytes <= with_envelope(len(job)) + INDEX_BYTES and held.record_id in (None, _id_of(writes)):
@@ -37,7 +40,7 @@ def _id_of(writes: Writes) -> int:
 
 
 def give_back_recorded(pop_receipts: PopReceipts, requests: Sequence[list[bytes]]) -> None:
-    """A transaction of these requests has failed. If it had the record of a job, that job goes back."""
+    """Put a popped job back into its queue, if the failed transaction with these requests had its record."""
     values = [arguments[-1] for arguments in requests if arguments[0].lower() == b"hset"]
     for held, _ in _recorded_in(pop_receipts, values):
         pop_receipts.give_back_held(held)

@@ -66,7 +66,7 @@ class Reserve:
         return self.data_limit.spare_bytes < 0 and self.data_limit.excess_bytes > self.size_bytes * PAUSE_FRACTION
 
     def judge(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> tuple[int, bool]:
-        """The room for a command's writes, and whether they seem to be a job's outcome.
+        """The bytes by which a command's writes may exceed the limit, and whether they seem to be a job's outcome.
 
         A command that does not read is a plain `SET`. Only its key is searched for an id, because a session may have
         the id of a job in its value.
@@ -93,7 +93,10 @@ class Reserve:
         return whole_bytes, True
 
     def _update_is_in_use(self) -> None:
-        """Only jobs take the data well above `IDLE_FRACTION`. The reserve then stays in use until it is below again."""
+        """Decide whether jobs are using the reserve: they run now, or have left the data well above the limit.
+
+        Only jobs take the data well above `IDLE_FRACTION`. The reserve then stays in use until it is below again.
+        """
         fraction = IDLE_FRACTION if self._is_in_use else LIMIT_FRACTION * PAUSE_FRACTION
         is_above = self.data_limit.used_bytes > self.data_limit.max_bytes * (1 + fraction)
         self._is_in_use = self.taken_jobs.may_be_running or (is_above and self.has_queues)

@@ -40,7 +40,7 @@ class TakenJobs:
         return self._host.wall_ms() < 1000 * self._running_until_s
 
     def add(self, jobs: Sequence[bytes]) -> bool:
-        """These jobs are being taken. Returns whether their ids must be saved in the same entry."""
+        """Remember jobs that are being taken. Returns whether their ids must be saved in the same entry."""
         now_s, jobs = self._host.wall_ms() // 1000, jobs[:TAKEN_AT_ONCE]
         self._running_until_s, capacity = now_s + JOB_S, REMEMBERED_JOBS + len(jobs)
         has_ids = False

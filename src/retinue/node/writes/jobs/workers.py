@@ -1,4 +1,4 @@
-"""The interface of this folder. Other code reports what clients do, and this folder decides which are workers."""
+"""The interface of this package. Other code reports what clients do, and this package decides which are workers."""
 
 import logging
 import math
@@ -23,11 +23,11 @@ log = logging.getLogger(__name__)
 LOG_INTERVAL_S = 60.0
 
 LOGGED_KEY_BYTES = 24
-"""The beginning of a key shows its library. A whole key may be a secret, such as the id of a session."""
+"""How much of a key is logged: enough to show its library. A whole key may be a secret, such as a session id."""
 
 
 class WorkerRefusals:
-    """The refusals since the start of this node."""
+    """Counts and logs the workers' writes that a full store refuses, because each may cost a job."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -39,7 +39,7 @@ class WorkerRefusals:
         return round(clock.node_s() - self._refused_at_s, 3) if self.count else None
 
     def add(self, key: bytes) -> None:
-        """A worker's write to this key was refused."""
+        """Count a refused write of a worker to this key, and log it at most once in `LOG_INTERVAL_S`."""
         self.count += 1
         self._refused_at_s = clock.node_s()
         if self._refused_at_s >= self._logged_at_s + LOG_INTERVAL_S:
@@ -70,7 +70,7 @@ class Workers:
 
     @property
     def holds_jobs_back(self) -> bool:
-        """Whether the pause may concern any job. A sorted set shows only by a pop that it is a queue."""
+        """Whether the store is paused and seems to have job queues. A sorted set shows only by a pop that it is one."""
         return self.is_paused and (self._reserve.has_queues or self._has_held_back)
 
     def must_hold_back(self, reply: bytes, writes: Writes) -> bool:
@@ -88,7 +88,7 @@ class Workers:
         return takes_job
 
     def inherit(self) -> None:
-        """A new leader learns the jobs that earlier leaders have handed out."""
+        """On a new leader, learn the jobs that earlier leaders have handed out."""
         self._taken_jobs.inherit(self._limits)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> bool:
@@ -105,7 +105,10 @@ class Workers:
         return False
 
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
-        """This connection takes these elements of a list, a sorted set or a stream. See `TakenJobs.add`."""
+        """Note that a connection takes these elements of a list, a sorted set or a stream as jobs.
+
+        Returns whether their ids must be saved in the same entry. During a pause, they only become its `wanted_jobs`.
+        """
         if self.is_paused:
             lane.wanted_jobs = jobs
             return False
@@ -121,7 +124,9 @@ class Workers:
         return True
 
     def note_watched(self, value: bytes) -> None:
-        """A client reads a field while it watches keys, as Celery does with the record of a job that it puts back.
+        """Let the limits allow the return of a field's value that a client reads while it watches keys.
+
+        Celery does that with the record of a job that it puts back.
 
         The value stays in its hash, so rewriting it must lift no limit further.
         """
@@ -129,7 +134,7 @@ class Workers:
         self._limits.allow_return(len(value) if is_from_higher_limits else min(len(value), self._limits.value_bytes))
 
     def note_failed_transaction(self, requests: Sequence[list[bytes]]) -> None:
-        """A transaction of these requests was refused, or has an unknown outcome."""
+        """Put back any popped job whose record was in this transaction, which was refused or has an unknown outcome."""
         give_back_recorded(self._pop_receipts, requests)
 
 
