@@ -117,7 +117,7 @@ class Ledger:
         self._clients_of: dict[tuple[int, int], set[str]] = {}
 
     def is_current(self, replica: Replica) -> bool:
-        """Whether no later leader exists."""
+        """Whether this replica serves as the leader, and no later epoch has had one."""
         return replica.serving and replica.epoch == self.cluster.oracle.last_epoch
 
     def committed(self, operation: _Operation, result: Result) -> None:

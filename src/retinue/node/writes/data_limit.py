@@ -51,7 +51,7 @@ class DataLimit:
         self._recounted_bytes = 0
         """The value of `spare_bytes` after the last `recount`. The difference is what was charged since."""
         self._pending: deque[tuple[int, int]] = deque()
-        """Charges, each with the version from which the table includes it."""
+        """The bytes charged for untrusted writes, each with the version from which the table includes them."""
         self._pending_bytes = 0
         # The writes since the last `recount`, which the log may not have yet.
         self._sizes: dict[str, _Size] = {}

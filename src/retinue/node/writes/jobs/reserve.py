@@ -35,7 +35,7 @@ LIMIT_FRACTION = 3 / 16
 """The reserve of a large store is this fraction of its limit."""
 
 SMALL_STORE_FACTOR, SMALL_STORE_BYTES = 9, 96 << 20
-"""Results do not shrink with the store, so a small one gets this multiple of its limit, up to this size."""
+"""The reserve of a small store is this multiple of its limit, up to this size: job results do not shrink with it."""
 
 PAUSE_FRACTION, DOUBT_FRACTION = 1 / 2, 3 / 4
 
