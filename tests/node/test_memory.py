@@ -8,7 +8,7 @@ import sys
 import pytest
 import yaml
 
-from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, TRIM_BYTES, Trimmer, trim_step
+from retinue.node.allocator import FOLLOW_UPS_S, MIN_BYTES, TRIM_BYTES, Trimmer, trim_chunk
 from retinue.node.driver.addresses import members_of, with_own_url
 from retinue.node.links.handshake import Member
 from retinue.node.memory import (
@@ -110,7 +110,7 @@ def test_each_node_of_the_compose_file_has_the_memory_of_its_container():
 
 TRIM = """
 import psutil
-from retinue.node.allocator import trim_step, tune_allocator
+from retinue.node.allocator import trim_chunk, tune_allocator
 
 tune_allocator()
 values = [b"v" * 1_000_000 for _ in range(200)]
@@ -119,7 +119,7 @@ del values
 is_done, process = False, psutil.Process()
 while not is_done:
     before = process.memory_info().rss
-    is_done = trim_step()
+    is_done = trim_chunk()
     print(before - process.memory_info().rss)
 assert all(value.count(b"v") == 1_000_000 for value in kept)
 """
@@ -134,7 +134,7 @@ def test_a_trim_returns_a_bounded_amount_of_memory():
 
 
 def test_the_heap_is_trimmed_while_data_shrinks_and_then_left_alone():
-    while not trim_step():  # Earlier tests may have left free memory.
+    while not trim_chunk():  # Earlier tests may have left free memory.
         pass
     trimmer = Trimmer()
     sizes = [4 * TRIM_BYTES - number * TRIM_BYTES // 2 for number in range(5)]

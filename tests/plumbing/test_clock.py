@@ -42,7 +42,7 @@ OTHER_CLOCKS = {
     },
     "it shares out the real CPU time": {
         *("node/allocator.py:time.thread_time", "node/driver/commits.py:time.thread_time"),
-        *("node/driver/scrubbing.py:time.thread_time", "node/storage/scrub.py:time.monotonic"),
+        *("node/driver/healing.py:time.thread_time", "node/storage/scrub.py:time.monotonic"),
         "node/storage/space.py:time.thread_time",
     },
     "only real CPU time shows that a node works, and the watcher is another process": {

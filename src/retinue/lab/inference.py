@@ -46,7 +46,10 @@ def standard_error_in_order(values: Array) -> float:
 
 
 def allowed_ms(theory_ms: float, standard_error_ms: float) -> float:
-    """The tolerance of a mean around theory, given its standard error."""
+    """The tolerance of a mean around theory, given its standard error.
+
+    The measured overhead is not added to the theory, because any slow server would then pass.
+    """
     return STANDARD_ERRORS * standard_error_ms + max(TOLERANCE_MS, TOLERANCE_SHARE * theory_ms)
 
 

@@ -56,7 +56,7 @@ def tune_allocator() -> None:
         _LIBRARY.mallopt(M_ARENA_MAX, 1)  # The arena of each thread would reserve 64 MiB of address space.
 
 
-def trim_step() -> bool:
+def trim_chunk() -> bool:
     """Return some free memory to the system. True if that was the last of it.
 
     `malloc_trim` cannot be interrupted, and takes about 0.1 s for each GB. So the large free blocks go first,
@@ -122,7 +122,7 @@ class Trimmer:
         began_s = time.thread_time()
         if now_s >= self._follow_ups_s[0] and data_bytes < COLLECTED_BYTES:
             gc.collect()
-        if trim_step():
+        if trim_chunk():
             self._freed_bytes = 0
             self._follow_ups_s = [due_s for due_s in self._follow_ups_s if due_s > now_s]
             self._paused_until_s = now_s + (time.thread_time() - began_s) * PAUSE_FACTOR

@@ -206,19 +206,21 @@ async def connect[Protocol: asyncio.BaseProtocol](
     tls: ssl.SSLContext | None = None,
     server_name: str = "",
     *,
-    step_timeout_s: float | None = None,
+    phase_timeout_s: float | None = None,
 ) -> tuple[asyncio.Transport, Protocol]:
     """Connect to a host by name, as an event loop's `create_connection` does.
 
     With `tls`, the server's certificate must be for `server_name`, by default `host`.
 
-    The lookup gets `step_timeout_s`, and the connection gets as long from the start of its last attempt.
+    The lookup gets `phase_timeout_s`, and the connection gets as long from the start of its last attempt.
     """
     name = None if tls is None else server_name or host
     loop = asyncio.get_running_loop()
-    async with asyncio.timeout(step_timeout_s):
+    async with asyncio.timeout(phase_timeout_s):
         found = await addresses_async(host)
-    async with asyncio.timeout(None if step_timeout_s is None else step_timeout_s + NEXT_ADDRESS_S * (len(found) - 1)):
+    async with asyncio.timeout(
+        None if phase_timeout_s is None else phase_timeout_s + NEXT_ADDRESS_S * (len(found) - 1)
+    ):
         if len(found) == 1:
             return await loop.create_connection(factory, found[0].with_scope, port, ssl=tls, server_hostname=name)
         sock = await _first_connected(found, port)

@@ -714,7 +714,7 @@ class Dialer:
         link = Link(self._peers, self._name)
         try:
             await resolver.connect(
-                lambda: self._peers.encryption.dial(link), self._host, self._port, step_timeout_s=CONNECT_TIMEOUT_S
+                lambda: self._peers.encryption.dial(link), self._host, self._port, phase_timeout_s=CONNECT_TIMEOUT_S
             )
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 opened = await link.opened

@@ -136,7 +136,7 @@ def test_an_insertion_without_room_changes_nothing(monkeypatch):
 
 @pytest.mark.parametrize(("wanted", "length", "ranks"), [(2, 9, [1, 4]), (-9, 9, [7, 4, 1]), (9, 7, [1, 4])])
 def test_a_search_shows_the_list_of_its_first_slice(wanted, length, ranks, monkeypatch):
-    monkeypatch.setattr(lists, "SEARCH_STEP", 2)
+    monkeypatch.setattr(lists, "SEARCH_CHUNK", 2)
     queue = list_of([b"a", b"b", b"c"] * 3)
     assert finish(queue.search(b"b", wanted, length, is_atomic=True)) == ranks
     next(task := queue.search(b"b", wanted, length, is_atomic=False))

@@ -325,7 +325,7 @@ def test_a_long_read_pauses_and_shows_one_instant(
     conn, held = connect(served), []
     expected = [conn("MULTI"), conn(*read.split()), conn("EXEC")][-1]
     monkeypatch.setattr(elements, "SLICE_S", 0)
-    monkeypatch.setattr(lists, "SEARCH_STEP", 100)
+    monkeypatch.setattr(lists, "SEARCH_CHUNK", 100)
     monkeypatch.setattr(RespConnection, "start_task", lambda end, task: held.append(end.defer_reply().fill_from(task)))
     conn.send(encoded(*read.split()))
     wait_until(lambda: held)

@@ -8,7 +8,7 @@ from retinue.core.keyspace.collection import LIST, POSITION_GAP, Changes
 from retinue.core.keyspace.containers import Elements, Series
 from retinue.core.keyspace.datatypes.datatype import Budget, Ranked
 
-SEARCH_STEP = 10_000
+SEARCH_CHUNK = 10_000
 
 SPREAD_GAP, SPREAD_REACHES = 16, (32, 128, 512, 2048)
 """An insertion without a free position moves its neighbours apart: the gap between them, and how many may move."""
@@ -86,8 +86,8 @@ class List(Ranked[bytes]):
         pairs = reversed(container.order) if wanted < 0 else iter(container.order)
         ranks = count(self.count - 1, -1) if wanted < 0 else count()
         found: list[int] = []
-        for start in range(0, length, SEARCH_STEP):
-            chunk = min(SEARCH_STEP, length - start)
+        for start in range(0, length, SEARCH_CHUNK):
+            chunk = min(SEARCH_CHUNK, length - start)
             matches = compress(islice(ranks, chunk), map(eq, map(_element_of, pairs), repeat(element)))
             found += islice(matches, min(abs(wanted) - len(found), chunk))
             if len(found) == abs(wanted):

@@ -16,7 +16,7 @@ from typing import NoReturn
 
 from lupa import lua51
 
-from retinue.node.allocator import trim_step
+from retinue.node.allocator import trim_chunk
 from retinue.node.limits import LONG_BYTES, StepLimits
 from retinue.plumbing import clock
 from retinue.server.resp.execution.step_clock import StepClock
@@ -179,7 +179,7 @@ class Sandbox:
             failure, self._failure, self._call = self._failure, None, None
             chunks, self._reply, self._staged = self._reply, bytearray(), []
             if self._tidy() > _TRIM_BYTES:
-                while not trim_step():
+                while not trim_chunk():
                     pass
         if failure is not None:
             raise failure
