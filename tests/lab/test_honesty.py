@@ -144,11 +144,11 @@ def test_a_proxy_that_drops_session_tokens_shows(cluster: Cluster, tmp_path: Pat
     options = ["--quorums=1", "--writes=50", "--writes-per-s=100", "--at-ms=0", "--max-delay-ms=400"]
     with proxy(cluster.url("follower1"), edit=lambda path: path.partition("?min_version")[0]) as follower:
         where = ["--url", cluster.url("leader"), "--followers", f"{follower},{cluster.url('follower2')}"]
-        cluster.cut_off("leader", ["follower1"])  # Else it has caught up when a read on a busy machine arrives.
+        cluster.isolate("follower1")  # Else it has caught up when a read on a busy machine arrives.
         try:
             found = answers(saved(new_run(tmp_path, "staleness", *where, *options)))
         finally:
-            cluster.heal("leader")
+            cluster.heal()
     assert found["session_reads_fresh"] == "no"
 
 

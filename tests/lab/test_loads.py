@@ -6,12 +6,13 @@ from itertools import pairwise
 
 import pytest
 
+from retinue.cluster.local.faults import Action
 from retinue.errors import ClusterError, SettingsError
 from retinue.lab.loads import closed_loop, open_loop
 from retinue.lab.options import NetworkConditions
 from retinue.lab.settling import GRACE_MS, ReplicaDumps, replicas_after
 from retinue.lab.simulator.virtual_time import run_virtually
-from retinue.lab.targets.contract import Action, Target, Written
+from retinue.lab.targets.contract import Target, Written
 from retinue.lab.targets.simulated import SimulatedTarget
 from tests.lab.simulating import on_target
 

@@ -1,7 +1,7 @@
 import pytest
 
+from retinue.cluster.local.faults import Action
 from retinue.lab.schedules import HEALED_AT, NAMED, REPAIRS, Schedule, draw_quorum, draw_schedule, named_schedule
-from retinue.lab.targets.contract import Action
 
 NODES = ("leader", *(f"follower{number}" for number in range(1, 6)))
 SEEDS = range(1, 200)
@@ -51,7 +51,7 @@ def test_a_seed_is_one_schedule() -> None:
 def test_the_seeds_break_everything_there_is() -> None:
     schedules = [drawn(seed) for seed in SEEDS]
     done = {(event.action, event.node) for schedule in schedules for event in schedule.events}
-    assert done == {(action, node) for action in Action for node in NODES}
+    assert done == {(action, node) for action in set(Action) - {Action.WIPE} for node in NODES}
     assert {most_broken(schedule) for schedule in schedules} >= {1, 2, 3, 4, 5}
     assert {schedule.quorum for schedule in schedules} == {1, 2, 3, 4, 5}
 

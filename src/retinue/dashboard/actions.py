@@ -1,54 +1,30 @@
-"""Actions on local nodes: fault injection, restart and promotion.
-
-Actions take member names. `Cluster` finds the process, and checks its start time before it sends a signal.
-"""
+"""The actions of the route `/nodes/NAME/ACTION`. `cluster/local/faults.py` performs them on the local nodes."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from retinue.client.exchange import Response
 from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.faults import Action
 from retinue.errors import ClusterError, Conflict, NotFound
 
-PROMOTE_MS = 3000
-
-
-def _promote(cluster: Cluster, name: str, body: Mapping[str, Any]) -> Response:
-    accept = {"accept_loss": body.get("accept_loss") is True}
-    path = f"/promote?timeout_ms={PROMOTE_MS}"
-    return cluster.request(name, "POST", path, accept, timeout_s=10 + PROMOTE_MS / 1000).checked()
-
-
-ACTIONS: dict[str, Callable[[Cluster, str, Mapping[str, Any]], object]] = {
-    "kill": lambda cluster, name, _: cluster.kill(name),
-    "pause": lambda cluster, name, _: cluster.pause(name),
-    "resume": lambda cluster, name, _: cluster.resume(name),
-    # Not `Cluster.start`: a node in quarantine never becomes healthy.
-    "start": lambda cluster, name, _: cluster.launch([name]),
-    "wipe": lambda cluster, name, _: cluster.wipe(name),
-    "cut": lambda cluster, name, _: cluster.cut_off(name),
-    "heal": lambda cluster, name, _: cluster.heal(name),
-    "promote": _promote,
+ACTIONS = {
+    "kill": (Action.KILL, "was killed"),
+    "pause": (Action.PAUSE, "was paused"),
+    "resume": (Action.RESUME, "goes on"),
+    "start": (Action.START, "was started"),
+    "wipe": (Action.WIPE, "was started without its data"),
+    "cut": (Action.ISOLATE, "was cut off"),
+    "heal": (Action.HEAL, "is connected again"),
+    "promote": (Action.PROMOTE, "was promoted"),
 }
+"""For each value of ACTION in the route: the action, and the text of the note that the viewers get afterwards."""
 
-DONE = {
-    "kill": "was killed",
-    "pause": "was paused",
-    "resume": "goes on",
-    "start": "was started",
-    "wipe": "was started without its data",
-    "cut": "was cut off",
-    "heal": "is connected again",
-    "promote": "was promoted",
-}
-"""The text of the note that follows each action."""
-
-ACTIONS["renew"], DONE["renew"] = ACTIONS["wipe"], DONE["wipe"]  # the earlier name, which the page sends
+ACTIONS["renew"] = ACTIONS["wipe"]  # the earlier name, which the page sends
 
 
 async def perform(cluster: Cluster, name: str, action: str, body: Mapping[str, Any]) -> dict[str, Any]:
-    """Perform an action. Return the fields of the node's response, if the action sent it a request.
+    """Perform an action on a node. For a promotion, return the fields of the node's response.
 
     Raises `NotFound`, `Conflict` if the state of the process does not allow the action, and the node's errors.
     """
@@ -56,8 +32,11 @@ async def perform(cluster: Cluster, name: str, action: str, body: Mapping[str, A
         raise NotFound(
             f"There is no {name}/{action}: nodes are {', '.join(cluster.names)}; actions are {', '.join(ACTIONS)}."
         )
+    chosen, _ = ACTIONS[action]
     try:
-        done = await asyncio.to_thread(ACTIONS[action], cluster, name, body)
+        if chosen is Action.PROMOTE:
+            return await asyncio.to_thread(cluster.promote, name, accept_loss=body.get("accept_loss") is True)
+        await asyncio.to_thread(cluster.perform, chosen, name)
     except ClusterError as error:
         raise Conflict(error.detail) from None
-    return done.json_object if isinstance(done, Response) else {}
+    return {}

@@ -10,6 +10,7 @@ from retinue.client.exchange import NotSent, ResponseLost
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.network import SimulatedNetwork
 from retinue.dashboard.newest import newest_of
 from retinue.errors import ClusterError, RetinueError, SettingsError
 from retinue.server.feed.events import State
@@ -87,7 +88,11 @@ class PolledNodes:
         if node.status.get("quarantined"):
             return "quarantined"
         others = len(self._nodes) - 1
-        return "cut" if others and len(node.config.get("cut", ())) == others else "up"
+        if not others or len(node.config.get("cut", ())) < others:
+            return "up"
+        # A node also has no link left if all other nodes are isolated, but then healing it would not help.
+        network = SimulatedNetwork() if self._cluster is None else self._cluster.network
+        return "up" if network.partitions and not network.is_isolated(node.name) else "cut"
 
     async def watch(self, watched: Callable[[], bool]) -> None:
         """Poll all nodes until cancelled; an unresponsive node does not delay the others."""

@@ -91,7 +91,8 @@ class ShownCluster:
         await self.nodes.poll()
         if leader := self.nodes.leader:
             await self.writes.check(leader)  # The ticks after a promotion then count the writes that it has lost.
-        self.events.action_done(name, actions.DONE[action])
+        _, note = actions.ACTIONS[action]
+        self.events.action_done(name, note)
         return {"node": name, "pid": pid} | fields
 
 

@@ -11,12 +11,10 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import msgspec
 import psutil
 
-from retinue.cluster.embedded import network
 from retinue.cluster.embedded.resets import Resets
-from retinue.cluster.local import holders, lifetime, owner
+from retinue.cluster.local import holders, lifetime, network, owner
 from retinue.cluster.local import state as cluster_state
 from retinue.errors import EXIT_DONE, RetinueError
 from retinue.plumbing.settings import load
@@ -25,15 +23,6 @@ if TYPE_CHECKING:
     from retinue.node.node import Node
 
 _GARBAGE_BYTES = 16 << 20  # Collecting the old nodes takes as long as starting a new one.
-
-
-def _apply_network(node: Node, data_dir: Path) -> None:
-    from retinue.node.links.network import NetworkPatch
-
-    state = cluster_state.read(data_dir)
-    names = [each.name for each in state.nodes] if state else []
-    if patch := network.read(data_dir).patch(node.settings.data_dir.name, names):
-        node.driver.network.configure(msgspec.convert(patch, NetworkPatch), names)
 
 
 def _is_recorded(data_dir: Path) -> bool:
@@ -52,7 +41,7 @@ def serve(data_dir: Path) -> int:
     resets = Resets()
 
     def prepare(node: Node) -> None:
-        _apply_network(node, data_dir)
+        network.apply_to(node, data_dir)
         if holders.is_temporary(data_dir):
             resets.prepare()
 

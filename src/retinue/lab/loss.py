@@ -11,12 +11,13 @@ from pathlib import Path
 
 import msgspec
 
+from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, SettingsError
 from retinue.lab.experiments.contract import simulate_network
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
 from retinue.lab.results import ResultTable, table
-from retinue.lab.targets.contract import Action, Target
+from retinue.lab.targets.contract import Target
 from retinue.lab.targets.engines.servers import PromotingTarget
 from retinue.lab.targets.retinue import local_cluster
 from retinue.lab.tasks import tasks

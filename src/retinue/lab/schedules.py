@@ -8,14 +8,15 @@ The `faults` experiment and the cluster tests' campaigns play the same schedules
 
 import asyncio
 import random
-from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
+from retinue.cluster.local.faults import Action
 from retinue.errors import RetinueError
-from retinue.lab.targets.contract import Action, Target
+from retinue.lab.targets.contract import Target
 
 HEALED_AT = 0.75
 """The fraction of a schedule after which every node is healthy again."""
@@ -23,7 +24,7 @@ HEALED_AT = 0.75
 TIMEOUT_S = 2.0
 """Timeout of one event, so that a promotion that cannot succeed does not block the schedule."""
 
-REPAIRS = {Action.KILL: Action.START, Action.PAUSE: Action.RESUME, Action.CUT_OFF: Action.HEAL}
+REPAIRS = {Action.KILL: Action.START, Action.PAUSE: Action.RESUME, Action.ISOLATE: Action.HEAL}
 """The action that heals each fault."""
 
 
@@ -142,11 +143,11 @@ NAMED: dict[str, Callable[[ScheduleBuilder], None]] = {
     "one-follower": _one_follower,
     "quorum-lost": partial(_quorum_lost, Action.KILL),
     "paused": partial(_quorum_lost, Action.PAUSE),
-    "followers-cut-off": partial(_quorum_lost, Action.CUT_OFF),
+    "followers-cut-off": partial(_quorum_lost, Action.ISOLATE),
     "leader-killed": _leader_killed,
     "leader-replaced": partial(_leader_replaced, Action.KILL),
     "leader-paused": partial(_leader_replaced, Action.PAUSE),
-    "partition": partial(_leader_replaced, Action.CUT_OFF),
+    "partition": partial(_leader_replaced, Action.ISOLATE),
     "rolling": _rolling,
 }
 """The named schedules."""
@@ -169,21 +170,15 @@ def draw_quorum(seed: int, followers: int) -> int:
     return rng.choice(choices)
 
 
-def draw_schedule(
-    seed: int,
-    nodes: Sequence[str],
-    quorum: int,
-    duration_ms: float,
-    actions: Collection[Action] = frozenset(Action),
-) -> Schedule:
-    """Draw a schedule of these actions from a seed. The seed also limits the number of concurrent faults."""
+def draw_schedule(seed: int, nodes: Sequence[str], quorum: int, duration_ms: float) -> Schedule:
+    """Draw a schedule from a seed. The seed also limits the number of concurrent faults."""
     rng = random.Random(f"schedule {seed}")
     draft = ScheduleBuilder(nodes, quorum, duration_ms)
     max_faults = rng.randint(1, len(nodes) - 1)
     heal_chance = rng.uniform(0.1, 0.45)
     share = rng.uniform(0.05, 0.15)
     while share < HEALED_AT - 0.1:
-        _add_event(draft, rng, share, max_faults, heal_chance, actions)
+        _add_event(draft, rng, share, max_faults, heal_chance)
         share += rng.uniform(0.02, 0.1)
     broken = list(draft.broken)
     rng.shuffle(broken)
@@ -192,16 +187,9 @@ def draw_schedule(
     return draft.finished(f"seed {seed}")
 
 
-def _add_event(
-    draft: ScheduleBuilder,
-    rng: random.Random,
-    share: float,
-    max_faults: int,
-    heal_chance: float,
-    actions: Collection[Action],
-) -> None:
+def _add_event(draft: ScheduleBuilder, rng: random.Random, share: float, max_faults: int, heal_chance: float) -> None:
     """Add a fault, a repair or a promotion."""
-    successors = draft.successors() if Action.PROMOTE in actions else []
+    successors = draft.successors()
     if draft.leader in draft.broken:
         # Either way is tried: restart the leader (or let it come back), or replace it.
         if successors and rng.random() < 0.5:
@@ -217,8 +205,7 @@ def _add_event(
     else:
         hit_the_leader = draft.leader in draft.healthy and rng.random() < 0.3
         node = draft.leader if hit_the_leader else rng.choice(draft.healthy)
-        faults = [fault for fault in (Action.KILL, Action.KILL, Action.PAUSE, Action.CUT_OFF) if fault in actions]
-        draft.do(share, rng.choice(faults), node)
+        draft.do(share, rng.choice((Action.KILL, Action.KILL, Action.PAUSE, Action.ISOLATE)), node)
 
 
 # --- playing a schedule ---

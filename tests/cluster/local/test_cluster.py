@@ -54,7 +54,7 @@ def test_kill_pause_restart_and_take_over_by_another_program(tmp_path: Path) -> 
         assert [node.healthy for node in same.status()] == [True, False, True]
         with pytest.raises(ClusterError, match="is not running"):
             same.pause("follower1")
-        cluster.cut_off("follower2")
+        cluster.isolate("follower2")
         assert cluster.request("leader", "PUT", "/kv/k?timeout_ms=200", {"value": 2}, timeout_s=10).status in (503, 504)
         cluster.heal("follower2")
         put(cluster, "k", 3)

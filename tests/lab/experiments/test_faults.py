@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from matplotlib.image import imread
 
+from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import SettingsError
 from retinue.lab.experiments.contract import Run
@@ -22,7 +23,7 @@ from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, UNDECIDED, YES
 from retinue.lab.schedules import NAMED
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
-from retinue.lab.targets.contract import Action, Unsuitable
+from retinue.lab.targets.contract import Unsuitable
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import SimulatedTarget
 from tests.lab.plots import assert_readable

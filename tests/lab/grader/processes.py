@@ -13,6 +13,7 @@ from pathlib import Path
 
 import uvloop
 
+from retinue.cluster.local.faults import Action
 from retinue.lab.grader.compose.containers import speaks_http
 from retinue.lab.grader.compose.source import read_hints
 from retinue.lab.grader.probes.nodes import NodeExited
@@ -20,7 +21,6 @@ from retinue.lab.grader.probes.procedure import ProjectCheck
 from retinue.lab.grader.probes.settings import Variables
 from retinue.lab.grader.probes.subject import Subject
 from retinue.lab.grader.running import Running, check_url
-from retinue.lab.targets.contract import Action
 from retinue.lab.targets.dialects import named_dialect
 from tests.lab.grader.compose_files import FOLLOWER_COUNT
 from tests.lab.grader.variants import node_commands, write_project

@@ -6,13 +6,14 @@ from typing import get_args
 
 import pytest
 
+from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum
 from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.schedules import REPAIRS
 from retinue.lab.simulator.virtual_time import run_virtually
-from retinue.lab.targets.contract import Action, Seen, Written
+from retinue.lab.targets.contract import Seen, Written
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.simulated import BrokenSimulation, SimulatedTarget
 from retinue.node.links.network import LinkConditions, Network
@@ -118,7 +119,7 @@ def test_without_a_quorum_writes_are_refused() -> None:
     on_target(scenario)
 
 
-@pytest.mark.parametrize("fault", [Action.PAUSE, Action.CUT_OFF])
+@pytest.mark.parametrize("fault", [Action.PAUSE, Action.ISOLATE])
 @pytest.mark.parametrize("nodes", [("follower1", "follower2", "follower3"), ("leader",)], ids=["quorum", "leader"])
 def test_a_write_that_is_held_up_is_unknown_and_commits_later(fault: Action, nodes: tuple[str, ...]) -> None:
     async def scenario(target: SimulatedTarget) -> None:
@@ -175,7 +176,7 @@ def test_what_was_acknowledged_survives_the_leader() -> None:
 
 def test_writes_follow_a_leader_that_another_client_has_promoted() -> None:
     async def scenario(target: SimulatedTarget) -> None:
-        await target.do(Action.CUT_OFF, "leader")
+        await target.do(Action.ISOLATE, "leader")
         await target.do(Action.PROMOTE, "follower1")
         assert (await target.write("key", "new")).outcome is Outcome.COMMITTED
         await target.do(Action.HEAL, "leader")
@@ -223,7 +224,7 @@ def test_requests_to_a_node_that_is_down_fail() -> None:
 
 def test_a_change_that_finds_no_leader_is_refused() -> None:
     async def scenario(target: SimulatedTarget) -> None:
-        await target.do(Action.CUT_OFF, "follower1")
+        await target.do(Action.ISOLATE, "follower1")
         await target.do(Action.PROMOTE, "follower1")
 
     with pytest.raises(NoQuorum):

@@ -12,11 +12,12 @@ import pytest
 from retinue import tokens
 from retinue.client.blocking import call
 from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, InvalidValue, RetinueError, SettingsError, Unreachable
 from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import Delivery, ExperimentSettings, NetworkConditions
-from retinue.lab.targets.contract import Action, Target
+from retinue.lab.targets.contract import Target
 from retinue.lab.targets.opening import Where, open_target
 from retinue.lab.targets.retinue import local_cluster
 from retinue.plumbing.ports import free_ports
@@ -226,7 +227,7 @@ async def test_faults_of_a_cluster_of_its_own(tmp_path: Path) -> None:
         await target.simulate(NetworkConditions(delay_distribution="fixed", max_delay_ms=5))
 
         await target.do(Action.PAUSE, "follower1")
-        await target.do(Action.CUT_OFF, "follower2")
+        await target.do(Action.ISOLATE, "follower2")
         alone = await target.write("k", "alone", timeout_ms=300)
         assert alone.outcome in (Outcome.UNKNOWN, Outcome.NOT_WRITTEN)
         await target.do(Action.RESUME, "follower1")
@@ -246,6 +247,23 @@ async def test_faults_of_a_cluster_of_its_own(tmp_path: Path) -> None:
         await target.do(Action.START, "leader")
         await until(has_all)
     assert left_of_clusters_in(tmp_path) == []
+
+
+@in_loop
+async def test_an_isolation_outlasts_the_restart_of_a_node_in_memory(tmp_path: Path) -> None:
+    async def has_the_write() -> bool:
+        return (await target.read("follower2", "k")).cell is not None
+
+    async with local_cluster(ExperimentSettings(followers=2, memory=True), tmp_path, write_quorum=1) as target:
+        for action in (Action.ISOLATE, Action.KILL, Action.START):
+            await target.do(action, "follower2")
+        await target.do(Action.HEAL, "follower1")  # This waits until follower2 listens.
+        written = await target.write("k", "v", quorum=2, timeout_ms=500)
+        assert written.outcome is not Outcome.COMMITTED
+        assert (await target.write("k", "v")).outcome is Outcome.COMMITTED
+        assert not await has_the_write()
+        await target.do(Action.HEAL, "follower2")
+        await until(has_the_write)
 
 
 @pytest.mark.parametrize("timeout_s", [0.05, 30.0], ids=["while it starts", "while it runs"])

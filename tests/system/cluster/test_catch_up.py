@@ -90,14 +90,14 @@ def check_absent_follower(cluster: Cluster, writes: int, value_bytes: int, max_m
     """Partition a follower, write a lot, and heal: the leader's memory stays bounded, and the follower catches up."""
     write_many(cluster.url("leader"), 2000, value_bytes)
     before_mib = resident_mib(cluster, "leader")
-    cluster.cut_off("leader", cluster.names[-1:])
+    cluster.isolate(cluster.names[-1])
     missing = status(cluster, "leader")["trusted"]
     write_many(cluster.url("leader"), writes, value_bytes)
     grown_mib = resident_mib(cluster, "leader") - before_mib
     print(f"{writes} writes without a follower: the leader grew by {grown_mib:.1f} MiB from {before_mib:.0f} MiB")
     assert grown_mib <= max_mib
     wait_until(lambda: status(cluster, "leader")["floor"] > missing, "a snapshot is needed")
-    cluster.heal("leader")
+    cluster.heal()
     wait_for_agreement(cluster, 60)
 
 

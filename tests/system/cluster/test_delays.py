@@ -48,13 +48,13 @@ def test_a_follower_that_missed_an_entry_gets_it_no_sooner_than_its_delay(cluste
     """This happens with the first writes after a start, when the links are new."""
     delay_ms = 4000
     cluster.configure(write_quorum=1, min_delay_ms=delay_ms, max_delay_ms=delay_ms)
-    cluster.cut_off("leader", ["follower5"])
+    cluster.isolate("follower5")
     wait_until(lambda: not follower(cluster, "follower5")["link"]["connected"], "the link is gone")
     last = status(cluster, "leader")["last_version"]
     with ThreadPoolExecutor(1) as pool:
         write = pool.submit(cluster.request, "leader", "PUT", "/kv/a?timeout_ms=30000", {"value": 1}, timeout_s=30)
         wait_until(lambda: status(cluster, "leader")["last_version"] == last + 1, "the write has its version")
-        cluster.heal("leader")
+        cluster.heal()
         assert write.result().checked().json_object["replication_time_ms"] >= delay_ms + NEVER_EARLY_MS
 
 

@@ -91,7 +91,7 @@ def test_a_hundred_leaders_die(start_cluster: StartCluster) -> None:
 def test_failover_when_the_leader_hangs_or_is_partitioned(start_cluster: StartCluster, times: int) -> None:
     cluster = start_cluster(leader_returns=False)
     gaps_ms(cluster, times, cluster.pause, cluster.resume)
-    gaps_ms(cluster, times, cluster.cut_off, cluster.heal)
+    gaps_ms(cluster, times, cluster.isolate, cluster.heal)
     verify(cluster, cluster.history)
 
 

@@ -108,7 +108,7 @@ async def test_session_reads_are_monotonic_on_any_node_under_delay(cluster: Reco
 @in_loop
 async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: RecordedCluster) -> None:
     client, other = cluster.client(), cluster.client()
-    cluster.cut_off("leader", ["follower5"])
+    cluster.isolate("follower5")
     written = await client.put("behind")
     reading = asyncio.create_task(client.read("behind", Level.SESSION, "follower5"))
     late = await other.request("follower5", "GET", f"/kv/behind?min_version={written.version}&timeout_ms=200")
@@ -116,7 +116,7 @@ async def test_a_session_read_waits_for_a_follower_that_is_behind(cluster: Recor
     assert not reading.done()
     refused = await other.request("follower1", "GET", "/kv/behind?read=strong")
     assert (refused.status, refused.json_object["leader"]) == (403, cluster.url("leader"))
-    cluster.heal("leader")
+    cluster.heal()
     assert (await reading).observed == written.value
     await client.close()
     await other.close()
@@ -236,7 +236,7 @@ async def test_a_leader_deposed_while_paused_serves_no_stale_read(cluster: Recor
 
 @in_loop
 async def test_unacknowledged_writes_of_a_deposed_leader_are_unknown(cluster: RecordedCluster) -> None:
-    cluster.cut_off("leader")
+    cluster.isolate("leader")
     waiting = [cluster.client() for _ in range(4)]
     pending = [asyncio.create_task(client.put(f"pending{client.name}")) for client in waiting]
     await until(lambda: status(cluster, "leader")["pending_writes"] == 4, "all have a version")

@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from retinue.cluster.embedded.options import ClusterArguments
-from retinue.cluster.local import holders, lifetime
+from retinue.cluster.local import holders, lifetime, network
 from retinue.cluster.local import state as cluster_state
 from retinue.cluster.local.proxy import HOST, PROXY, ProxyRecord, start_proxy
 from retinue.cluster.local.sidecars import SUPERVISOR
@@ -72,6 +72,7 @@ def settle_closed_store(nodes: Supervisor) -> None:
         if SUPERVISOR.running(nodes.data_dir) or any(map(nodes.running, nodes.names)):
             lifetime.end_store(nodes.data_dir)
         with nodes.locked():
+            network.write(nodes.data_dir, network.SimulatedNetwork())
             if nodes.application.ports == {}:
                 ports = new_ports(len(nodes.names), nodes.host, nodes.ports)
                 nodes.port_by_name = dict(zip(nodes.names, ports, strict=True))

@@ -263,11 +263,11 @@ class LocalCluster:
         """Partition these nodes from the others until `heal`, also across restarts. Clients still reach all."""
         if not nodes or any(node not in self.nodes for node in nodes):
             raise ClusterError("isolate takes nodes of this cluster, such as cluster.leader or *cluster.followers.")
-        self._running().partition({node.name for node in nodes})
+        self._running().nodes.isolate(*{node.name for node in nodes})
 
     def heal(self) -> None:
         """End all partitions, and wait until the nodes have caught up."""
-        self._running().end_partitions()
+        self._running().heal()
 
     def kill_proxy(self) -> None:
         """Crash the proxy with SIGKILL. It stays down until `proxy_url` is read again."""

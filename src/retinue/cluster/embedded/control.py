@@ -1,21 +1,19 @@
-"""The faults of a `LocalCluster`, and waits that end when a fault or its cure has taken effect."""
+"""The waits of a `LocalCluster`: for a leader, for replication, and for the nodes to catch up after a repair.
+
+The faults and repairs themselves are in `cluster/local/faults.py`.
+"""
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 import msgspec
-import psutil
 
-from retinue.cluster.embedded import network
 from retinue.cluster.embedded.access import EmbeddedCluster
-from retinue.cluster.embedded.network import SimulatedNetwork
 from retinue.cluster.local.healing import HealingDeadline
 from retinue.cluster.local.health import START_TIMEOUT_S, poll
-from retinue.cluster.local.held import HeldCluster
 from retinue.errors import ClusterError, Conflict, RetinueError
-from retinue.plumbing import processes
 from retinue.plumbing.status import Status
 
 log = logging.getLogger("retinue")
@@ -25,28 +23,9 @@ _logged_losses: set[tuple[int | None, str]] = set()
 
 
 class ControlledCluster(EmbeddedCluster):
-    """Operations on nodes by name. Each raises `ClusterError`, with the logs, if its effect does not come."""
-
-    def __init__(self, nodes: HeldCluster) -> None:
-        super().__init__(nodes)
-        self._held_back: dict[str, psutil.Process] = {}
-        self._released_while_paused: set[str] = set()
-
-    @property
-    def held_back(self) -> set[str]:
-        """The followers that this program holds back. That ends with their process."""
-        return {name for name, process in self._held_back.copy().items() if processes.alive(process)}
-
-    @property
-    def _network(self) -> SimulatedNetwork:
-        return network.read(self.nodes.data_dir)
+    """The operations of a `LocalCluster` that wait. A timeout raises `ClusterError` with the nodes' logs."""
 
     # --- the whole cluster ---
-
-    def forget_faults(self) -> None:
-        """Note that all nodes are about to be new."""
-        self._held_back.clear()
-        network.write(self.nodes.data_dir, SimulatedNetwork())
 
     def wait_until_started(self) -> None:
         """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
@@ -79,26 +58,22 @@ class ControlledCluster(EmbeddedCluster):
 
     def configure(self, changes: Mapping[str, Any]) -> None:
         """Change the write quorum and the simulated network. Raises a node's refusal; then nothing has changed."""
-        for name in [self.leading()] if "write_quorum" in changes else self._listening(self.nodes.names)[:1]:
-            self._patch(name, changes)
+        for name in [self.leading()] if "write_quorum" in changes else self._listening()[:1]:
+            self.nodes.patch_config(name, changes)
         if settings := {name: value for name, value in changes.items() if name != "write_quorum"}:
-            self._change_network(lambda old: SimulatedNetwork(old.settings | settings, old.partitions))
+            self.nodes.configure_network(settings)
         if 0 in (settings.get("max_delay_ms"), settings.get("loss")):
             self._catch_up()
 
-    def partition(self, names: Collection[str]) -> None:
-        """Cut the links between these nodes and all others."""
-        self._change_network(lambda old: SimulatedNetwork(old.settings, [*(old.partitions or ()), sorted(names)]))
-
-    def end_partitions(self) -> None:
-        """Restore all links, and wait until the nodes have caught up."""
-        if self._network.partitions:
-            self._change_network(lambda old: SimulatedNetwork(old.settings, []))
+    def heal(self) -> None:
+        """End all partitions, and wait until the nodes have caught up."""
+        if self.nodes.network.partitions:
+            self.nodes.heal()
         self._catch_up()
 
     # --- one node ---
 
-    def start_node(self, name: str) -> None:
+    def start(self, name: str) -> None:
         """Start a node unless it runs, and wait until it has caught up."""
         if self.nodes.launch([name]) or self._may_be_starting(name):
             self._wait_for_ports([name])
@@ -112,39 +87,23 @@ class ControlledCluster(EmbeddedCluster):
         status = self._statuses().get(name)
         return status is None or not (status.serving if status.role == "leader" else status.caught_up)
 
-    def pause_node(self, name: str) -> None:
-        """Pause a node. The signal takes effect only when the node next gets a core."""
-        self.nodes.pause(name)
-        self._wait(lambda: "" if self.nodes.paused(name) else f"{name} still runs", [name])
-
-    def resume_node(self, name: str) -> None:
+    def resume(self, name: str) -> None:
         """Resume a node, and wait until it has caught up."""
         self.nodes.resume(name)
-        with self.nodes.locked():  # A paused node takes no request, so it has missed the changes.
-            self._send_network([name])
-        if name in self._released_while_paused:
-            self._released_while_paused.remove(name)
-            self._patch(name, {"held_back": False})
         self._catch_up()
 
     def hold_back(self, name: str) -> None:
-        """Let a follower catch up, and then get no more."""
-        process = self.nodes.process(name)
+        """Wait until a follower has caught up, and then hold it back."""
+        self.nodes.process(name)  # raises if the node is not running
         if self.nodes.paused(name) or name not in self._linked_with(self.leading()):
             raise ClusterError(f"{name} leads, or is paused or isolated: only a running follower can be held back.")
         self._catch_up()
-        self._patch(name, {"held_back": True})  # If the node refuses, no hold is recorded.
-        self._held_back[name] = process
-        self._released_while_paused.discard(name)
+        self.nodes.hold_back(name)
 
     def release(self, name: str) -> None:
-        """Undo `hold_back`, and wait until the follower has caught up."""
-        if name in self.held_back:
-            del self._held_back[name]
-            if self.nodes.paused(name):
-                self._released_while_paused.add(name)
-            else:
-                self._patch(name, {"held_back": False})
+        """Release a follower if it is held back, and wait until it has caught up."""
+        if name in self.nodes.held_back:
+            self.nodes.release(name)
             self._catch_up()
 
     # --- waits ---
@@ -188,17 +147,17 @@ class ControlledCluster(EmbeddedCluster):
             voters = {each.name for each in leader.followers if each.voter}
             for each in followers:
                 is_ready = each.trusted >= versions[0] and each.caught_up and each.voter and each.node in voters
-                if not is_ready and each.node not in self.held_back:
+                if not is_ready and each.node not in self.nodes.held_back:
                     return f"{each.node} has not caught up: it has version {each.trusted} of {versions[0]}."
             return self._why_not_offered(leader, followers) if self.nodes.redis_port(leader.node) else ""
 
         self._wait_for_leader(why_not, timeout_s)
 
     def _why_not_offered(self, leader: Status, followers: list[Status]) -> str:
-        offered = {each.node for each in (leader, *followers)} - self.held_back
+        offered = {each.node for each in (leader, *followers)} - self.nodes.held_back
         for each in (leader, *followers):
             if unknown := offered.difference(each.redis_nodes):
-                self._patch(leader.node, {})  # That sends the pings which carry the Redis ports.
+                self.nodes.patch_config(leader.node, {})  # That sends the pings which carry the Redis ports.
                 return f"The Sentinel of {each.node} does not list {min(unknown)}."
         return ""
 
@@ -223,16 +182,18 @@ class ControlledCluster(EmbeddedCluster):
         return seen[0]
 
     def _can_commit(self, leader: Status, followers: list[Status]) -> bool:
-        return len({each.node for each in followers} - self.held_back) >= leader.write_quorum
+        return len({each.node for each in followers} - self.nodes.held_back) >= leader.write_quorum
 
     def _catch_up(self) -> None:
         """Wait for replication if it can be expected: all nodes can vote, or one leads and has a quorum of voters."""
         voters = {name: status for name, status in self._statuses().items() if status.voter}
-        is_expected = len(voters) == len(self.nodes.names) and not self._network.partitions and not self.held_back
+        is_expected = (
+            len(voters) == len(self.nodes.names) and not self.nodes.network.partitions and not self.nodes.held_back
+        )
         for leader in _leaders(voters)[:1]:
             linked = [voters[name] for name in self._linked_with(leader.node) if name in voters]
             is_expected |= self._can_commit(leader, linked)
-        if is_expected and self._network.settings.get("loss") != 1:
+        if is_expected and self.nodes.network.settings.get("loss") != 1:
             self.wait_for_replication()
 
     def _wait_for_all(self) -> None:
@@ -273,7 +234,7 @@ class ControlledCluster(EmbeddedCluster):
     # --- requests ---
 
     def _awake(self) -> list[str]:
-        return [name for name in self.nodes.names if self.nodes.running(name) and not self.nodes.paused(name)]
+        return [name for name in self.nodes.names if self.nodes.is_awake(name)]
 
     def _statuses(self) -> dict[str, Status]:
         """The status of each node that responds."""
@@ -286,30 +247,14 @@ class ControlledCluster(EmbeddedCluster):
 
     def _linked_with(self, name: str) -> list[str]:
         """The other nodes on the same side of every partition."""
-        simulated = self._network
+        simulated = self.nodes.network
         return [other for other in self.nodes.names if other != name and not simulated.is_cut(name, other)]
 
-    def _listening(self, names: Sequence[str]) -> list[str]:
-        """Those of these nodes that are awake, after a wait for those that are restarting."""
-
-        def awake() -> list[str]:
-            return [name for name in self._awake() if name in names]
-
-        self._wait(lambda: next(filter(None, map(self.nodes.health.why_not_listening, awake())), ""), names)
-        return awake()
-
-    def _change_network(self, change: Callable[[SimulatedNetwork], SimulatedNetwork]) -> None:
-        with self.nodes.locked():
-            network.write(self.nodes.data_dir, change(self._network))
-            self._send_network(self.nodes.names)
-
-    def _send_network(self, names: Sequence[str]) -> None:
-        if (simulated := self._network) != SimulatedNetwork():
-            for name in self._listening(names):
-                self._patch(name, simulated.patch(name, self.nodes.names))
-
-    def _patch(self, name: str, changes: Mapping[str, object]) -> None:
-        self.nodes.request(name, "PATCH", "/config", dict(changes), START_TIMEOUT_S).checked()
+    def _listening(self) -> list[str]:
+        """The nodes that are awake, after a wait for those that are restarting."""
+        why_not_listening = self.nodes.health.why_not_listening
+        self._wait(lambda: next(filter(None, map(why_not_listening, self._awake())), ""), self.nodes.names)
+        return self._awake()
 
 
 _LACKS_FOLLOWERS = "It reaches too few followers for its write quorum, or its disk is nearly full."

@@ -84,15 +84,15 @@ class LocalNode:
 
     def start(self) -> None:
         """Start it again with its data, unless it runs."""
-        self._running().start_node(self.name)
+        self._running().start(self.name)
 
     def pause(self) -> None:
         """Freeze it with SIGSTOP: its connections stay open, and nothing responds."""
-        self._running().pause_node(self.name)
+        self._running().nodes.pause(self.name)
 
     def resume(self) -> None:
         """Undo `pause`."""
-        self._running().resume_node(self.name)
+        self._running().resume(self.name)
 
     def hold_back(self) -> None:
         """Let this follower serve reads of all that is committed now, and of nothing newer, until `release`.

@@ -63,7 +63,7 @@ class SharedCluster(ControlledCluster):
         return cluster
 
     def _start(self, options: ClusterArguments) -> None:
-        self.forget_faults()
+        self.nodes.forget_faults()
         kept = protections.of_subcommands(self.nodes)
         addresses.launch(self.nodes, options, Application(arguments=options.chosen, subcommand_protections=kept))
         self.wait_until_started()

@@ -66,7 +66,7 @@ class TemporaryCluster(ControlledCluster):
         if not keep_clients:
             self.close_clients()
         self._stop_for_reset()
-        self.forget_faults()
+        self.nodes.forget_faults()
         self.nodes.launch()
         # The followers first: a leader whose first call fails tries again only after a pause.
         for names in (self.nodes.names[1:], self.nodes.names[:1]):

@@ -6,8 +6,8 @@ their processes. So any program can manage a cluster that another one started.
 
 import shlex
 import shutil
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
+from functools import cached_property, partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -17,10 +17,9 @@ from retinue.cluster.local import served
 from retinue.cluster.local import state as cluster_state
 from retinue.cluster.local.faults import FaultInjection
 from retinue.cluster.local.healing import HealingDeadline
-from retinue.cluster.local.health import HEALTH_TIMEOUT_S, START_TIMEOUT_S, Health, NodeGone, NodeStatus
+from retinue.cluster.local.health import HEALTH_TIMEOUT_S, START_TIMEOUT_S, NodeGone, NodeStatus
 from retinue.cluster.local.identity import STATE_FILE
 from retinue.cluster.local.members import Members
-from retinue.cluster.local.supervisor import Supervisor
 from retinue.errors import ClusterError, SettingsError
 from retinue.plumbing.files import delete_file
 
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
     from retinue.server.backup.restoring import Restored, Source
 
 
-class Cluster(Supervisor):
+class Cluster(FaultInjection):
     """One leader and its followers. As a context manager, it starts on entry and stops on exit.
 
     `ports`: the HTTP ports, the leader's first; each peer port is 1000 higher. `settings`: the values that all nodes
@@ -37,17 +36,9 @@ class Cluster(Supervisor):
     `SettingsError` for invalid settings.
     """
 
-    def __init__(
-        self,
-        data_dir: Path,
-        ports: Sequence[int],
-        settings: Mapping[str, str] | None = None,
-        sources: Mapping[str, str] | None = None,
-    ) -> None:
-        super().__init__(data_dir, ports, settings, sources)
-        self.health = Health(self)
-        self._faults = FaultInjection(self, self.health)
-        self._members = Members(self, self.health)
+    @cached_property
+    def _members(self) -> Members:
+        return Members(self, self.health)
 
     def start(self, names: Sequence[str] | None = None, timeout_s: float = START_TIMEOUT_S) -> list[str]:
         """Start these nodes (default: all) unless running, wait until they are healthy, and return those started.
@@ -65,15 +56,21 @@ class Cluster(Supervisor):
             started = self.spawn_missing(names)
             try:
                 now_and_then = partial(self._check_slow_start, names, HealingDeadline())
-                self.health.wait_until(self.health.why_not_healthy, self.chosen(names), timeout_s, now_and_then)
+                why_not_healthy = partial(self._why_not_started, self.health.why_not_healthy)
+                self.health.wait_until(why_not_healthy, self.chosen(names), timeout_s, now_and_then)
                 if names is None:
                     why_no_leader = partial(self.health.why_no_leader, new_quorum=new_quorum)
-                    self.health.wait_until(why_no_leader, self.names, timeout_s, now_and_then)
+                    why_not_led = partial(self._why_not_started, why_no_leader)
+                    self.health.wait_until(why_not_led, self.names, timeout_s, now_and_then)
             except NodeGone:
                 self.terminate(started)
                 raise
             served.record(self.data_dir)
         return list(started)
+
+    def _why_not_started(self, why_not: Callable[[str], str], name: str) -> str:
+        """The reason that `why_not` gives for a node. An isolated node can reach no leader, so it need only listen."""
+        return self.health.why_not_listening(name) if self.network.is_isolated(name) else why_not(name)
 
     def _check_slow_start(self, names: Sequence[str] | None, deadline: HealingDeadline) -> None:
         """Do not wait for a node that was removed, or whose damaged files need an operator."""
@@ -168,36 +165,6 @@ class Cluster(Supervisor):
     def wait_replicated(self, version: int, timeout_s: float = START_TIMEOUT_S) -> None:
         """Wait until each follower has `version` on its disk."""
         self.health.wait_replicated(version, timeout_s)
-
-    # --- faults ---
-
-    def kill(self, name: str) -> None:
-        """Kill a node with SIGKILL."""
-        self._faults.kill(name)
-
-    def pause(self, name: str) -> None:
-        """Pause a node with SIGSTOP."""
-        self._faults.pause(name)
-
-    def resume(self, name: str) -> None:
-        """Resume a paused node."""
-        self._faults.resume(name)
-
-    def paused(self, name: str) -> bool:
-        """Whether a node is paused."""
-        return self._faults.paused(name)
-
-    def wipe(self, name: str) -> Path:
-        """Start a node with an empty data directory, and return where the old one is now."""
-        return self._faults.wipe(name)
-
-    def cut_off(self, name: str, others: Sequence[str] | None = None) -> None:
-        """Partition this node from `others` (default: all)."""
-        self._faults.cut_off(name, others)
-
-    def heal(self, name: str) -> None:
-        """Undo `cut_off`."""
-        self._faults.heal(name)
 
     # --- member changes ---
 

@@ -11,7 +11,7 @@ import msgspec
 import psutil
 
 from retinue import tokens
-from retinue.cluster.local import holders, owner, served
+from retinue.cluster.local import holders, network, owner, served
 from retinue.cluster.local import state as cluster_state
 from retinue.cluster.local.identity import STATE_FILE
 from retinue.cluster.local.logs import read_end
@@ -294,6 +294,8 @@ class Supervisor:
                 try:
                     if is_held := self._is_held():
                         self.start_supervisor(claims)
+                    elif self.stopped:  # The simulated network ends with a stop. In a held directory, with the holders.
+                        network.write(self.data_dir, network.SimulatedNetwork())
                     for name in missing:
                         started[name] = self._spawn(name, claims, is_held=is_held)
                     self.write_state(started, stopped=False)

@@ -20,6 +20,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError, NoQuorum, RetinueError, SettingsError
 from retinue.lab.experiments.contract import (
@@ -63,7 +64,7 @@ from retinue.lab.schedules import (
     named_schedule,
 )
 from retinue.lab.settling import KeyPoller, leader_of, settle, verdicts_on
-from retinue.lab.targets.contract import Action, Target, Unsuitable
+from retinue.lab.targets.contract import Target
 
 RETRY_MS = 3000.0
 """How long half of the clients retry an operation with an unknown outcome."""
@@ -205,7 +206,7 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
                 trial = _ProbeTrial(target, leader, f"{prefix}{number}-", settings)
             else:
                 nodes = (leader, *(node for node in target.nodes if node != leader))
-                schedule = schedule_of(settings, number, nodes, target.faults.actions)
+                schedule = schedule_of(settings, number, nodes)
                 trial = _FaultTrial(target, leader, f"{prefix}{number}-", settings, schedule)
             run.begin(trial.name, 1)
             try:
@@ -221,17 +222,13 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
         return Report(summarize(samples), draw(samples))
 
 
-def schedule_of(settings: FaultsSettings, number: int, nodes: Sequence[str], actions: Collection[Action]) -> Schedule:
-    """Build schedule `number` for these nodes, the leader first. `actions`: those that the target supports."""
+def schedule_of(settings: FaultsSettings, number: int, nodes: Sequence[str]) -> Schedule:
+    """Build schedule `number` for these nodes, the leader first."""
     followers, duration_ms = len(nodes) - 1, settings.duration_s * 1000
     if not settings.schedule:
         seed = settings.seed + number
-        return draw_schedule(seed, nodes, settings.quorum or draw_quorum(seed, followers), duration_ms, actions)
-    schedule = named_schedule(settings.schedule, nodes, settings.quorum or (followers + 1) // 2, duration_ms)
-    missing = {event.action.value for event in schedule.events if event.action not in actions}
-    if missing:
-        raise Unsuitable(f"--schedule={settings.schedule} is not possible here: no way to {', '.join(missing)} a node.")
-    return schedule
+        return draw_schedule(seed, nodes, settings.quorum or draw_quorum(seed, followers), duration_ms)
+    return named_schedule(settings.schedule, nodes, settings.quorum or (followers + 1) // 2, duration_ms)
 
 
 class _Trial(ABC):

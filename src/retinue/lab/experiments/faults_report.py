@@ -10,6 +10,7 @@ from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 
+from retinue.cluster.local.faults import Action
 from retinue.lab.experiments.faults_answers import explain_availability, explain_losses
 from retinue.lab.histories.diagnosis import Facts, NamedDefect, counted, diagnose
 from retinue.lab.histories.replicas import NodeFacts, summed
@@ -17,7 +18,6 @@ from retinue.lab.reports.figures import COLOURS, INK, LEGEND_STYLE, PANEL_INCHES
 from retinue.lab.results import NO, UNDECIDED, YES, Analysis, Plot, Row, RunSummary, Verdict, all_of, grouped, table
 from retinue.lab.schedules import REPAIRS, ActionRecord
 from retinue.lab.settling import EQUAL, KEPT, LINEARIZABLE
-from retinue.lab.targets.contract import Action
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -57,7 +57,7 @@ MEANINGS = {
 MARKS = {
     Action.KILL: ("v", INK),
     Action.PAUSE: ("s", INK),
-    Action.CUT_OFF: ("X", INK),
+    Action.ISOLATE: ("X", INK),
     Action.START: ("^", "white"),
     Action.RESUME: ("s", "white"),
     Action.HEAL: ("X", "white"),

@@ -7,7 +7,6 @@ An experiment runs in an event loop, reads the time from `Target.now_ms` and wai
 target both are virtual, so the same code takes seconds instead of minutes.
 """
 
-import enum
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 import msgspec
 
 from retinue.client.exchange import Response
+from retinue.cluster.local.faults import Action
 from retinue.core.events import Outcome
 from retinue.errors import EXIT_USAGE, RetinueError
 from retinue.lab.histories.replicas import Cell
@@ -86,23 +86,6 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     """The HTTP status of a failure."""
 
 
-class Action(enum.Enum):
-    """A fault or repair on a node. Each value is its label in tables and plots."""
-
-    KILL = "kill"
-    """End the process immediately."""
-    START = "start"
-    """Restart it on its data."""
-    PAUSE = "pause"
-    """Suspend the process until `RESUME`."""
-    RESUME = "resume"
-    CUT_OFF = "cut off"
-    """Partition the node from all others until `HEAL`."""
-    HEAL = "heal"
-    PROMOTE = "promote"
-    """Make the node the leader."""
-
-
 class QuorumControl(Protocol):
     """`Target.settings`: changes the target's write quorum."""
 
@@ -120,12 +103,8 @@ class DelayControl(Protocol):
 class FaultControl(Protocol):
     """`Target.faults`: injects and heals faults."""
 
-    @property
-    def actions(self) -> frozenset[Action]:
-        """The actions that the target supports."""
-
     async def do(self, action: Action, node: str) -> None:
-        """Perform an action on a node. A started node may not serve yet when this returns."""
+        """Perform any action but `WIPE` on a node. A started node may not serve yet when this returns."""
 
 
 class Target(ABC):

@@ -18,12 +18,13 @@ from retinue.client.exchange import NotSent, Response, ResponseLost, parse_addre
 from retinue.client.pool import Pools
 from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
+from retinue.cluster.local.faults import Action
 from retinue.cluster.local.held import HeldCluster
 from retinue.errors import NotLeader, RetinueError, SettingsError
 from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings, NetworkConditions
 from retinue.lab.targets.cleaning import delete_keys
-from retinue.lab.targets.contract import Action, Seen, Written
+from retinue.lab.targets.contract import Seen, Written
 from retinue.lab.targets.dialects import DIALECTS, MS, Dialect, Route
 from retinue.lab.targets.http import HttpTarget
 from retinue.lab.targets.retinue_discovery import (
@@ -253,8 +254,6 @@ class StartedCluster(RunningCluster):
     `worker` has one thread, so that starts, kills and stops are serialized.
     """
 
-    actions = frozenset(Action)
-
     def __init__(self, cluster: Cluster, worker: ThreadPoolExecutor, found: DiscoveredCluster, seed: int) -> None:
         super().__init__(found, _CANONICAL, seed)
         place = "in memory" if cluster.settings.get("memory") == "true" else "synced to disk"
@@ -270,20 +269,11 @@ class StartedCluster(RunningCluster):
 
     async def do(self, action: Action, node: str) -> None:
         """Perform an action on a node. Later writes go to a promoted node."""
-        if action is Action.PROMOTE:
+        if action is Action.PROMOTE:  # Not in the worker, where a promotion that timed out would delay the repairs.
             (await self._request(node, "POST", "/promote", {})).checked()
             self._leading = node
-            return
-        cluster = self._cluster
-        methods = {
-            Action.KILL: cluster.kill,
-            Action.START: lambda name: cluster.launch([name]),
-            Action.PAUSE: cluster.pause,
-            Action.RESUME: cluster.resume,
-            Action.CUT_OFF: cluster.cut_off,
-            Action.HEAL: cluster.heal,
-        }
-        await asyncio.get_running_loop().run_in_executor(self._worker, methods[action], node)
+        else:
+            await asyncio.get_running_loop().run_in_executor(self._worker, self._cluster.perform, action, node)
 
 
 @asynccontextmanager

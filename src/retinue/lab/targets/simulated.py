@@ -10,6 +10,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
+from retinue.cluster.local.faults import Action
 from retinue.core.entries import Change, Kind, Row
 from retinue.core.events import (
     Condition,
@@ -30,7 +31,7 @@ from retinue.lab.options import NetworkConditions
 from retinue.lab.simulator.cluster import SimulatedCluster
 from retinue.lab.simulator.network import Call, CallResult, NoResponse, Query
 from retinue.lab.simulator.virtual_time import VirtualLoop
-from retinue.lab.targets.contract import Acknowledgement, Action, Seen, Target, Written
+from retinue.lab.targets.contract import Acknowledgement, Seen, Target, Written
 from retinue.node.admin.control import CONFIGURE_TIMEOUT_MS, PROMOTE_TIMEOUT_MS
 from retinue.node.refusals import read_error, takeover_error, write_error
 from retinue.plumbing.settings import DEFAULT_WRITE_QUORUM, Settings
@@ -61,7 +62,6 @@ class SimulatedTarget(Target):
     guarantee.
     """
 
-    actions = frozenset(Action)
     deletes = True
     idempotent = True
     sessions = True
@@ -278,7 +278,7 @@ class SimulatedTarget(Target):
             Action.START: cluster.start,
             Action.PAUSE: cluster.pause,
             Action.RESUME: cluster.resume,
-            Action.CUT_OFF: cluster.cut_off,
+            Action.ISOLATE: cluster.cut_off,
             Action.HEAL: cluster.heal,
         }[action](node)
 

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from retinue.cluster.local.faults import Action
 from retinue.errors import ClusterError
 from retinue.lab.grader.compose.containers import Containers, Ports
 from retinue.lab.grader.compose.docker import DockerError, docker
@@ -21,7 +22,6 @@ from retinue.lab.grader.compose.scratch import COMPOSE_FILE, new_scratch, remove
 from retinue.lab.grader.compose.source import read_hints
 from retinue.lab.grader.probes.nodes import NodeExited
 from retinue.lab.grader.probes.settings import Variables
-from retinue.lab.targets.contract import Action
 
 START_TIMEOUT_S = 60.0
 FIRST_WAVE_S = 12.0

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from retinue.cluster.local.faults import Action
 from retinue.errors import ClusterError
 from retinue.lab.grader.probes import defects, recipes
 from retinue.lab.grader.probes.findings import RUN_AGAIN, Grid, ProbeOutcome, Tone
@@ -11,7 +12,6 @@ from retinue.lab.grader.probes.nodes import Nodes
 from retinue.lab.grader.probes.subject import Put, Subject
 from retinue.lab.grader.probes.waiting import MARGIN_MS, PROMPT_MS, Pace, Watched, watch
 from retinue.lab.histories.diagnosis import counted
-from retinue.lab.targets.contract import Action
 
 TRIES = 5
 NOISY_MS = 100.0

@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from retinue.cluster.local.faults import Action
 from retinue.errors import ClusterError
 from retinue.lab.grader.probes.settings import Variables
-from retinue.lab.targets.contract import Action
 
 
 class NodeExited(ClusterError):

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from retinue.cluster.local.faults import Action
 from retinue.errors import ClusterError
 from retinue.lab.grader.probes import defects, fixed_delay, queues, recipes
 from retinue.lab.grader.probes.budget import LIMIT_S, TimeLimit
@@ -43,7 +44,6 @@ from retinue.lab.grader.probes.subject import UNKNOWN_DELAY_MS, Subject
 from retinue.lab.grader.probes.waiting import Pace
 from retinue.lab.histories.diagnosis import counted
 from retinue.lab.replication import KeyKind, ReplicationProbe
-from retinue.lab.targets.contract import Action
 from retinue.lab.targets.dialects import Dialect
 from retinue.lab.targets.foreign.discovery import DiscoveryOptions
 
