@@ -84,7 +84,7 @@ def _retinue_pool() -> Iterator[ClusterPool]:
 
 
 def _fixture_value(request: pytest.FixtureRequest, own: Callable[[], LocalCluster]) -> LocalCluster:
-    """Our own cluster, unless a plugin that was loaded earlier has a fixture of this name, which ours would hide."""
+    """A fixture's value: that of an earlier plugin's fixture of the same name if there is one, else `own()`."""
     try:
         return cast("LocalCluster", request.getfixturevalue(str(request.fixturename)))
     except pytest.FixtureLookupError as error:
@@ -113,7 +113,7 @@ def retinue_session_node(request: pytest.FixtureRequest, _retinue_pool: ClusterP
 
 @pytest.fixture(scope="session")
 def retinue_session_cluster(request: pytest.FixtureRequest, _retinue_pool: ClusterPool) -> LocalCluster:
-    """Like `retinue_session_node`, the cluster of `retinue_cluster`."""
+    """The cluster of `retinue_cluster`, for an application that is built once."""
     return _fixture_value(request, lambda: _retinue_pool.session_cluster("retinue_cluster", 3))
 
 

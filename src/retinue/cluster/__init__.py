@@ -6,5 +6,6 @@ It may import `server` and the packages below it. Begin with `local/cluster.py`.
 * `embedded/`: `LocalCluster`, a local cluster that a Python program or its tests hold open.
 * `home/`: one node on a machine of its own, with its directory and its systemd unit.
 
-This package keeps its name: by its folder, the processes of a running store tell whether another's code is installed.
+Do not rename this package. The processes of a running store look for its folder to tell whether the code of another
+process is still installed.
 """

@@ -34,7 +34,7 @@ STREAM_TIMEOUT_S = 2.0
 """After this time without an event, the stream is closed and the nodes are polled for the leader."""
 
 DETECTION_MS = 10_000.0
-"""The leader detects an action on a node within this time."""
+"""The time within which the leader detects an action on a node. Its note of that is dropped as a duplicate."""
 
 _decode = msgspec.json.Decoder(LiveEvent).decode
 

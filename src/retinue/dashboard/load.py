@@ -16,10 +16,10 @@ from retinue.server.feed.canvas import PAINTED
 
 MAX_RATE = 1000
 MAX_IN_FLIGHT = 900
-"""A node accepts 1000 connections by default, and each write in flight uses one."""
+"""The limit of writes in flight. Each uses a connection, and a node accepts 1000 by default."""
 
 TIMEOUT_S = 5.0
-"""A node responds within 4 s, unless it hangs."""
+"""The timeout of a write. A node responds within 4 s, unless it hangs."""
 
 PICTURE_S = 14.0
 PAUSE_S = 0.1
@@ -27,13 +27,13 @@ KEYS = tuple(PAINTED)
 
 
 class LoadGenerator:
-    """Writes `rate` times a second."""
+    """Generates load: `rate` writes a second, which paint the pictures."""
 
     def __init__(self, writes: Writes) -> None:
         self.rate = 0.0
         self._writes = writes
         self._shades = [-1] * len(KEYS)
-        """Unknown at first, so that the background is painted too: other keys may be shown there."""
+        """The shade last written to each key. It starts as -1, so that the background is painted too."""
 
     async def run(self, watched: Callable[[], bool]) -> None:
         """Write until cancelled; pause while there are no viewers."""

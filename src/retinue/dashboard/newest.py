@@ -84,7 +84,7 @@ def _leads(report: Report, reports: Sequence[Report]) -> bool:
 
 
 def _has_diverged(report: Report, reports: Sequence[Report]) -> bool:
-    """Whether it has committed writes that a forced promotion has given up, even if it does not know that yet."""
+    """Whether a node has committed writes that a forced promotion has given up, even if it does not know yet."""
     last_trusted = Entry(report["trusted"], report["epoch"], Kind.NOOP)
     return report["quarantined"] or any(began_below(_epoch_starts(each), last_trusted) for each in reports)
 
@@ -94,6 +94,6 @@ def _epoch_starts(report: Report) -> dict[int, int]:
 
 
 def _known_up_to(report: Report) -> int:
-    """The last version at which the key was certainly as this node has it."""
+    """The last version at which the key certainly had the value in this node's report."""
     writes = filter(None, (report["item"], report.get("uncommitted")))
     return int(max([report["trusted"], *(write["version"] for write in writes)]))

@@ -34,7 +34,7 @@ class PolledNode:
     refusal: str = ""
     """The node's error message, if it refused the poll."""
     pid: int | None = None
-    """Known only for local nodes, like `paused`."""
+    """The process id. Like `paused`, it is known only for local nodes."""
     paused: bool = False
     wake: asyncio.Event = field(default_factory=asyncio.Event)
     """Set to poll the node without waiting for the interval."""
@@ -107,7 +107,7 @@ class PolledNodes:
                 await asyncio.sleep(POLL_S if watched() else IDLE_POLL_S)
 
     def _follow_members(self) -> None:
-        """Poll the present nodes of a local cluster. Other nodes get no request, because it would carry the token."""
+        """Update the list of nodes from a local cluster's members. A former node must get no request with the token."""
         if (cluster := self._cluster) is not None:
             with suppress(ClusterError, SettingsError):
                 cluster.reload()

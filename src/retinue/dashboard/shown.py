@@ -69,7 +69,7 @@ class ShownCluster:
         self._loops = [asyncio.create_task(supervise(loop)) for loop in loops]
 
     async def stop(self) -> None:
-        """End the streams and the load, and wait for an action in flight: it must not hit the nodes' next use."""
+        """End the streams and the load, and wait for an action in flight, which must not hit the next round."""
         loops, self._loops = self._loops, []
         self.events.close()
         for loop in loops:

@@ -22,7 +22,7 @@ from retinue.plumbing.settings import load
 if TYPE_CHECKING:
     from retinue.node.node import Node
 
-_GARBAGE_BYTES = 16 << 20  # Collecting the old nodes takes as long as starting a new one.
+_GARBAGE_BYTES = 16 << 20  # Collect only after this much growth: it takes as long as starting a node.
 
 
 def _is_recorded(data_dir: Path) -> bool:

@@ -1,4 +1,4 @@
-"""What a program gets of its `LocalCluster`: clients, addresses and logs."""
+"""The clients, addresses and logs that a `LocalCluster` offers to its program."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -19,8 +19,8 @@ class _ClusterClient(Client):
 
     has_ended = False
 
-    def _run[T](self, steps: Generator[Any, Any, T], send: Callable[[Any], object] | None = None) -> T:
-        return super()._run(steps, send or self._send)
+    def _run[T](self, flow: Generator[Any, Any, T], send: Callable[[Any], object] | None = None) -> T:
+        return super()._run(flow, send or self._send)
 
     def _send(self, request: Request) -> Response:
         if self.has_ended:  # A retry would reach the next cluster on these ports.
@@ -28,7 +28,7 @@ class _ClusterClient(Client):
         return self._connections.send(request)
 
     def __del__(self) -> None:
-        if hasattr(self, "_connections"):  # not after bad arguments
+        if hasattr(self, "_connections"):  # It is missing if `__init__` has raised.
             self.close()
 
 
@@ -37,7 +37,7 @@ class EmbeddedCluster(ABC):
 
     def __init__(self, nodes: HeldCluster) -> None:
         self.nodes = nodes
-        nodes.health.uses_own_credentials = True  # Those in the environment belong to another cluster.
+        nodes.health.uses_own_credentials = True  # The environment's token and CA belong to another cluster.
         self._clients: WeakSet[_ClusterClient] = WeakSet()
 
     def client(self, names: Sequence[str], options: Mapping[str, Any]) -> Client:

@@ -1,4 +1,7 @@
-"""The ports of the store in a directory: it keeps its own while they are free, and never takes those of another."""
+"""The choice of ports for a `LocalCluster` with a directory.
+
+A store keeps its ports while they are free, and never takes those of another store.
+"""
 
 import logging
 from collections.abc import Collection
@@ -38,7 +41,10 @@ def choose_ports(data_dir: Path, options: ClusterArguments) -> list[int]:
 
 
 def new_ports(count: int, host: str, avoided: Collection[int]) -> list[int]:
-    """Free ports, without the `avoided` ones: the original of a copy may be closed now."""
+    """Return `count` free ports, none of them among `avoided`.
+
+    A copied directory must avoid the ports of its original, which are free while the original is closed.
+    """
     found = free_ports(count + len(avoided), host, at_random=True) if count else []
     return [port for port in found if port not in avoided][:count]
 
@@ -65,7 +71,11 @@ def launch(nodes: Supervisor, options: ClusterArguments, application: Applicatio
 
 
 def settle_closed_store(nodes: Supervisor) -> None:
-    """Prepare a store that nobody holds for a subcommand: end what killed holders have left, and give a copy ports."""
+    """Prepare a directory that no program holds for a subcommand such as `retinue start`.
+
+    This ends the processes and the simulated network that killed holders have left, and gives a copied directory ports
+    of its own.
+    """
     with holders.locked(nodes.data_dir):
         if holders.is_held(nodes.data_dir) or lifetime.runs_without_holders(nodes):
             return

@@ -53,7 +53,7 @@ class LocalCluster:
         """The last temporary cluster, even if it has ended."""
         self._nodes: dict[str, LocalNode] = {}
         self._directories: dict[Address, str] = {}
-        """Its asynchronous clients share this, because they follow it to the directory of its next start."""
+        """The directory id for each node address. Asynchronous clients share this dict, so they survive a restart."""
         self._cleanup = ExitStack()
         self._owner = os.getpid()
         self._is_exiting = False
@@ -81,7 +81,7 @@ class LocalCluster:
         return self
 
     def _open(self, cleanup: ExitStack) -> ControlledCluster:
-        # The imports are not at the top, because Windows lacks their signals.
+        # These imports are not at the top, because the modules use signals that Windows lacks.
         from retinue.cluster.embedded.shared import SharedCluster
         from retinue.cluster.embedded.temporary import TemporaryCluster
 
@@ -145,7 +145,7 @@ class LocalCluster:
 
     @property
     def is_running(self) -> bool:
-        """Whether it has been started and not stopped, whatever its nodes do."""
+        """Whether the cluster has been started and not stopped, whatever its nodes do."""
         return self._cluster is not None
 
     def _running(self) -> ControlledCluster:
@@ -200,7 +200,7 @@ class LocalCluster:
 
     @property
     def _addressed(self) -> LocalNode:
-        """A single node has its address also while it is down."""
+        """The node whose addresses `url` and `redis_url` give: the leader, or the only node even while it is down."""
         return self.nodes[0] if len(self.nodes) == 1 else self.leader
 
     @property

@@ -19,7 +19,7 @@ from retinue.plumbing.status import Status
 log = logging.getLogger("retinue")
 
 _logged_losses: set[tuple[int | None, str]] = set()
-"""Each with the process id of its node. A program may open its store for every request."""
+"""The losses of writes that were logged, as (pid of the node, message). A program may open its store very often."""
 
 
 class ControlledCluster(EmbeddedCluster):
@@ -28,13 +28,13 @@ class ControlledCluster(EmbeddedCluster):
     # --- the whole cluster ---
 
     def wait_until_started(self) -> None:
-        """After a launch of all nodes, wait until the cluster survives as many failures as it ever will."""
+        """Wait until all nodes listen and have caught up, and the configured write quorum is in effect."""
         self._wait_for_ports(self.nodes.names)
         self.apply_write_quorum()
         self._wait_for_all()
 
     def warn_of_lost_writes(self) -> None:
-        """Log it once in this program if a node serves without writes that it had. Nobody reads the node's own log."""
+        """Log a warning, once per program, if a node serves without writes that it had. Its own log is rarely read."""
         for name, status in self._statuses().items():
             if status.damage is not None and status.damage.first_missing_version is not None:
                 loss = self.nodes.pid(name), status.damage.message
@@ -43,7 +43,7 @@ class ControlledCluster(EmbeddedCluster):
                     log.warning("%s", status.damage.message)
 
     def apply_write_quorum(self) -> None:
-        """Put the setting into effect: a node that led last keeps its stored write quorum."""
+        """Put the setting `write_quorum` into effect, because a restarted leader keeps its stored write quorum."""
         quorum = self.nodes.leader_settings.write_quorum
 
         def why_not() -> str:
@@ -139,7 +139,7 @@ class ControlledCluster(EmbeddedCluster):
         return self._wait_for_leader(why_not, timeout_s)
 
     def wait_for_replication(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Wait until each follower that can has a vote and all writes so far, and Sentinel lists it."""
+        """Wait until each reachable follower votes, has all writes so far, and is listed by Sentinel."""
         versions: list[int] = []
 
         def why_not(leader: Status, followers: list[Status]) -> str:
@@ -197,7 +197,7 @@ class ControlledCluster(EmbeddedCluster):
             self.wait_for_replication()
 
     def _wait_for_all(self) -> None:
-        """Wait for replication, which does not miss a follower that has exited."""
+        """Wait for replication, and raise `ClusterError` if a node has exited, which that wait would overlook."""
         self.wait_for_replication()
         self._check_running(self.nodes.names)
 
@@ -218,7 +218,7 @@ class ControlledCluster(EmbeddedCluster):
     def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
         """Poll until `why_not` returns "". The error has its last reason, and these nodes' logs.
 
-        A crash of one of them may be why it waits, so each crash ends one wait. A later one can wait for the others.
+        A crash of one of these nodes ends the wait at once, but only one wait: a later one can wait for the others.
         """
 
         def why_not_unless_failed() -> str:

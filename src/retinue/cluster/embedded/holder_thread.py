@@ -1,7 +1,7 @@
 """The thread with which a holder replaces the supervisor, so that the store recovers if all its processes are killed.
 
 A forked child relies on the thread of its parent, and stays free to do what needs a single thread, such as `unshare`.
-But a daemon outlives that parent. It is recognised by its steps: it leaves the session, and forks again.
+But a daemon outlives that parent. A daemon is recognised by leaving the session and forking again.
 """
 
 import _thread
@@ -14,14 +14,17 @@ from retinue.cluster.local.held import HeldCluster
 from retinue.plumbing import processes
 
 DAEMON_DELAY_S = 3.0
-"""A new daemon closes all descriptors, so its thread waits this long before it opens any."""
+"""How long the thread of a new daemon waits before it opens a descriptor, because a daemon first closes them all."""
 
 _sessions: dict[HeldCluster, set[int]] = {}
-"""For each watched cluster, the session of the process with the thread, and the one that `setsid` would give it."""
+"""For each watched cluster, the session ids in which its thread counts as running.
+
+These are the session of the process with the thread, and the one that `setsid` would give that process.
+"""
 
 
 def start(nodes: HeldCluster) -> None:
-    """Watch a cluster for as long as it is held."""
+    """Start the thread that keeps a cluster supervised for as long as this program holds it."""
     _start_thread(nodes, nodes.ended, 0.0)
 
 

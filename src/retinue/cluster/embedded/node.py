@@ -32,12 +32,12 @@ class LocalNode:
 
     @property
     def url(self) -> str:
-        """Its HTTP address."""
+        """The node's HTTP address."""
         return self._running().nodes.url(self.name)
 
     @property
     def redis_address(self) -> tuple[str, int]:
-        """The host and port of its Redis protocol, which is also its Sentinel."""
+        """The host and port of the node's Redis server, which is also its Sentinel."""
         port = self._running().nodes.redis_port(self.name)
         if not port:
             raise ClusterError("These nodes do not serve the Redis protocol: pass resp=True to LocalCluster.")
@@ -55,12 +55,12 @@ class LocalNode:
 
     @property
     def pid(self) -> int | None:
-        """Its process id; `None` while it is stopped."""
+        """The node's process id; `None` while it is stopped."""
         return self._running().nodes.pid(self.name)
 
     @property
     def is_running(self) -> bool:
-        """Whether its process exists, even if paused."""
+        """Whether the node's process exists, even if paused."""
         return self.pid is not None
 
     def client(self, *, read: ReadLevel = "session", **options: Any) -> Client:
@@ -68,30 +68,30 @@ class LocalNode:
         return self._running().client([self.name], {"read": read, **options})
 
     def log(self, lines: int = 1000) -> str:
-        """The end of its log, with at most `lines` lines."""
+        """The end of the node's log, with at most `lines` lines."""
         return self._running().log(self.name, lines)
 
     def kill(self) -> None:
-        """Crash it with SIGKILL. It stays down until `start`."""
+        """Crash the node with SIGKILL. It stays down until `start`."""
         if self.is_running:
             self._running().nodes.kill(self.name)
         else:
-            self.stop()  # In a directory, one that has died by itself would be started again.
+            self.stop()  # Otherwise the supervisor of a directory would restart a node that has crashed.
 
     def stop(self) -> None:
-        """Stop it with SIGTERM, as for maintenance: a leader first transfers the leadership."""
+        """Stop the node with SIGTERM, as for maintenance: a leader first transfers the leadership."""
         self._running().nodes.stop([self.name])
 
     def start(self) -> None:
-        """Start it again with its data, unless it runs."""
+        """Start the node again with its data, unless it runs."""
         self._running().start(self.name)
 
     def pause(self) -> None:
-        """Freeze it with SIGSTOP: its connections stay open, and nothing responds."""
+        """Freeze the node with SIGSTOP: its connections stay open, and nothing responds."""
         self._running().nodes.pause(self.name)
 
     def resume(self) -> None:
-        """Undo `pause`."""
+        """Let a paused node continue."""
         self._running().resume(self.name)
 
     def hold_back(self) -> None:
@@ -103,5 +103,5 @@ class LocalNode:
         self._running().hold_back(self.name)
 
     def release(self) -> None:
-        """Undo `hold_back`."""
+        """Let a follower that is held back receive writes again."""
         self._running().release(self.name)

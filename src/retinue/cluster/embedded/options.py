@@ -42,19 +42,19 @@ _DEFAULTS = {"write_quorum": "majority", "leader_returns": False}
 
 @dataclass(frozen=True)
 class ClusterArguments:
-    """What a `LocalCluster` starts."""
+    """The checked arguments of a `LocalCluster`."""
 
     nodes: int | None
-    """`None`: as many as `directory` has, or else one."""
+    """The number of nodes; `None` for as many as `directory` has, or else one."""
     directory: Path | None
-    """`None`: a temporary one."""
+    """The directory of the data; `None` for a temporary one."""
     port: int
     """The first node's HTTP port; 0 for free ones."""
     settings: dict[str, str]
     given: frozenset[str]
-    """The keywords, also those that were `None`."""
+    """The names of all keyword arguments that were passed, including those that were `None`."""
     chosen: frozenset[str]
-    """The keywords that have a value."""
+    """The names of the keyword arguments that were passed with a value."""
 
     @property
     def host(self) -> str:
@@ -85,7 +85,7 @@ class ClusterArguments:
         return {name: text for name, text in given.items() if name in changed}
 
     def _conflicts(self, running: Supervisor) -> Iterator[tuple[str, object, object]]:
-        """Each argument that would change another holder's argument, URL or credentials, with both values."""
+        """Yield (name, wanted, actual) for each argument that would change the store under another holder."""
         if self.nodes not in (None, len(running.names)):
             yield "nodes", self.nodes, len(running.names)
         if self.port not in (0, running.ports[0]):
@@ -134,7 +134,7 @@ class ClusterArguments:
 
 @cache
 def _warn_once_of_variable(variable: str, name: str) -> None:
-    """A program may open its store for every request."""
+    """Warn once per program that a variable is ignored: a program may open its store for every request."""
     log.warning("%s is ignored, because LocalCluster reads no setting from the environment: pass %s=.", variable, name)
 
 
@@ -144,7 +144,7 @@ def _changed(running: Supervisor, changes: Mapping[str, str]) -> Supervisor:
 
 @contextmanager
 def worded_as_keywords() -> Iterator[None]:
-    """Reword the errors of a start. They advise variables, which `LocalCluster` ignores."""
+    """Make the errors of a start name keyword arguments instead of variables, which `LocalCluster` ignores."""
     try:
         yield
     except SettingsError as error:

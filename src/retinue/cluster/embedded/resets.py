@@ -24,7 +24,7 @@ class Resets:
         self._idle: list[IdleConnection] = []
 
     def prepare(self) -> None:
-        """Let the signal cancel the current task, which runs the node."""
+        """Make `RESET_SIGNAL` cancel the current task, which runs the node."""
         asyncio.get_running_loop().add_signal_handler(RESET_SIGNAL, self._reset, asyncio.current_task())
 
     async def attach(self, server: RespServer) -> None:

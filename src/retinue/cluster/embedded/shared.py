@@ -74,7 +74,8 @@ class SharedCluster(ControlledCluster):
         nodes = self.nodes
         before = nodes.settings, nodes.application
         was_private, changes = nodes.private_directory, options.changes(nodes)
-        # The program that opens last is the likeliest to keep its code, and may become a daemon without threads.
+        # Run the supervisor on this program's installation: the latest holder's is the least likely to be deleted.
+        # Do it now, because this program may become a daemon without threads.
         lifetime.keep_supervised(nodes.data_dir, lifetime.has_other_code)
         application = replace(nodes.application, arguments=nodes.application.arguments | options.chosen)
         if changes or application != nodes.application:
@@ -99,12 +100,15 @@ class SharedCluster(ControlledCluster):
             self.nodes.write_state({}, stopped=self.nodes.stopped)
 
     def _runs_as_another_user(self) -> bool:
-        """Whether root has started processes that it could not leave to the owner."""
+        """Whether any process of the store runs as root, and this program can restart it as the directory's owner."""
         return any(map(owner.can_take_over, filter(None, lifetime.recorded_processes(self.nodes.data_dir).values())))
 
     def _restart(self, *, with_proxy: bool) -> None:
-        """The records stay, so the supervisor finishes this if the program is killed."""
-        self.warn_of_lost_writes()  # A node forgets them when it stops.
+        """Restart the nodes that nobody has stopped, and the proxy if `with_proxy`.
+
+        Their records stay in the directory, so the supervisor finishes the restart if this program is killed.
+        """
+        self.warn_of_lost_writes()  # A node forgets its lost writes when it stops.
         with self.nodes.locked():
             recorded = lifetime.recorded_processes(self.nodes.data_dir)
             if not with_proxy:
@@ -116,7 +120,7 @@ class SharedCluster(ControlledCluster):
             self._start_proxy()
 
     def _is_undisturbed(self) -> bool:
-        """A node may be restarting. But one that a test has stopped or paused stays so, and may be needed."""
+        """Whether no node was stopped, killed or paused on purpose. Otherwise a leader may never be elected."""
         recorded = lifetime.recorded_processes(self.nodes.data_dir)
         return all(name in recorded and not self.nodes.paused(name) for name in self.nodes.names)
 

@@ -39,7 +39,7 @@ class TemporaryCluster(ControlledCluster):
         self.first_ports: list[int] = ports
         """The HTTP ports before any change of the members."""
         self.last_proxy_port: int = previous.last_proxy_port if previous else 0
-        """0 if no proxy was ever asked for."""
+        """The port of the latest proxy; 0 if none was ever started."""
         self._reported: dict[str, psutil.Process | None] = {}
         super().__init__(HeldCluster(temporary_directory(), ports, options.settings, is_temporary=True))
         cleanup.callback(self.nodes.end)
@@ -56,7 +56,7 @@ class TemporaryCluster(ControlledCluster):
 
     @property
     def is_reusable(self) -> bool:
-        """Whether its directory still describes the nodes that it began with."""
+        """Whether `reset` can reuse the processes: the directory exists, and the members have not changed."""
         state = cluster_state.read(self.nodes.data_dir)
         return state is not None and not state.members_changed
 
@@ -76,7 +76,7 @@ class TemporaryCluster(ControlledCluster):
         self._wait_for_all()
 
     def _stop_for_reset(self) -> None:
-        """Stop all nodes, but not their processes, and remove all data and logs. See `program`."""
+        """Stop all nodes, but not their processes, and remove all data and logs. See `resets.py`."""
         running = [process for name in self.nodes.names if (process := self.nodes.find_process(name))]
         processes.send(running, signal.SIGCONT)
         processes.send(running, RESET_SIGNAL)
@@ -90,7 +90,7 @@ class TemporaryCluster(ControlledCluster):
         (self.nodes.data_dir / PROXY.log_name).write_bytes(b"")
 
     def unreported_crashes(self) -> list[str]:
-        """The nodes that have exited by themselves, and were in no `exit_failure` since."""
+        """The nodes that have exited by themselves, and that `exit_failure` has not yet reported."""
         return [
             name
             for name, process in self.nodes.last_spawned.copy().items()

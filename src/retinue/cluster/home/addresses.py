@@ -16,7 +16,7 @@ from retinue.plumbing.settings import HTTP_PORT_MAX, PEER_PORT_OFFSET, RESP_PORT
 
 DEFAULT_PORT = 8000
 MIN_PORT = RESP_PORT_OFFSET + 1024
-"""Below it, a node has no Redis port."""
+"""The lowest HTTP port from which a node can derive its Redis port."""
 
 _BEYOND_DEFAULT_ROUTE = ("192.0.2.1", "2001:db8::1")
 """Addresses reserved for documentation. They only select a route: nothing is sent to them."""
@@ -24,7 +24,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 def new_identity(name: str | None, address: str | None, port: str | None, towards: str = "") -> Identity:
-    """Complete the given options. The default address is that of the route to `towards`, else of the default route.
+    """Build a new node's identity. Its default address is that of the route to `towards`, else of the default route.
 
     Raises `SettingsError`.
     """
@@ -45,12 +45,12 @@ def new_identity(name: str | None, address: str | None, port: str | None, toward
 
 
 def parsed_port(text: str) -> int:
-    """The value of `--port`."""
+    """Parse the value of `--port`."""
     return int(_parsed("--port", text, integer(MIN_PORT, HTTP_PORT_MAX)))
 
 
 def parsed_address(text: str) -> str:
-    """The value of `--address`."""
+    """Parse the value of `--address`."""
     address = str(_parsed("--address", text, host_name))
     if is_ip_address(address) and not address.strip("0.:"):
         raise SettingsError(f"--address={text} is not allowed: give the address at which others reach this machine.")
@@ -73,7 +73,7 @@ def _routed_from(targets: tuple[str, ...]) -> str:
 
 
 def _listening_host(address: str) -> str:
-    """The address itself if this machine has it. Behind NAT, or under a DNS name, every address."""
+    """The host to listen on: `address` if this machine has it; behind NAT or under a DNS name, the wildcard."""
     return address if is_loopback(address) or (is_ip_address(address) and is_own(address)) else wildcard_for(address)
 
 

@@ -13,7 +13,7 @@ _UNFINISHED = ".retinue-aside"
 
 
 def contents(directory: Path) -> list[Path]:
-    """The `entries` of a directory, except what was set aside within it."""
+    """The entries of a directory, except those that were set aside within it."""
     return [each for each in entries(directory) if not each.name.startswith(_INSIDE)]
 
 

@@ -50,7 +50,7 @@ _UNFINISHED = ".retinue-unfinished"
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What distinguishes this node from the others."""
+    """The name, address and port of a home's node, and how the node came into its cluster."""
 
     name: str
     address: str
@@ -77,32 +77,32 @@ class Home:
 
     @property
     def settings_file(self) -> Path:
-        """The settings that are the same on all nodes."""
+        """The file with the settings that are the same on all nodes."""
         return self.path / "retinue.toml"
 
     @property
     def identity_file(self) -> Path:
-        """Written last: a directory is a home once it has this file."""
+        """The file with the node's `Identity`. It is written last: a directory is a home once it has this file."""
         return self.path / HOME_IDENTITY_FILE
 
     @property
     def secret_file(self) -> Path:
-        """The peer secret."""
+        """The file with the peer secret."""
         return self.path / "secret"
 
     @property
     def ca_file(self) -> Path:
-        """The cluster's CA certificates. The node keeps them up to date."""
+        """The file with the cluster's CA certificates. The node keeps it up to date."""
         return self.path / secret_files.CA_FILE
 
     @property
     def members_file(self) -> Path:
-        """The members' URLs, one a line. The node keeps them up to date."""
+        """The file with the members' URLs, one a line. The node keeps it up to date."""
         return self.path / "members"
 
     @property
     def member_name_file(self) -> Path:
-        """The cluster's name for this node, which must outlast its data. The node keeps it up to date."""
+        """The file with the node's member name, which must outlast its data. The node keeps it up to date."""
         return self.path / "member-name"
 
     @property
@@ -246,7 +246,7 @@ class Home:
             self._empty()
             self._restrict()
             hide_from_git(self.path, ["*"])  # A home has no files of the user.
-            marker.touch(0o600)  # A temporary file would pass for the user's if this were killed.
+            marker.touch(0o600)  # Written directly: after a kill, a temporary file would look like the user's.
             sync_directory(self.path)
         except OSError as error:
             raise DataDirError(f"{self.path} cannot be written ({error.strerror}): choose another --home.") from None

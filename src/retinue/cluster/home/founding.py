@@ -22,7 +22,7 @@ from retinue.server.process import open_store
 _POLL_S = 0.005
 
 Meta = Mapping[str, str]
-"""What the new store must have beside the data: its node starts as a follower, whose settings name no members."""
+"""The metadata of a new store. It lists the members, because the settings of a home's node name none."""
 
 
 def create_home[T](

@@ -60,7 +60,7 @@ class Ticket:
 
 def parse_ticket(text: str) -> Ticket:
     """Find the ticket in a text, as pasted from a chat or a mail. Raises `SettingsError`, which does not quote it."""
-    # Only after the subcommand is it certain that a break in the host's name is not the end of the word before it.
+    # Unwrap a host only after `join`. Elsewhere, the part before the line break may be another word.
     text = _HOST_AFTER_JOIN.sub(lambda found: f" {_unwrapped(found[1])}", text)
     match = _TICKET.search(text)
     host, port, digest, key = map(_unwrapped, match.groups()) if match else ("", "0", "", "")
@@ -102,7 +102,7 @@ def check_same_cluster(home: Home, ticket: Ticket) -> None:
 
 
 def create_home(home: Home, identity: Identity, ticket: Ticket) -> None:
-    """Take one of the ticket's places, and create the home with the cluster's secret and settings."""
+    """Redeem the ticket, and create the home with the cluster's secret and settings."""
     check_ports(identity)
     with home.creating():
         granted = _redeem(identity, ticket)
@@ -132,7 +132,7 @@ def resume(home: Home, ticket: Ticket) -> str:
                 "join this one instead, run `retinue leave` first, or choose another --home."
             ) from None
         return error.detail
-    if stored.name not in ("", granted["name"]):  # It never was that member, and a name is for good.
+    if stored.name not in ("", granted["name"]):  # The data has another member's name, which cannot change.
         delete_file(home.member_name_file)
         shutil.rmtree(move(home.data_dir, dropped))
     _save(home, identity, granted)
@@ -173,7 +173,7 @@ def _save(home: Home, identity: Identity, granted: dict[str, Any]) -> None:
 
 
 def _verified_ca(ticket: Ticket) -> str:
-    """The CA that the ticket names. Nothing secret is sent before it is found."""
+    """Fetch the CA whose hash is in the ticket. Nothing secret is sent before it is verified."""
     wait_for_names([ticket.url])
     try:
         offered = download_cas(parse_address(ticket.url), CONNECT_TIMEOUT_S)

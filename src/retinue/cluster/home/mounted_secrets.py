@@ -56,7 +56,7 @@ def create(directory: Path, roles: Mapping[str, str]) -> list[str]:
 
 @contextmanager
 def _as_owner(directory: Path) -> Iterator[None]:
-    """Root acts as the owner of the place, so that a container leaves the files to the user who has mounted it."""
+    """For the block, let root act as the directory's owner, so that a container leaves the files to that user."""
     # Unlike Path.exists, this does not raise where root lacks the capability to enter another user's directory.
     place = next(filter(os.path.exists, (directory, *directory.absolute().parents))).stat()
     if os.geteuid() != 0 or place.st_uid == 0:
@@ -97,7 +97,10 @@ def _create_for_nodes(directory: Path) -> Iterator[str]:
 
 
 def _create_for_clients(directory: Path, roles: Mapping[str, str]) -> Iterator[str]:
-    """A token's file is written after its hash, so one whose hash is missing has been revoked."""
+    """Create the missing token files of the clients, and yield their names.
+
+    A token's file is written after its hash, so a file whose hash is missing has a revoked token.
+    """
     hashes = directory / HASHES_FILE
     for name, role in roles.items():
         file = directory / f"{name}.token"

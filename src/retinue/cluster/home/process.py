@@ -22,7 +22,7 @@ from retinue.plumbing.polling import Polls
 
 START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
-_BUSY_SHARE = 0.2  # of a core. Responding to the probes takes less.
+_BUSY_SHARE = 0.2  # A node that uses this share of a core is loading. Responding to probes takes less.
 _POLL_S = 0.03
 _HEALING_POLL_S = 0.2
 _PROBE_TIMEOUT_S = 2.0
@@ -30,7 +30,7 @@ _PID_FILE = "pid"
 
 
 Supervisor = Literal["systemd", "background", "other"]
-"""What runs a node: its unit, nothing, or whatever has called `serve`, such as a terminal or a container."""
+"""The supervisor of a home's node: its systemd unit, none ("background"), or another, such as a container."""
 
 
 @contextmanager
@@ -76,7 +76,7 @@ def _is_of_original(process: psutil.Process, home: Home) -> bool:
 
 
 def supervisor(home: Home) -> Supervisor | None:
-    """What runs the node, or ran it last; `None` if that is not known."""
+    """The kind of supervisor that runs the home's node, or ran it last; `None` if that is not known."""
     if systemd.is_installed(home):
         return "systemd"
     if (process := running(home)) is not None and (files := _open_files(process)):  # They may be hidden from us.
@@ -109,7 +109,7 @@ def check_owner(home: Home) -> None:
 
 
 def check_startable(home: Home, *, background: bool = False, as_unit: bool = False) -> None:
-    """Raise what would keep `start` from working, so that a running node is not stopped in vain."""
+    """Raise the error that `start` would raise, so that a restart does not stop a running node in vain."""
     identity = home.identity()
     check_owner(home)
     if home.settings(identity).host == identity.host:

@@ -82,7 +82,10 @@ def _whole_log(image: Image) -> tuple[Log, str | None]:
 
 
 def _base_version(last: int) -> int:
-    """The microseconds since 1970, which no cluster's versions overtake, unless this machine's clock is behind."""
+    """The first version of a recovered cluster, which must exceed every version of the old cluster.
+
+    It is the microseconds since 1970, or `last` plus a margin if this machine's clock is behind.
+    """
     base = time.time_ns() // 1_000_000 * BASE_STEP
     if base <= last:
         base = (last + CLOCK_BEHIND_MARGIN) // BASE_STEP * BASE_STEP

@@ -39,7 +39,7 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
         written: dict[Path, str] = {}
         systemd.notify_ready()
         if node.driver.store.opened.damage:
-            return  # It may have forgotten its members, and this runs again when it has healed.
+            return  # A damaged node may have forgotten its members. This runs again when it has healed.
         node.driver.directory.on_move = lambda: _refresh(home, node, written)
         on_listening()
         try:

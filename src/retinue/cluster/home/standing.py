@@ -27,18 +27,18 @@ _SHUT_OUT = {
 
 @dataclass(frozen=True)
 class MemberSurvey:
-    """What the nodes reported at one time."""
+    """The statuses that show whether a home's node is a member of its cluster."""
 
     identity: Identity
     is_running: bool
     own: Status
-    """Of the node on this machine."""
+    """The status of the node on this machine."""
     advertised: Status
-    """Of whichever node responds at this node's advertised URL."""
+    """The status of whichever node responds at this node's advertised URL."""
     leader: Status
-    """Of the leader. It is `own` if this node leads."""
+    """The status of the leader. It is `own` if this node leads."""
     urls: tuple[str, ...]
-    """The members that were asked."""
+    """The URLs whose status was requested."""
 
     @property
     def member(self) -> str:
@@ -47,13 +47,17 @@ class MemberSurvey:
 
     @property
     def member_responds(self) -> bool:
-        """Whether that member leads, or has a link to the leader."""
+        """Whether the member at this node's URL leads, or has a link to the leader."""
         linked = [each["name"] for each in self.leader.get("followers", ()) if each["state"] != "unreachable"]
         return self.member in (self.leader.get("node"), *linked)
 
     @property
     def is_conclusive(self) -> bool:
-        """False without a leader, and while the leader has a link to the member of which this node knows nothing."""
+        """Whether the survey shows if the node is a member.
+
+        Unless the node itself reports the answer, that takes a leader. If the leader has a link to the member at this
+        URL, the node must also know a leader or be in quarantine.
+        """
         is_explained = self.own.get("leader") or self.own.get("quarantined") or not self.member_responds
         return bool(self._own_evidence or (self.leader and is_explained))
 
@@ -68,7 +72,7 @@ class MemberSurvey:
 
     @property
     def why_not_member(self) -> str:
-        """The end of a sentence about this node; empty if it is the member, or if nobody can tell."""
+        """Why the node is no member, such as "was removed from the cluster"; empty if it is one, or nobody can tell."""
         if self._own_evidence or not self.leader:
             return self._own_evidence
         if not self.member or (self.identity.replaces and not self.member_responds):
@@ -79,7 +83,7 @@ class MemberSurvey:
 
 
 def survey(home: Home) -> MemberSurvey:
-    """Ask this machine's node and all known members for their status."""
+    """Request the status of this machine's node and of all known members."""
     identity, token = home.identity(), home.operator_token()
 
     def status(url: str) -> Status:

@@ -73,7 +73,7 @@ def is_installed(home: Home) -> bool:
 
 
 def unit_name(home: Home) -> str:
-    """`retinue.service` for the default home; other homes add a hash of their path."""
+    """The name of a home's unit: `retinue.service` for the default home; other homes add a hash of their path."""
     if home.path.resolve() == default_home().path.resolve():
         return "retinue.service"
     return f"retinue-{hashlib.sha256(bytes(home.path.resolve())).hexdigest()[:8]}.service"
@@ -120,7 +120,7 @@ def _confinement(home: Home) -> list[str]:
 
 
 def _capabilities(home: Home) -> list[str]:
-    """What root's node needs: nothing, unless it uses files of other users, or a privileged port."""
+    """The Linux capabilities that root's node needs: none, unless it uses other users' files or a privileged port."""
     needed, files = [], [*_program(), home.path]
     with suppress(SettingsError):
         settings = home.settings(home.identity())
@@ -152,7 +152,7 @@ def log_command(home: Home) -> str:
 
 
 def journal_command(home: Home) -> list[str]:
-    """The words of that command."""
+    """The `journalctl` command that shows the service's log, as a list of arguments."""
     return ["journalctl", "--unit" if _is_system() else "--user-unit", unit_name(home)]
 
 
@@ -189,7 +189,7 @@ def start(home: Home, timeout_s: float | None = None) -> str:
 
 
 def _sync_links(file: Path) -> None:
-    """Make it durable whether a unit is enabled, which systemctl does not."""
+    """Sync the links that enable a unit to disk, which systemctl does not do."""
     try:
         for directory in (*file.parent.glob("*.target.wants/"), file.parent):
             sync_directory(directory)
@@ -203,7 +203,7 @@ def _lingers() -> bool:
         return True
     if _run("loginctl", "--no-ask-password", "enable-linger").returncode:
         return False
-    with suppress(OSError):  # The place is logind's own choice.
+    with suppress(OSError):  # logind chooses this directory, so it may not exist.
         sync_directory(Path("/var/lib/systemd/linger"))
     return True
 

@@ -73,7 +73,7 @@ class Cluster(FaultInjection):
         return self.health.why_not_listening(name) if self.network.is_isolated(name) else why_not(name)
 
     def _check_slow_start(self, names: Sequence[str] | None, deadline: HealingDeadline) -> None:
-        """Do not wait for a node that was removed, or whose damaged files need an operator."""
+        """During a slow start, drop the nodes that were removed, and raise if damaged files need an operator."""
         if names is None:
             self._members.drop_removed()
         try:
@@ -82,7 +82,7 @@ class Cluster(FaultInjection):
             raise ClusterError(f"{error.detail} It keeps running: `retinue doctor` prints the commands.") from None
 
     def restore(self, file: Path | Reader | Source, progress: OnProgress | None = None) -> Restored:
-        """Give this cluster, which must have no data, that of a backup. `start` then starts it.
+        """Restore a backup into this cluster, which must have no data. `start` then starts the cluster.
 
         Raises `SettingsError`, and the errors of `restore_into`.
         """
@@ -123,7 +123,7 @@ class Cluster(FaultInjection):
         return restored
 
     def _set_remains_aside(self) -> None:
-        """A node that finds the remains of its lost database would wait for that data, and join no new cluster."""
+        """Set aside the remains of lost databases: a node that found them would wait, and join no new cluster."""
         for name in self.names:
             if cluster_state.has_had_data(self.data_dir, name):
                 self.set_aside(name)

@@ -1,4 +1,4 @@
-"""Telling a node that heals its damaged files after a start from one that needs an operator."""
+"""The wait for a node with damaged files: whether it is healing by itself, or needs an operator."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 from retinue.plumbing.clock import now_s
 
 NO_SOURCE_S = 4.0
-"""How long a node may lack a source. Members that have just started need this long to call it, and to elect."""
+"""How long a damaged node may lack a member to heal from. New processes need this long to call it, and to elect."""
 
 
 def blocking_damage(status: Mapping[str, Any]) -> Mapping[str, Any] | None:
@@ -22,11 +22,11 @@ class HealingDeadline:
         self.renew()
 
     def renew(self) -> None:
-        """Note that a source may be about to appear."""
+        """Restart the wait, because a member to heal from may be about to appear."""
         self._at_s = now_s() + NO_SOURCE_S
 
     def has_passed(self, damage: Mapping[str, Any]) -> bool:
-        """Whether a node that reports this needs an operator."""
+        """Whether a node whose status has this `damage` needs an operator."""
         if damage["obstacle"] is None:
             self.renew()
         return damage["obstacle"] not in (None, "no_source") or now_s() >= self._at_s

@@ -1,4 +1,4 @@
-"""Asking the nodes of a local cluster how they are, and waiting for them."""
+"""Health checks of the nodes of a local cluster, and waits until they pass."""
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,18 +36,18 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     name: str
     role: str
-    """`leader` or `follower`; `none` if it is not running, `unknown` if it does not respond."""
+    """The role: `leader` or `follower`; `none` if the node is not running, `unknown` if it does not respond."""
     url: str
     pid: int | None
-    """`None` if its process is not running."""
+    """The process id; `None` if the node is not running."""
     data_dir: str
     healthy: bool
     state: str
-    """Either "healthy", or the reason why it is not."""
+    """Either "healthy", or the reason why the node is not healthy."""
     trusted: int | None = None
-    """Its trusted version; `None` if the node does not report it."""
+    """The node's trusted version; `None` if the node does not report it."""
     lag_versions: int | None = None
-    """How far it is behind the leader; `None` if the node does not report it."""
+    """How many versions the node is behind the leader; `None` if the node does not report it."""
 
 
 class NodeGone(ClusterError):
@@ -174,7 +174,10 @@ class Health:
         return "" if health.get("leader") else "it knows no leader."
 
     def _why_not_replicated(self, name: str, version: int) -> str:
-        """Asks the leader, because a follower shows a snapshot before it has saved it."""
+        """Why a node does not have `version` on its disk; empty if it has.
+
+        The leader is asked, because a follower shows a snapshot before it has saved it.
+        """
         if (leader := self.leader()) is None:
             return "there is no leader."
         try:

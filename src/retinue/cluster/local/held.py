@@ -25,16 +25,16 @@ def temporary_directory() -> Path:
 
 
 class HeldCluster(Cluster):
-    """Holds its directory until `end`, or until this program ends in any way.
+    """A local cluster whose directory this program holds until `end`, or until the program ends in any way.
 
-    One that `is_temporary` has no other holder, and loses its data. Create any other inside `holders.locked`.
+    A temporary cluster has no other holder, and loses its data. Create any other cluster inside `holders.locked`.
     """
 
     def __init__(
         self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None, *, is_temporary: bool
     ) -> None:
         self.follows_record = False
-        """Whether it takes over the ports and settings that another program records."""
+        """Whether this object takes over the ports and settings that another program records."""
         super().__init__(data_dir, ports, settings)
         self.ended = threading.Event()
         self._is_temporary, self._pid = is_temporary, os.getpid()
@@ -44,15 +44,18 @@ class HeldCluster(Cluster):
 
     @property
     def directory_id(self) -> str:
-        """That of the directory which it has opened, whatever is at its path now."""
+        """The id of the directory that this object has opened, whatever is at its path now."""
         return self._directory_id
 
     def is_held(self) -> bool:
-        """False after `end`, and once the directory was moved or removed. Raises `OSError` if it cannot be read."""
+        """Whether this program still holds the directory: not after `end`, nor once it was moved or removed.
+
+        Raises `OSError` if the directory cannot be read.
+        """
         return not self.ended.is_set() and self._hold.exists()
 
     def check_held(self) -> None:
-        """Raise `ClusterError` unless it is held: another store may be at its path by now."""
+        """Raise `ClusterError` unless the directory is held: another store may be at its path by now."""
         if self.ended.is_set():
             raise ClusterError("The LocalCluster was stopped meanwhile.")
         if not self.is_held():
@@ -62,7 +65,7 @@ class HeldCluster(Cluster):
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Like that of any cluster. Raises `ClusterError` unless it is held."""
+        """Keep other programs from changing the cluster. Raises `ClusterError` unless the directory is held."""
         self.check_held()
         try:
             with super().locked():
@@ -77,7 +80,7 @@ class HeldCluster(Cluster):
         return self.ended.is_set() and not (self.data_dir / holders.FOLDER).exists()
 
     def reload(self) -> None:
-        """Take over what another program has changed."""
+        """Take over the members, ports and settings that another program has recorded."""
         if self.follows_record and (state := cluster_state.read(self.data_dir)):
             self.port_by_name = {node.name: node.port for node in state.nodes}
             self.change_settings(state.settings)
@@ -112,7 +115,7 @@ class HeldCluster(Cluster):
             self._release(with_children=with_children)
 
     def end_while_locked(self, *, with_children: bool = True) -> None:
-        """Like `end`, inside `holders.locked`."""
+        """Release the directory, and stop all processes if no holder remains. Call this inside `holders.locked`."""
         with cluster_state.locked(self.data_dir):  # Another thread may be starting nodes.
             self._release(with_children=with_children)
         if not holders.remaining(self.data_dir):

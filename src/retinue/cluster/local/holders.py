@@ -54,7 +54,7 @@ class Hold:
         )
 
     def exists(self) -> bool:
-        """Whether its file is still at its path, and is no copy. Raises `OSError` if that cannot be read."""
+        """Whether the hold's file is still at its path, and is no copy. Raises `OSError` if that cannot be read."""
         with suppress(FileNotFoundError, NotADirectoryError):
             return os.path.samestat(self._file.stat(), self._inode)
         return False

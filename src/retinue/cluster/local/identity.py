@@ -22,7 +22,7 @@ class Place(msgspec.Struct, frozen=True):
     path: str
     """The real path, as a `file:` URL, because a path need not be UTF-8."""
     id: str
-    """The `directory_id`."""
+    """The `directory_id` of the directory, which a rename keeps and a copy does not."""
 
     @classmethod
     def of(cls, directory: Path) -> Place:
@@ -37,14 +37,14 @@ class Place(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class DirectoryIdentity:
-    """What a directory owns of a record in it."""
+    """Whether the ports and the processes that a record names belong to the directory in which it was found."""
 
     owns_ports: bool
     owns_processes: bool
 
 
 def identify(data_dir: Path, place: Place | None) -> DirectoryIdentity:
-    """Judge a record that was written at `place`. One from before release 0.16 has none.
+    """Decide what `data_dir` owns of a record that was written at `place`, which is `None` before release 0.16.
 
     The original owns all, also after a rename. A directory that has taken its place, or that has outlasted it, owns the
     ports. While another store is at the recorded path, this one is a copy, and does not own the ports.

@@ -35,7 +35,7 @@ _RECORD_POLL_S = 0.01
 
 
 class Lifetime:
-    """The rule as this process sees it. `needs_holders`: whether it was started for a held directory."""
+    """Decides whether this process should go on. `needs_holders`: whether it was started for a held directory."""
 
     def __init__(self, data_dir: Path, sidecar: Sidecar[Any] | None = None, *, needs_holders: bool) -> None:
         self._data_dir, self._sidecar, self._needs_holders = data_dir, sidecar, needs_holders
@@ -44,12 +44,12 @@ class Lifetime:
 
     @property
     def has_directory(self) -> bool:
-        """False once the directory was moved, removed or replaced."""
+        """Whether the cluster's directory is still at its path: it was not moved, removed or replaced."""
         return bool(self._directory_id) and directory_id(self._data_dir) == self._directory_id
 
     @property
     def is_replaced(self) -> bool:
-        """Whether this is a sidecar whose record does not name it."""
+        """Whether this process is a sidecar, and the sidecar's record is missing or names another process."""
         if self._sidecar is None:
             return False
         record = self._sidecar.read(self._data_dir)
@@ -77,7 +77,7 @@ class Lifetime:
 def watch(data_dir: Path, is_wanted: Callable[[], bool], ended: threading.Event) -> None:
     """Keep a held directory supervised. Returns on `ended`, or when `is_wanted` has been false twice in a row.
 
-    Once is not enough, because a cluster counts as stopped while its only node restarts.
+    One miss is not enough, because a cluster counts as stopped while its only node restarts.
     """
     misses = 0
     while misses < 2 and not ended.wait(WATCH_POLL_S):
@@ -117,7 +117,7 @@ def has_other_code(process: psutil.Process) -> bool:
 
 
 def wait_for_record(data_dir: Path, is_recorded: Callable[[], bool]) -> bool:
-    """False if the program that has spawned this process was killed before it wrote the record."""
+    """Wait until the parent has recorded this process. Returns false if the parent was killed before that."""
     for _ in Polls(_RECORD_POLL_S):
         if is_recorded() or not holders.is_locked(data_dir / owner.LOCK_FILE):
             break

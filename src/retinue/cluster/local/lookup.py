@@ -133,7 +133,10 @@ def _http_address(process: psutil.Process) -> str:
 
 
 def _is_at_default_address(directory: Path) -> bool:
-    """Whether the node there reports this directory. No lock shows one that runs in memory, or as another user."""
+    """Whether the node at the default address reports this directory.
+
+    A node that runs in memory, or as another user, cannot be found by its lock.
+    """
     with suppress(RetinueError):
         config = call(DEFAULT_URL, "GET", "/config", token=tokens.from_environment(), timeout_s=_PROBE_TIMEOUT_S)
         reported, node = (str(config.json_object.get(name)) for name in ("data_dir", "node"))

@@ -52,7 +52,7 @@ class Members:
             return self.drop_removed()
 
     def drop_removed(self) -> list[str]:
-        """Like `follow_members`, for a caller that holds the lock."""
+        """Stop and forget the nodes that are no members any more, and return their names. Call this inside `locked`."""
         listed = self._list_members()
         return [] if listed is None else self._follow_members(listed)
 

@@ -1,4 +1,4 @@
-"""What root does in another user's directory: it leaves the files and the processes of the cluster to that owner."""
+"""Running as root in another user's directory: the cluster's files and processes are left to that owner."""
 
 import os
 import stat
@@ -35,7 +35,7 @@ OWN_NAMES = (
 """The patterns of the cluster's files. The directory may also have files that are not the cluster's."""
 
 _PASSED_VARIABLES = ("RETINUE_", "PYTHON", "LANG", "LC_", "LD_LIBRARY_PATH", "PATH", "TZ")
-"""The owner can read the environment of its processes, so they get no other variables of root."""
+"""The prefixes of root's variables that the owner's processes get. The others may be secrets."""
 
 _PROBE = """
 import os, sys, retinue.cluster.local.state
@@ -44,7 +44,10 @@ sys.exit(not (os.access(sys.argv[1], os.W_OK) and all(os.access(file, os.R_OK) f
 
 
 def _other_owner(data_dir: Path) -> tuple[int, int] | None:
-    """If this is root, the other user who has opened the directory first, or else has the directory, and its group."""
+    """The uid and gid of the cluster's owner, if this process is root and the owner is not; else `None`.
+
+    The owner is the user who has opened the directory first, or else the user who has the directory.
+    """
     if os.geteuid() != 0:
         return None
     with suppress(OSError):
@@ -81,7 +84,7 @@ def hand_over_files(data_dir: Path) -> None:
 
 
 def _hand_over(name: str, parent: int | None, owner: tuple[int, int]) -> None:
-    """Links are left alone, because the owner could point one at any file."""
+    """Give root's file or directory tree to `owner`. Links are skipped: the owner could point one at any file."""
     with suppress(OSError):
         found = os.stat(name, dir_fd=parent, follow_symlinks=False)
         is_directory = stat.S_ISDIR(found.st_mode)
@@ -104,7 +107,7 @@ def spawn(
     settings: Mapping[str, str],
     descriptors: Sequence[int] = (),
 ) -> psutil.Process:
-    """Like `processes.spawn`, as the owner of the log's directory.
+    """Start a process as the owner of the directory that has `log_file`.
 
     The process stays root's if the owner could not run this Python, or read the files that the `settings` name.
     """

@@ -14,7 +14,7 @@ class ProxyRecord(msgspec.Struct, frozen=True):
 
     port: int
     pid: int = 0
-    """0 if there is no process. With `started_s` it identifies the process; see `processes.find`."""
+    """The process id, or 0. With `started_s` it identifies the process; see `processes.find`."""
     started_s: float = 0.0
 
     def url(self, token: str = "", db: int | None = 0) -> str:

@@ -10,10 +10,13 @@ from retinue.errors import ClusterError
 from retinue.node.storage.watermark import WATERMARK_NAME
 
 MARKER = "has-served"
-"""An empty file. Unlike a field of the state file, it outlasts an earlier release and the removal of that file."""
+"""The name of the empty file that marks a directory which has served data.
+
+Unlike a field of the state file, it survives a run of an earlier release and the removal of the state file.
+"""
 
 _DATABASES = ("retinue.db", "retinue.db-healed")
-"""A node that was killed while it healed has only the second."""
+"""The names of a node's database. A node that was killed while it healed has only the second."""
 _OPENED = re.compile(rb"/retinue\.db (is new|was (not )?closed cleanly)")
 """The line that a node logs when it has opened its database."""
 
@@ -33,7 +36,7 @@ def is_lost(data_dir: Path) -> bool:
 
 
 def check_not_lost(data_dir: Path) -> None:
-    """Raise `ClusterError` if the data `is_lost`."""
+    """Raise `ClusterError` if the directory has had a database, and has none now."""
     if is_lost(data_dir):
         raise ClusterError(
             f"{data_dir} has had a store, but no node's retinue.db is left: put the files back, restore a backup into "
@@ -42,7 +45,10 @@ def check_not_lost(data_dir: Path) -> None:
 
 
 def _has_served(data_dir: Path) -> bool:
-    """A directory lacks the marker if it is from an earlier release, or if its first start was killed."""
+    """Whether a node has ever opened a database in the directory.
+
+    The watermarks and the leader's log count too, because an earlier release or a killed first start leaves no marker.
+    """
     if (data_dir / MARKER).exists() or _any_node_has(data_dir, WATERMARK_NAME):
         return True
     with suppress(FileNotFoundError), (data_dir / "leader.log").open("rb") as lines:

@@ -38,7 +38,7 @@ class _Record(Protocol):
 
 
 class _Placed(msgspec.Struct):
-    """The field that every record has beside its own."""
+    """The field `place`, which the file of every sidecar has beside the fields of its record."""
 
     place: Place | None = None
 
@@ -48,20 +48,23 @@ class Sidecar[R: _Record]:
     """Starts, finds and stops one kind of sidecar, for the cluster in a given directory."""
 
     name: str
-    """The name of its files, and one of the arguments of its process."""
+    """The name of the sidecar's files, and one of the arguments of its process."""
     record_type: type[R]
 
     @property
     def log_name(self) -> str:
-        """The name of the file with its standard error."""
+        """The name of the file with the sidecar's standard error."""
         return f"{self.name}.log"
 
     def file(self, data_dir: Path) -> Path:
-        """The file of the record."""
+        """The file with the sidecar's record."""
         return data_dir / f"{self.name}.json"
 
     def read(self, data_dir: Path) -> R | None:
-        """What the directory owns of the record; `None` if that is nothing, or it is missing or unreadable."""
+        """Read the sidecar's record, without a process that belongs to another directory.
+
+        Returns `None` if the record is missing or unreadable, or if its port belongs to another directory too.
+        """
         try:
             content = self.file(data_dir).read_bytes()
             record = msgspec.json.decode(content, type=self.record_type)
@@ -87,12 +90,12 @@ class Sidecar[R: _Record]:
             delete_file(self.file(data_dir))
 
     def running(self, data_dir: Path) -> R | None:
-        """The record of the process that runs; `None` if none does."""
+        """The sidecar's record if its process runs; else `None`."""
         record = self.read(data_dir)
         return record if self._process(record) else None
 
     def process(self, data_dir: Path) -> psutil.Process | None:
-        """The process that runs; `None` if none does."""
+        """The sidecar's process; `None` if it is not running."""
         return self._process(self.read(data_dir))
 
     def start(self, data_dir: Path, command: Sequence[str], environment: Mapping[str, str] = os.environ) -> R:
@@ -152,7 +155,7 @@ class ProcessRecord(msgspec.Struct, frozen=True):
 
 
 SUPERVISOR = Sidecar("supervisor", ProcessRecord)
-"""Only a held directory has one; `embedded/supervisor.py` is its program."""
+"""The sidecar that restarts and ends the nodes of a held directory. `embedded/supervisor.py` is its program."""
 
 
 def _last_words(log: Path) -> str:

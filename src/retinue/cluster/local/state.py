@@ -33,7 +33,7 @@ class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     port: int
     """The HTTP port."""
     pid: int = 0
-    """0 if it has no process."""
+    """The process id; 0 if the node has no process."""
     started_s: float = 0.0
     """The start time of the process; see `processes.find`."""
 
@@ -43,16 +43,16 @@ class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Application(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What the directory keeps for the programs that open it with `LocalCluster`."""
+    """The part of the state file that belongs to the application: the programs that open it with `LocalCluster`."""
 
     ports: dict[str, int] | None = None
-    """Their HTTP ports by node, unless they are those of the nodes' records. Empty if none have been chosen."""
+    """The application's HTTP ports by node; `None` if the nodes' records have them, empty if none are chosen."""
     settings: dict[str, str] | None = None
-    """Their settings, unless they are those of the nodes."""
+    """The application's settings; `None` if they are those of the nodes."""
     arguments: frozenset[str] = frozenset()
-    """The keywords that they have given since the store started."""
+    """The names of the keyword arguments that the holders have given since the store started."""
     subcommand_protections: dict[str, str] = {}
-    """The protections that a subcommand has added to their settings. The next subcommand gets them back."""
+    """The TLS and token settings that a subcommand has added. The next subcommand gets them back."""
 
 
 class ClusterState(msgspec.Struct, frozen=True):
@@ -113,7 +113,7 @@ def read(data_dir: Path) -> ClusterState | None:
 
 
 def _follow_files(settings: dict[str, str], old: Path, new: Path) -> None:
-    """A file that was in the directory, such as that of the tokens, was moved or copied with it."""
+    """Point the settings that name a file in the `old` directory at the `new` one, after a move or a copy."""
     for name, text in settings.items():
         if name.endswith("_file") and Path(text).is_relative_to(old):
             settings[name] = str(new.resolve() / Path(text).relative_to(old))

@@ -43,7 +43,7 @@ def best_informed(statuses: Iterable[StatusBody]) -> StatusBody:
 
 
 def status_after_start(urls: Sequence[str], started: Collection[str], **access: Any) -> StatusBody:
-    """The best informed status, after a short wait for the leader to count on the members that have just `started`."""
+    """The status of the leader or best informed member, after a short wait for its links to the `started` nodes."""
     for _ in Polls(_POLL_S, LINK_TIMEOUT_S):
         status = best_informed(read_statuses(urls, **access).values())
         if not started or not _is_starting(status, started):

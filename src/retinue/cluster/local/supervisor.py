@@ -41,7 +41,7 @@ NODE_PROGRAM, _SUPERVISOR_PROGRAM = "retinue.embedded.program", "retinue.embedde
 
 STOP_TIMEOUT_S = 10.0
 _CLAIM_TIMEOUT_S, _CLAIM_POLL_S = 1.0, 0.02
-"""A supervisor gives up its ports within this time after its last holder has ended."""
+"""How long to wait for ports that are claimed: a supervisor gives them up this soon after its last holder ends."""
 _NOT_FOR_NODES = {name for definition in DEFINITIONS for name in definition.environment}
 
 
@@ -63,7 +63,7 @@ class Supervisor:
         self.joining = ""
         """The node that was started to become a member, and may not be one yet."""
         self.new_application: Application | None = None
-        """What the next write of the state file records in place of the present `application`."""
+        """The `Application` that the next write of the state file records; `None` keeps the recorded one."""
         self.last_spawned: dict[str, psutil.Process] = {}
         """The process that this object has last started for each node, even if it has exited."""
         self.reload()
@@ -100,7 +100,7 @@ class Supervisor:
             self.labels = state.labels
 
     def _has_recorded_distances(self) -> bool:
-        """Whether the state file has these distances, for as many nodes."""
+        """Whether the state file has the same setting `distances_ms`, and the same number of nodes."""
         state = cluster_state.read(self.data_dir)
         if state is None or len(state.nodes) != len(self.names):
             return False
@@ -117,7 +117,7 @@ class Supervisor:
         return directory_id(self.data_dir)
 
     def display_name(self, name: str) -> str:
-        """The operator's name for a node, or else the cluster's."""
+        """The label that the operator has given a node, or else its member name."""
         return self.labels.get(name, name)
 
     @property
@@ -133,13 +133,16 @@ class Supervisor:
 
     @property
     def application(self) -> Application:
-        """What the directory keeps for such programs."""
+        """The state that the directory keeps for the programs that open it with `LocalCluster`."""
         state = cluster_state.read(self.data_dir)
         return self.new_application or (state.application if state else Application())
 
     @property
     def private_directory(self) -> str:
-        """The directory whose users alone the ports admit. Empty if `host` or tokens show that others are expected."""
+        """The cluster's directory if only local users with access to it may connect; else empty.
+
+        The setting `host`, or tokens, show that other clients are expected.
+        """
         return "" if "host" in self.settings or self.leader_settings.needs_token else str(self.data_dir)
 
     @property
@@ -186,7 +189,7 @@ class Supervisor:
         return name
 
     def chosen(self, names: Sequence[str] | None) -> tuple[str, ...]:
-        """These names, or all for `None`. Raises `ClusterError` for an unknown name."""
+        """Check and return these node names, or all names for `None`. Raises `ClusterError` for an unknown name."""
         return self.names if names is None else tuple(self._check_name(name) for name in names)
 
     def _generated_secret(self) -> dict[str, str]:
@@ -223,7 +226,7 @@ class Supervisor:
         return process
 
     def launch(self, names: Sequence[str] | None = None) -> list[str]:
-        """Like `Cluster.start`, without waiting until the nodes are healthy."""
+        """Start these nodes (default: all) unless running, and return those started. Does not wait for them."""
         with self.locked():
             return list(self.spawn_missing(names))
 
@@ -305,11 +308,11 @@ class Supervisor:
         return started
 
     def _is_held(self) -> bool:
-        """A supervisor's nodes end with the holders, even if the last one has just ended."""
+        """Whether new nodes must end with the holders: a program holds the directory, or its supervisor still runs."""
         return holders.is_held(self.data_dir) or SUPERVISOR.running(self.data_dir) is not None
 
     def _claim_ports(self) -> PortClaims:
-        """Claim all ports. Those that are claimed while no process of this directory runs belong to another."""
+        """Claim the nodes' ports. Raises `SettingsError` if the cluster of another directory has claimed one."""
         claims = PortClaims()
         has_processes = any(map(self.running, self.names)) or SUPERVISOR.running(self.data_dir)
         for waited_s in Polls(_CLAIM_POLL_S):
@@ -353,7 +356,7 @@ class Supervisor:
         command, environment = [*processes.RETINUE, "serve"], self._environment(name)
         if is_held:
             command = [PYTHON, "-Pm", NODE_PROGRAM, "retinue", str(self.data_dir.resolve())]
-            # A port that is given is required. The holders would otherwise write to another program that has it.
+            # A node exits if an explicit Redis port is taken. Otherwise the holders would write to another program.
             if redis_port := self.redis_port(name):
                 environment[f"{PREFIX}RESP_PORT"] = str(redis_port)
         try:

@@ -89,7 +89,7 @@ class FaultsSettings(ExperimentSettings, frozen=True, kw_only=True):
     """Settings of `retinue lab faults`."""
 
     takes_memory = False
-    on_engines = None  # Their servers cannot be restarted.
+    on_engines = None  # The servers of other engines cannot be restarted.
     schedules: Annotated[
         Count, Meta(description="number of fault schedules, drawn from --seed and the following seeds")
     ] = 30
@@ -178,7 +178,7 @@ class Faults(Experiment[FaultsSettings, TrialResult]):
     sample_type = TrialResult
 
     def unused(self, target: Target, settings: FaultsSettings) -> dict[str, str]:
-        """Some settings are only for schedules, and others only for a target without faults."""
+        """The settings that have no effect on this target, with the reasons: only some targets have faults."""
         if target.faults is None:
             why = "the lab injects no faults into a running server: leave out --url"
             reasons = dict.fromkeys(("schedule", "schedules", "write_timeout_ms"), why)

@@ -66,7 +66,7 @@ MARKS = {
 """The marker of each action: faults are filled, repairs hollow."""
 
 AVAILABLE = LinearSegmentedColormap.from_list("available", ["#7a2b00", COLOURS[3], "#f4d9c6", "#eef4f9"])
-"""From nothing committed (dark) to everything (nearly white); darker is worse, also in greyscale."""
+"""The colours of availability, from nothing committed (dark) to everything (nearly white), also in greyscale."""
 
 BIN_S = BIN_MS / 1000
 
@@ -105,13 +105,13 @@ class FinalState(msgspec.Struct, frozen=True, kw_only=True):
     waited_ms: float
     """Time until all replicas were equal, or until the wait ended."""
     quiet_s: float
-    """How long nothing had changed by then."""
+    """How long no replica had changed when the wait ended."""
     nodes: list[NodeFacts]
     """The number of differing keys of each follower."""
     lost: list[str]
     """Messages about the first lost acknowledged writes."""
     unlisted_losses: int = 0
-    """How many more were lost."""
+    """The number of lost writes beyond those in `lost`."""
     broken: list[str]
     """One message per other violation."""
     undecided: int
@@ -119,7 +119,7 @@ class FinalState(msgspec.Struct, frozen=True, kw_only=True):
     compared: bool
     """Whether the leader's dump was available."""
     answers: dict[str, str]
-    """See `verdicts_on`."""
+    """The verdicts by question: whether the replicas are equal, the writes kept, and the history linearizable."""
     once: int
     """Keys that were written exactly once."""
     few_copies: int
@@ -146,7 +146,7 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     unknown: int = 0
     operations: int = 0
     ending: FinalState | None = None
-    """`None` if the schedule was aborted."""
+    """The state at the end; `None` if the schedule was aborted."""
     length_ms: float | None = None
     """When the last bin ends; `None` in the results of releases that kept only whole bins."""
 
@@ -175,7 +175,7 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
         return None
 
     def attempts(self, outcome: str) -> int:
-        """The sum of one field over all bins."""
+        """The number of attempts with this outcome, which is a field of `Bin`, in all bins."""
         return sum(getattr(each, outcome) for each in self.bins)
 
     def answer(self, question: str) -> str:

@@ -45,14 +45,14 @@ class Written(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a put or delete, with times on the target's clock. `None`, 0 and "" mean not reported."""
 
     outcome: Outcome
-    """Never `ACCEPTED`; `NOT_WRITTEN` only if the write certainly had no effect."""
+    """The outcome: never `ACCEPTED`, and `NOT_WRITTEN` only if the write certainly had no effect."""
     begun_ms: float
     ended_ms: float
     version: int = 0
     absent: bool = False
-    """There was no key to delete, which counts as committed."""
+    """Whether a delete found no key, which counts as committed."""
     acked_by: tuple[Acknowledgement, ...] = ()
-    """In order of arrival."""
+    """The followers' acknowledgements, in order of arrival."""
     delays_ms: Mapping[str, float] | None = None
     """The simulated delay drawn for each follower."""
     session: str = ""
@@ -76,9 +76,9 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     begun_ms: float
     ended_ms: float
     responded: bool
-    """False if the read failed."""
+    """Whether the read succeeded."""
     cell: Cell | None = None
-    """`None` for an absent key."""
+    """The value and version that were read; `None` for an absent key."""
     session: str = ""
     """The session token with which later reads see at least this, if the target has sessions."""
     detail: str = ""
@@ -125,17 +125,17 @@ class Target(ABC):
     memory: bool | None = None
     """Whether the leader keeps everything in memory; `None` if the target does not report it."""
     virtual = False
-    """Time is virtual."""
+    """Whether the target runs on virtual time."""
     deletes = False
-    """Keys can be deleted."""
+    """Whether the target can delete keys."""
     key_prefix = ""
-    """What every key of a run must begin with, so that the target can delete those keys at the end."""
+    """The prefix that every key of a run must have, so that the target can delete those keys at the end."""
     sessions = False
-    """Reads honour session tokens."""
+    """Whether reads honour session tokens."""
     idempotent = False
-    """A write retried with the same `request_id` takes effect only once."""
+    """Whether a write that is retried with the same `request_id` takes effect only once."""
     hides_undecided = False
-    """A follower exposes a write only after it learns that the write is committed."""
+    """Whether a follower exposes a write only after it learns that the write is committed."""
     unreadable = ""
     """Why some nodes cannot be read, if that is known beforehand."""
     settings: QuorumControl | None = None
@@ -162,7 +162,7 @@ class Target(ABC):
 
     @abstractmethod
     def now_ms(self) -> float:
-        """The clock used for all results."""
+        """The current time on the target's clock, which all results use."""
 
     def polls(self, interval_s: float, timeout_ms: float = math.inf) -> Polls:
         """The turns of a loop that polls, with a timeout on the target's clock."""

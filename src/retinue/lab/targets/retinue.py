@@ -150,7 +150,7 @@ class RunningCluster(HttpTarget):
             )
 
     async def _keep_restoring(self) -> None:
-        """The network comes first: changing it needs no followers."""
+        """Retry until the network and the write quorum are restored. The network is first: it needs no followers."""
         networks = self._found.networks
         while self._simulated or self._has_other_quorum:
             await self.leader()
@@ -249,7 +249,7 @@ class RunningCluster(HttpTarget):
 
 
 class StartedCluster(RunningCluster):
-    """Local processes, with fault injection. `local_cluster` starts one.
+    """A target of local node processes, with fault injection. `local_cluster` starts one.
 
     `worker` has one thread, so that starts, kills and stops are serialized.
     """

@@ -223,7 +223,7 @@ async def _resolves(url: str) -> bool:
 
 
 async def _is_usable(servers: Pools, url: str) -> bool:
-    """An address that the user gave counts even if it does not resolve: a stopped container loses its name."""
+    """Whether an address resolves, or was given by the user: a stopped container loses its name."""
     return parse_address(url) in servers.named or await _resolves(url)
 
 
