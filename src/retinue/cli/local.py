@@ -101,6 +101,8 @@ def register(subcommands: Subparsers[argparse.ArgumentParser]) -> None:
 
 def _serve(parsed: argparse.Namespace) -> int:
     from retinue.cli.role import load_with_role
+    from retinue.cluster.local import network
+    from retinue.node.node import Node
     from retinue.server.process import run_node
 
     warn_of_unknown_variables(os.environ)
@@ -116,7 +118,13 @@ def _serve(parsed: argparse.Namespace) -> int:
         warn_of_ignored_protections(home, flags)
         return serving.serve(home, flags)
     settings = load_with_role(flags, os.environ, parsed.config)
-    return run_node(settings, prepare=lambda node: node.driver.bootstrap.enable())
+
+    def prepare(node: Node) -> None:
+        node.driver.bootstrap.enable()
+        if settings.local_members:  # The node belongs to a local cluster.
+            network.apply_to(node, settings.data_dir.parent)
+
+    return run_node(settings, prepare=prepare)
 
 
 def _environment_has_settings() -> bool:

@@ -38,6 +38,16 @@ def test_a_partition_survives_the_restart_of_a_node(cluster: Cluster) -> None:
     wait_until(lambda: reaches_all(cluster), "the partition has ended")
 
 
+def test_a_partition_survives_the_restart_of_both_its_sides(cluster: Cluster) -> None:
+    cluster.isolate("follower2")
+    before = cuts(cluster)
+    for name in cluster.names:
+        cluster.kill(name)
+    cluster.start()
+    assert cuts(cluster) == before
+    assert not reaches_all(cluster)
+
+
 def test_each_isolation_ends_by_itself_and_a_paused_node_learns_of_it(cluster: Cluster) -> None:
     cluster.pause("follower1")
     assert cluster.paused("follower1")
