@@ -28,11 +28,11 @@ from bench.load.generator import Load
 from bench.load.generator import run as run_load
 from bench.systems.contract import HOST, Tools
 from bench.systems.retinue import resp_port
+from retinue.client.redis_connection import RedisConnection
 from retinue.cluster.local.cluster import Cluster
 from retinue.errors import EXIT_DONE, ClusterError
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.servers import Servers
-from retinue.lab.targets.redis import RedisConnection
 from retinue.plumbing.ports import free_ports
 
 SIZES = (100_000, 1_000_000, 10_000_000)

@@ -8,7 +8,6 @@ size of its longest input, and `UNTRACED`, functions whose coverage is not worth
 
 TARGETS = (
     "redis_requests",
-    "redis_replies",
     "http_requests",
     "http_responses",
     "peer_frames",

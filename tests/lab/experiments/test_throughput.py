@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from retinue import LocalCluster
+from retinue.client.redis_connection import RedisConnection
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Run
 from retinue.lab.experiments.throughput import KEYS, MAX_VIRTUAL_REQUESTS, LoadSample, Throughput, ThroughputSettings
@@ -14,7 +15,6 @@ from retinue.lab.reports.figures import png
 from retinue.lab.results import NO, YES
 from retinue.lab.targets.contract import Target, Unsuitable
 from retinue.lab.targets.opening import Where, open_target
-from retinue.lab.targets.redis import RedisConnection
 from tests.lab.serving import rude_server
 from tests.lab.simulating import answers_of, rows_of, run_simulated
 from tests.waiting import in_loop

@@ -1,7 +1,6 @@
 """Consumer groups on their way through imports, restarts, snapshots and backups, with real processes."""
 
 import json
-import socket
 from pathlib import Path
 
 import pytest
@@ -26,6 +25,7 @@ from retinue.server.backup.importing.url import parse_url
 from retinue.server.resp.protocol.replies import array, bulk, integer, mapping
 from tests.collection_rows import id_of
 from tests.consumer_groups import add_groups, stream_state
+from tests.server.backup.importing.scripted import scripted_connection
 from tests.server.backup.importing.test_importing import imported, source, url_of  # noqa: F401
 from tests.server.backup.test_interrupted import options  # noqa: F401
 from tests.server.resp.psync import REDIS, VALKEY, external_server
@@ -138,13 +138,9 @@ def test_a_released_entry_gets_an_owner_and_is_idle(consumers, owner) -> None:
     """Only Redis 8.8 has XNACK. These are its replies to XPENDING and XINFO CONSUMERS after `XNACK ... FATAL`."""
     released = array([bulk(b"1-0"), bulk(b""), integer(-1), integer(MAX_DELIVERIES)])
     listed = [mapping(2, {"name": bulk(name), "idle": integer(1), "inactive": integer(1)}) for name in consumers]
-    ours, server = socket.socketpair()
-    with ours, server:
-        server.sendall(array([released]) + array(listed))
-        connection = Connection(parse_url("redis://source", {}), ours)
-        group = {b"name": b"g", b"last-delivered-id": b"1-0", b"pending": 1}
-        with connection.stream:
-            pages = list(group_pages(connection, b"jobs", group, id_of(1, 0)))
+    connection = scripted_connection(array([released]), array(listed))
+    group = {b"name": b"g", b"last-delivered-id": b"1-0", b"pending": 1}
+    pages = list(group_pages(connection, b"jobs", group, id_of(1, 0)))
     parts = {decode_part(*each) for page in pages for each in page.items()}
     assert {each.name for each in parts if isinstance(each, Consumer)} == {*consumers, owner}
     [pending] = [each for each in parts if isinstance(each, PendingEntry)]

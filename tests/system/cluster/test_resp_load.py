@@ -9,6 +9,7 @@ from collections import Counter
 import psutil
 import pytest
 
+from retinue.client.redis_connection import RedisConnection
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.supervisor import STOP_TIMEOUT_S
 from retinue.errors import ClusterError, QuorumTimeout
@@ -16,7 +17,6 @@ from retinue.lab.histories.history import Level, OperationOutcome
 from retinue.lab.histories.recording import RETRY_PAUSE_S, Observation, RecordingClient
 from retinue.lab.results import YES
 from retinue.lab.targets.opening import Where
-from retinue.lab.targets.redis import RedisConnection
 from retinue.lab.verify import verify
 from retinue.plumbing.settings import RESP_PORT_OFFSET
 from tests.clusters import RecordedCluster, StartCluster

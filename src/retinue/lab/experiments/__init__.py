@@ -26,7 +26,7 @@ EXPERIMENTS = {
 """Help text by experiment. The module `quorum` defines the class `Quorum`, and so on."""
 
 PACKAGES = {
-    "lab": ("contourpy", "hiredis", "jinja2", "matplotlib", "numpy", "scipy", "yaml"),
+    "lab": ("contourpy", "jinja2", "matplotlib", "numpy", "scipy", "yaml"),
     "lab,engines": ("psycopg", "rattler"),
 }
 """The packages installed by each extra."""

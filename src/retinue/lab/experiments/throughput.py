@@ -19,6 +19,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 import msgspec
 from msgspec import Meta
 
+from retinue.client.redis_connection import RedisConnection
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.experiments.contract import Experiment, Report, Run, check_target, simulate_network
@@ -42,7 +43,6 @@ from retinue.lab.results import (
     table,
 )
 from retinue.lab.targets.contract import Seen, Target, Unsuitable, Written
-from retinue.lab.targets.redis import RedisConnection
 
 KEYS = 100
 WARM_UP_S = 0.3

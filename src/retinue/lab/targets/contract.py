@@ -23,7 +23,7 @@ from retinue.lab.options import Delivery, NetworkConditions
 from retinue.plumbing.polling import Polls
 
 if TYPE_CHECKING:
-    from retinue.lab.targets.redis import RedisConnection
+    from retinue.client.redis_connection import RedisConnection
 
 
 class Unsuitable(RetinueError):

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import msgspec
@@ -16,6 +15,7 @@ import msgspec
 from retinue.client.dialing import dialed_host
 from retinue.client.exchange import NotSent, Response, ResponseLost, parse_address
 from retinue.client.pool import Pools
+from retinue.client.redis_connection import RedisConnection
 from retinue.client.trust import Trust
 from retinue.cluster.local.cluster import Cluster
 from retinue.cluster.local.faults import Action
@@ -40,9 +40,6 @@ from retinue.lab.targets.retinue_responses import cell_from, cells_from, written
 from retinue.plumbing.files import make_directory
 from retinue.plumbing.ports import free_ports
 from retinue.plumbing.settings import DEFAULT_WRITE_QUORUM, TIMEOUT_LIMIT_MS, TIMEOUT_MIN_MS
-
-if TYPE_CHECKING:
-    from retinue.lab.targets.redis import RedisConnection
 
 RESPONSE_MARGIN_MS = 1000.0
 """How long to wait for a response after the request's deadline."""
@@ -95,8 +92,6 @@ class RunningCluster(HttpTarget):
 
     async def _dial(self) -> RedisConnection:
         """Connect to the leader's RESP server. Raises `ClusterError` if it has none."""
-        from retinue.lab.targets.redis import RedisConnection  # needs the `lab` extra
-
         pool = self._pools[self._leading]
         config = await get_json(pool, "/config")
         address, trust = pool.address, self._found.trust

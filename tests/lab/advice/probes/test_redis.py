@@ -9,12 +9,12 @@ import pytest
 
 from retinue import cli
 from retinue.client.exchange import tls_context
+from retinue.client.redis_connection import RedisConnection
+from retinue.client.redis_connection import info as read_info
 from retinue.errors import ClusterError, SettingsError, Unauthorized
 from retinue.lab.advice.quorums import advise, summary_of
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.valkey import ValkeyServers
-from retinue.lab.targets.redis import RedisConnection
-from retinue.lab.targets.redis import info as read_info
 from retinue.plumbing.ports import free_ports
 from tests.lab.engines import NOISE_MS, at_distances, errors_ms, listens, started
 from tests.waiting import in_loop, until

@@ -13,12 +13,12 @@ import psutil
 import pytest
 
 from retinue import cli
+from retinue.client.redis_connection import info
 from retinue.core.events import Outcome
 from retinue.errors import ClusterError
 from retinue.lab.loss import Successor
 from retinue.lab.options import ENGINES, PROMOTING, Delivery, ExperimentSettings
 from retinue.lab.targets.engines import etcd, postgres, valkey
-from retinue.lab.targets.redis import info
 from retinue.lab.theory import delay_dist, latency_dist
 from tests.lab.engines import started
 from tests.waiting import in_loop, until, wait_until

@@ -3,7 +3,9 @@
 import json
 import re
 import signal
+import socket
 import subprocess
+import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -27,7 +29,7 @@ from retinue.server.backup.importing.url import parse_url
 from retinue.server.backup.restoring import has_data, restore_into
 from retinue.server.resp.protocol.replies import array, bulk
 from tests.cluster.home.test_starting import advice
-from tests.fuzz.redis_replies import first_reply
+from tests.server.backup.importing.scripted import scripted_connection
 from tests.server.backup.test_interrupted import options  # noqa: F401
 from tests.server.resp.psync import REDIS, VALKEY, everything, external_server, port_of
 from tests.serving import ports_in_a_row
@@ -351,15 +353,46 @@ def test_the_replica_of_a_single_shard_is_imported(cluster_nodes, tmp_path, warn
 
 
 @pytest.mark.parametrize(
-    "reply", [b"$%d\r\nab\r\n" % (1 << 62), b"$%d\r\n" % (1 << 64), b"*1\r\n" * 5000 + b":1\r\n"], ids=len
+    "reply",
+    [
+        pytest.param(b"HTTP/1.1 400 Bad Request\r\n\r\n", id="http"),
+        pytest.param(b"\x15\x03\x03\x00\x02\x02\x32", id="tls"),
+        pytest.param(b"$%d\r\n" % (1 << 64), id="length"),
+        pytest.param(b"*%d\r\n" % (1 << 62), id="count"),
+        pytest.param(b"*1\r\n" * 5000 + b":1\r\n", id="depth"),
+        pytest.param(b"%1\r\n*0\r\n:1\r\n", id="array-as-key"),
+    ],
 )
-def test_a_reply_with_an_absurd_length_or_depth_is_an_error(reply) -> None:
-    assert first_reply([reply]) is BackupError
+def test_a_reply_of_another_protocol_or_with_an_absurd_size_is_an_error(reply) -> None:
+    with pytest.raises(BackupError, match="does not speak the Redis protocol"):
+        scripted_connection(reply).attempt(b"PING")
+
+
+def test_a_reply_that_ends_before_its_length_is_an_error() -> None:
+    with pytest.raises(BackupError, match="closed the connection"):
+        scripted_connection(b"$%d\r\nab\r\n" % (1 << 62)).attempt(b"PING")
 
 
 def test_a_long_reply_is_read_up_to_its_end() -> None:
     value = bytes(range(256)) * 70_000
-    assert first_reply([array([bulk(value), bulk(b"next")])]) == [value, b"next"]
+    reply = array([bulk(value), bulk(b"next")])
+    assert scripted_connection(reply[:9], reply[9:-1], reply[-1:]).attempt(b"PING") == [value, b"next"]
+
+
+def test_a_silent_server_is_a_timeout(monkeypatch) -> None:
+    monkeypatch.setattr("retinue.server.backup.importing.connection.REPLY_TIMEOUT_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = parse_url(f"redis://127.0.0.1:{silent.getsockname()[1]}", {})
+        with connect(url) as connection, pytest.raises(BackupError, match=r"\(timeout\)"):
+            connection.attempt(b"PING")
+
+
+def test_a_node_a_client_and_the_command_line_start_without_hiredis() -> None:
+    program = (
+        "import sys, retinue.server.process; from retinue import AsyncClient, Client, cli; cli.build_parser(); "
+        "sys.exit('hiredis' in sys.modules)"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_no_error_has_the_password(source, options, capsys) -> None:

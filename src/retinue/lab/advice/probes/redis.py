@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from urllib.parse import SplitResult, unquote
 
+from retinue.client.redis_connection import RedisConnection, info
 from retinue.errors import ClusterError, Unauthorized
 from retinue.lab.advice.probes import (
     LIGHT_LOAD_AND_PROMOTION,
@@ -21,7 +22,6 @@ from retinue.lab.advice.probes import (
     Probed,
     probe_each,
 )
-from retinue.lab.targets.redis import RedisConnection, info
 from retinue.plumbing.redaction import redact
 
 CHANNEL = "retinue-lab-advice"

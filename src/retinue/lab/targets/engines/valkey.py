@@ -4,13 +4,13 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
+from retinue.client.redis_connection import RedisConnection, info
 from retinue.errors import ClusterError
 from retinue.lab.histories.replicas import Cell
 from retinue.lab.options import ExperimentSettings
 from retinue.lab.targets.engines.programs import program
 from retinue.lab.targets.engines.proxies import HOST
 from retinue.lab.targets.engines.servers import PromotingTarget, Servers
-from retinue.lab.targets.redis import RedisConnection, info
 from retinue.node.links.network import Network
 
 SCANNED_KEYS = 10_000

@@ -1,4 +1,4 @@
-"""A blocking RESP2 client with pipelines. That of the laboratory needs hiredis, which a plain installation lacks."""
+"""The connection to the server that is imported. It turns each failure into a `BackupError` with advice."""
 
 import socket
 import ssl
@@ -7,43 +7,28 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 
 from retinue.client.dialing import dial
+from retinue.client.redis_connection import ErrorReply, exchange
 from retinue.server.backup.format import BackupError
 from retinue.server.backup.importing.url import SourceUrl
 
 CONNECT_TIMEOUT_S, REPLY_TIMEOUT_S = 10.0, 60.0
 PERMISSIONS = "~* +@read +select +info"
-"""What the source's user needs."""
-
-_LINE_BYTES = _BUFFER_BYTES = 1 << 16
-_CHUNK_BYTES = 1 << 24
-_MAX_DEPTH = 32  # of arrays; no reply to our commands comes near it
+"""The ACL rules that an import needs on the source."""
 
 Command = Sequence[bytes]
 
 
-class ErrorReply(str):
-    """The text of an error from the source."""
-
-    __slots__ = ()
-
-
 class Connection:
-    """An open connection. Its methods raise `BackupError`."""
+    """An open, authenticated connection to the source. Its methods raise `BackupError`."""
 
     def __init__(self, url: SourceUrl, opened: socket.socket) -> None:
         self.url = url
         self._socket = opened
-        self.stream = opened.makefile("rb", _BUFFER_BYTES)
 
     def exchange(self, commands: Sequence[Command]) -> list[Any]:
         """The replies to a pipeline, each of which may be an `ErrorReply`."""
-        parts = []
-        for command in commands:
-            parts.append(b"*%d\r\n" % len(command))
-            parts += [b"$%d\r\n%b\r\n" % (len(word), word) for word in command]
         try:
-            self._socket.sendall(b"".join(parts))
-            return [self._read() for _ in commands]
+            return exchange(self._socket, commands)
         except (OSError, ValueError) as error:
             raise _broken(self.url, error) from None
 
@@ -52,11 +37,14 @@ class Connection:
         return self.exchange([command])[0]
 
     def call(self, *command: bytes) -> Any:
-        """The reply to one command; see `checked`."""
+        """The reply to one command, or `None` if its key or group has vanished, or the key has another type."""
         return self.checked(self.attempt(*command))
 
     def checked(self, reply: Any) -> Any:
-        """A reply that is no error; `None` if its key or group has vanished, or the key has another type."""
+        """Return `reply` unless it is an error. An error that a concurrent write can cause gives `None`.
+
+        Such a write has deleted the key or the group, or changed the key's type. Other errors raise `BackupError`.
+        """
         if not isinstance(reply, ErrorReply):
             return reply
         if reply.startswith(("WRONGTYPE", "ERR no such key", "NOGROUP")):
@@ -66,36 +54,6 @@ class Connection:
             "NOPERM": f"connect as a user with the permissions `{PERMISSIONS}`",
         }.get(reply.partition(" ")[0], "repeat the command when the server can be read")
         raise BackupError(f"{self.url} refuses a read ({reply.rstrip('. ')}). Nothing was imported: {advice}.")
-
-    def _read(self, depth: int = 0) -> Any:
-        line = self.stream.readline(_LINE_BYTES)
-        kind = line[:1]
-        if not line.endswith(b"\r\n"):
-            raise ConnectionError(0, "it has closed the connection")
-        if kind == b"$":
-            if (length := int(line[1:])) < 0:
-                return None
-            value = self.stream.read(length) if length <= _CHUNK_BYTES else self._read_long(length)
-            if self.stream.read(2) != b"\r\n":
-                raise ConnectionError(0, "it has closed the connection")
-            return value
-        if kind == b":":
-            return int(line[1:])
-        if kind == b"*" and depth < _MAX_DEPTH:
-            return [self._read(depth + 1) for _ in range(int(line[1:]))]
-        if kind == b"+":
-            return line[1:-2]
-        if kind == b"-":
-            return ErrorReply(line[1:-2].decode(errors="replace"))
-        raise ValueError
-
-    def _read_long(self, length: int) -> bytes:
-        """Read in chunks, because `read` allocates the whole length before any of it has arrived."""
-        chunks = []
-        while chunk := self.stream.read(min(length, _CHUNK_BYTES)):
-            chunks.append(chunk)
-            length -= len(chunk)
-        return b"".join(chunks)
 
 
 @contextmanager
@@ -115,7 +73,6 @@ def connect(url: SourceUrl) -> Iterator[Connection]:
             raise _broken(url, error) from None
         opened.settimeout(REPLY_TIMEOUT_S)
         connection = Connection(url, opened)
-        stack.enter_context(connection.stream)
         if url.credentials and isinstance(connection.attempt(b"AUTH", *url.credentials), ErrorReply):
             raise BackupError(  # without the server's text, which may quote the password
                 f"{url} refuses the user or the password: check them in the URL and in REDISCLI_AUTH, or leave them "

@@ -9,12 +9,13 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from retinue.client.redis_connection import ErrorReply
 from retinue.core.entries import Encoding
 from retinue.core.keyspace.collection import COLLECTION_NAMES, HASH, STREAM, Changes
 from retinue.core.keyspace.names import DATABASES, KEY_BYTES
 from retinue.core.keyspace.stream_layout import LAST_ID
 from retinue.server.backup.importing import groups, obstacles
-from retinue.server.backup.importing.connection import Command, Connection, ErrorReply
+from retinue.server.backup.importing.connection import Command, Connection
 from retinue.server.backup.importing.pages import PAGE_BYTES, PIPELINE_BYTES, ElementPage, all_pages, first_pages
 from retinue.server.backup.importing.server import Server
 

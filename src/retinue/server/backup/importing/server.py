@@ -4,8 +4,9 @@ import itertools
 import re
 from binascii import crc_hqx
 
+from retinue.client.redis_connection import ErrorReply
 from retinue.server.backup.format import BackupError
-from retinue.server.backup.importing.connection import Connection, ErrorReply
+from retinue.server.backup.importing.connection import Connection
 
 _SLOTS = 16384
 

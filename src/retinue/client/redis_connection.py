@@ -1,9 +1,14 @@
-"""A minimal Redis protocol (RESP) client for measurements."""
+"""The Redis client of retinue's own tools, on hiredis. It sends only the commands that it is given, and never retries.
+
+redis-py takes at least twice the CPU time for a request, which would distort the laboratory's measurements.
+"""
 
 import asyncio
+import socket
 import ssl
 from collections import deque
-from typing import Self, cast
+from collections.abc import Sequence
+from typing import Any, Self, cast
 
 import hiredis
 
@@ -11,12 +16,44 @@ from retinue.client.exchange import reason_of, tls_context
 from retinue.errors import ClusterError
 from retinue.plumbing import resolver
 
+_RECEIVE_BYTES = 1 << 16
+_INCOMPLETE = object()
+_MALFORMED = hiredis.ProtocolError, MemoryError, TypeError  # the last two: an absurd count, an array as a map's key
+
+
+class ErrorReply(str):
+    """The text of an error that a server has sent as a reply."""
+
+
+def _new_reader() -> hiredis.Reader:
+    return hiredis.Reader(replyError=ErrorReply, notEnoughData=_INCOMPLETE)  # type: ignore[arg-type]
+
+
+def exchange(sock: socket.socket, commands: Sequence[Sequence[bytes]]) -> list[Any]:
+    """Send a pipeline on a blocking socket, and return its replies, each of which may be an `ErrorReply`.
+
+    Raises `OSError`, and `ValueError` if the server does not speak the protocol.
+    """
+    sock.sendall(b"".join(hiredis.pack_command(tuple(command)) for command in commands))  # type: ignore[arg-type]
+    reader, replies = _new_reader(), list[Any]()
+    try:
+        while len(replies) < len(commands):
+            if (reply := reader.gets()) is not _INCOMPLETE:
+                replies.append(reply)
+            elif data := sock.recv(_RECEIVE_BYTES):
+                reader.feed(data)
+            else:
+                raise ConnectionError(0, "it has closed the connection")
+    except _MALFORMED:
+        raise ValueError from None
+    return replies
+
 
 class RedisConnection(asyncio.Protocol):
-    """One connection. Any number of commands may be in flight; replies arrive in order."""
+    """An asyncio connection to a Redis server. Any number of commands may be in flight; replies arrive in order."""
 
     def __init__(self) -> None:
-        self._reader = hiredis.Reader()
+        self._reader = _new_reader()
         self._waiting: deque[asyncio.Future[object]] = deque()
         self._transport: asyncio.Transport | None = None
         self._fault = "The connection closed before the reply arrived."
@@ -27,7 +64,7 @@ class RedisConnection(asyncio.Protocol):
     ) -> Self:
         """Connect, and authenticate with `token` unless it is empty. Raises `ClusterError`.
 
-        `name`: the one that the server's certificate must have, if not `host`.
+        The server's certificate must be for `name`, by default for `host`.
         """
         context = tls_context() if tls is True else tls or None
         try:
@@ -50,7 +87,7 @@ class RedisConnection(asyncio.Protocol):
         return _checked(await self._send(hiredis.pack_command(words), 1)[0])  # type: ignore[arg-type]
 
     async def execute_many(self, *commands: tuple[str, ...]) -> list[object]:
-        """Pipeline commands in one packet and return their replies. Raises the same as `execute`."""
+        """Pipeline commands in one packet and return their replies. Raises `ClusterError` if one fails."""
         packed = b"".join(hiredis.pack_command(command) for command in commands)  # type: ignore[arg-type]
         return [_checked(found) for found in await asyncio.gather(*self._send(packed, len(commands)))]
 
@@ -71,18 +108,18 @@ class RedisConnection(asyncio.Protocol):
     # --- asyncio callbacks ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The server has accepted the connection."""
+        """Keep the transport of the new connection."""
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
         """Parse replies; the last may be incomplete."""
         self._reader.feed(data)
         try:
-            while (reply := self._reader.gets()) is not False:
+            while (reply := self._reader.gets()) is not _INCOMPLETE:
                 waiting = self._waiting.popleft()
                 if not waiting.done():
                     waiting.set_result(reply)
-        except hiredis.ProtocolError, IndexError:  # IndexError: an unsolicited reply
+        except (*_MALFORMED, IndexError):  # IndexError: an unsolicited reply
             self._fault = "The server does not speak the Redis protocol."
             self.close()
 
@@ -96,13 +133,13 @@ class RedisConnection(asyncio.Protocol):
 
 
 def _checked(reply: object) -> object:
-    if isinstance(reply, hiredis.ReplyError):
+    if isinstance(reply, ErrorReply):
         raise ClusterError(str(reply))
     return reply
 
 
 async def info(connection: RedisConnection, *section: str) -> dict[str, str]:
-    """The fields of `INFO`. Raises `ClusterError`."""
+    """The fields of the server's reply to `INFO`. Raises `ClusterError`."""
     reply = await connection.execute("INFO", *section)
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
     return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
