@@ -32,7 +32,7 @@ class QuorumAdvice(msgspec.Struct, frozen=True, kw_only=True):
     quorum: int
     nodes: int
     p50_ms: float | None
-    """`None` if the probes timed out, or the cluster has a different number of nodes. Likewise `p95_ms`."""
+    """The median latency. It and `p95_ms` are `None` if the probes timed out, or the cluster has another size."""
     p95_ms: float | None
     survives_losses: int
     """Number of nodes that can fail at once without losing an acknowledged write."""
@@ -55,12 +55,12 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
     write_quorum: int | None
     quorums: list[QuorumAdvice]
     replicas: list[str]
-    """Nearest first."""
+    """The names of the replicas, the nearest first."""
     distances_ms: list[float | None]
     """Round-trip time to each replica, if the cluster reports it."""
     quorum: int
     settings: list[Suggestion]
-    """The lines that set `quorum`."""
+    """The commands that set the suggested `quorum`."""
     note: str
     withheld: str = ""
     """Why a line is missing from `settings`."""
@@ -68,7 +68,7 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
     lower_bound: bool = False
     """Whether real writes are slower than the probes; `warnings` has the reason."""
     reason: str = ""
-    """One sentence on why `quorum` is the one that the settings are for."""
+    """One sentence that explains why `quorum` is suggested."""
 
     @property
     def nodes(self) -> int:
@@ -92,7 +92,7 @@ class Advice(msgspec.Struct, frozen=True, kw_only=True):
         return _row_of(self.quorums, self.quorum, self.nodes)
 
     def is_current(self, row: QuorumAdvice) -> bool:
-        """Whether this is the current quorum."""
+        """Whether `row` describes the cluster's current quorum and size."""
         return row.quorum == self.write_quorum and row.nodes == self.nodes
 
 
@@ -170,7 +170,7 @@ def _reason(quorum: int, nodes: int) -> str:
 
 
 def _timed_out(choices: Iterable[Choice]) -> list[Choice]:
-    """The choices at which most probes timed out."""
+    """The possible quorums at which most probes timed out."""
     return [choice for choice in choices if choice.latencies_ms and _quantile(choice.latencies_ms, 0.5) is None]
 
 
@@ -187,7 +187,10 @@ def _unresponsive_warnings(probed: Probed) -> list[str]:
 
 
 def _rows(choices: Sequence[Choice]) -> list[QuorumAdvice]:
-    """The figures of each choice. A connected replica that never acknowledges does not count as a spare."""
+    """The latency and fault tolerance of each possible quorum.
+
+    A connected replica that never acknowledges does not count as a spare.
+    """
     unresponsive = len(_timed_out(choices))
     return [
         QuorumAdvice(
@@ -245,7 +248,7 @@ def table_of(advice: Advice) -> ResultTable:
 
 
 def summary_of(advice: Advice) -> list[str]:
-    """The lines that the command prints."""
+    """The lines that `retinue lab advice` prints."""
     width = max((len(setting.purpose) for setting in advice.settings), default=0)
     settings = [f"{setting.purpose.ljust(width)}  {setting.line}" for setting in advice.settings]
     return [*lines_of(table_of(advice)), *advice.cautions, *settings, advice.note]

@@ -64,7 +64,7 @@ def answer_of(advice: Advice) -> str:
 
 
 def _explanation(advice: Advice) -> Iterator[str]:
-    """Why this quorum, and how to read the plot."""
+    """The sentences that explain the suggested quorum, and how to read the plot."""
     row = advice.suggested
     if row and advice.settings and advice.is_chosen:
         if len(advice.settings) > 1:
@@ -143,7 +143,7 @@ def _draw_times(axes: Any, advice: Advice, row: QuorumAdvice, position: int) -> 
 
 
 def _latency_label(advice: Advice, row: QuorumAdvice) -> str:
-    """The latency label of a row."""
+    """The text beside a quorum's bar: its latencies, or the reason why it has none."""
     timeout = f"{TIMEOUT_MS / 1000:g} s"
     if row.nodes != advice.nodes:
         return f"cannot be measured with {advice.nodes} members"

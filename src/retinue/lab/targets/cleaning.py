@@ -13,7 +13,7 @@ from retinue.lab.targets.retinue_discovery import POLL_S, newest_leader
 from retinue.plumbing.polling import Polls
 
 TIMEOUT_S = 20.0
-"""How long to try without progress: enough for an election, and for the writes that are in flight."""
+"""How long the deletion may go without progress: enough for an election, and for the writes that are in flight."""
 
 KEYS_PER_BATCH = 1000
 
@@ -40,7 +40,7 @@ async def _retry_batch(pools: Mapping[str, Pool], prefix: str) -> int:
 
 
 async def _delete_batch(leader: Pool, prefix: str) -> int:
-    """Delete some of the keys, and return their number."""
+    """Delete one batch of the keys that begin with `prefix`, and return their number."""
 
     async def request(method: str, path: str, body: object = None) -> Any:
         return (await leader.request(method, path, body, timeout_s=TIMEOUT_S)).checked().json_object

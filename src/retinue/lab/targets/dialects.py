@@ -22,7 +22,7 @@ class Route(NamedTuple):
     path: str
     """May have `{key}` and `{value}`, also in its query."""
     template: str = ""
-    """Another JSON body than the usual one, with `{key}` and `{value}` in its strings."""
+    """A custom JSON body, with `{key}` and `{value}` in its strings. If it is empty, the body has those two fields."""
 
     def __str__(self) -> str:
         return f"{self.method} {self.path} {self.template}".rstrip()

@@ -1,4 +1,4 @@
-"""The base of HTTP targets: requests to nodes in a dialect. Subclasses interpret the responses."""
+"""The base class of HTTP targets. It sends requests by the routes of a dialect; subclasses interpret the responses."""
 
 import time
 from abc import abstractmethod
@@ -134,7 +134,7 @@ class HttpTarget(Target):
             raise ClusterError(redact(f"{node} returned no dump at {route.path}: {error}")) from None
 
     async def _request(self, node: str, method: str, path: str, body: object = None) -> Response:
-        """Send any other request to a node. Raises `ClusterError` if it does not respond."""
+        """Send a request with this method and path to a node. Raises `ClusterError` if it does not respond."""
         pool = self._pools[node]
         try:
             return await pool.request(method, path, body, timeout_s=TIMEOUT_S)

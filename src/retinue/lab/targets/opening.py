@@ -29,18 +29,18 @@ class Where:
     engine: str = ""
     """One of `ENGINES`, whose servers are started instead of retinue's."""
     followers: tuple[str, ...] = ()
-    """Their addresses, if the server does not report them or they differ from here."""
+    """The followers' addresses, if the server does not report them, or this machine reaches them at other ones."""
     dialect: str | None = None
     """The server's API, if it cannot be discovered."""
     simulated: bool = False
     token: str | None = None
-    """Sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
+    """The access token, which is sent only to `url`, `followers` and `named`; `None` reads `RETINUE_TOKEN`."""
     named: tuple[str, ...] = ()
     """All nodes that the user named. Unless `followers` fixes their roles, the first that runs stands in for `url`."""
     write_quorum: int | None = None
     """The write quorum of a server other than retinue."""
     restart: str = ""
-    """The command that restarts such a server with the write quorum `{quorum}`."""
+    """The command that restarts a server other than retinue with the write quorum `{quorum}`."""
     clean_up: bool = False
     """Whether to delete the run's keys from a running cluster. A started one is removed anyway."""
     data_parent: Path | None = None

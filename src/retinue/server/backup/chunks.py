@@ -11,7 +11,7 @@ from retinue.server.backup import streams
 from retinue.server.backup.words import Word, raw_of, word_of
 
 CHUNK_BYTES = 128 << 10
-"""The memory that the elements of one record take, about."""
+"""The approximate limit on the memory that the elements of one record take."""
 
 _SCHEMAS: dict[int, Any] = {
     HASH: list[tuple[Word, Word]],
@@ -30,14 +30,17 @@ _ELEMENTS: dict[int, Callable[[Any, Any], object]] = {
 
 
 def encode_chunks(type_: int, stored: Iterable[tuple[Any, Any]]) -> Iterator[list[Any]]:
-    """The elements for each record. A stream's head counts towards the size of the first, but is no element."""
+    """Split a collection into lists of JSON elements, one list for each record.
+
+    A stream's head counts towards the size of the first record, but is not an element.
+    """
     encode = _ELEMENTS[type_]
     for page, _ in pages_of(type_, stored, CHUNK_BYTES):
         yield [encode(field, value) for field, value in page if field or type_ != STREAM]
 
 
 def decode_chunk(type_: int, elements: list[Any], offset: int) -> Changes:
-    """The fields and values of a record that follows `offset` elements, unless it is a stream's.
+    """Decode one record of a hash, set, sorted set or list. `offset` is the number of elements in its earlier records.
 
     Raises `ValueError` and `MsgspecError`.
     """

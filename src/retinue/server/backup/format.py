@@ -23,13 +23,13 @@ from retinue.server.backup.words import Binary
 FORMAT = "retinue-backup"
 FORMAT_VERSION = 1
 COLLECTIONS_VERSION = 2
-"""Adds `ChunkRecord`. It is written only if there are collections, so that earlier releases read all other backups."""
+"""The version that adds collections. A backup gets the lowest version that it needs, so that older releases read it."""
 
 DATABASES_VERSION = 3
-"""Adds the field `db`, and keys that are not text keys. It too is written only if it is needed."""
+"""The version that adds the field `db`, and keys that are empty, very long or not UTF-8."""
 
 GROUPS_VERSION = NEWEST_VERSION = 4
-"""Adds the counters and the consumer groups of streams, likewise."""
+"""The version that adds the counters and the consumer groups of streams."""
 
 _Database = Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
 
@@ -46,7 +46,7 @@ class BackupError(RetinueError):
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The first line."""
+    """The first line of a backup, which names its format and its origin."""
 
     format: str
     format_version: int
@@ -55,15 +55,15 @@ class Header(msgspec.Struct, frozen=True):
     """The backup is the state at this version."""
     taken_ms: Annotated[int, msgspec.Meta(ge=0, lt=(1 << 53) // 1000)]
     node: str = ""
-    """The member that served it."""
+    """The member that served the backup."""
     label: str | UnsetType = UNSET
-    """The operator's name for that member."""
+    """The operator's name for the member that served the backup."""
     nodes: int | UnsetType = UNSET
     """How many members the cluster had."""
 
 
 class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
-    """One key. Exactly one of `text`, `json` and `base64` is its value."""
+    """A backup's line for a key that is not a collection. Exactly one of `text`, `json` and `base64` is its value."""
 
     key: Annotated[str, msgspec.Meta(min_length=1)] | Binary
     version: Number
@@ -89,15 +89,15 @@ class KeyRecord(msgspec.Struct, omit_defaults=True, gc=False):
 
 
 class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
-    """A part of a collection. The records of one key follow each other."""
+    """The line of a backup for one chunk of a collection. The records of one key follow each other."""
 
     key: Annotated[str, msgspec.Meta(min_length=1)] | Binary
     version: Number
     type: str
     count: Number
-    """The elements of the whole collection."""
+    """The number of elements in the whole collection."""
     offset: Number = 0
-    """The elements in its earlier records."""
+    """The number of elements in the earlier records of the collection."""
     last_id: str = ""
     max_deleted_id: str = ""
     entries_added: str = ""
@@ -111,13 +111,14 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
         return self.offset + len(self.elements)
 
     def follows(self, before: ChunkRecord) -> bool:
-        """Whether this is the next record of the same collection."""
+        """Whether this record comes directly after `before` in the same collection."""
         return self == msgspec.structs.replace(before, offset=before.end, elements=self.elements)
 
     def stored(self, known_parts: set[bytes]) -> tuple[bytes, int]:
         """The chunk as a patch, and its type. Raises `ValueError` and `msgspec.MsgspecError` unless it is valid.
 
-        All records of a key get the same `known_parts`, which is empty at first.
+        `known_parts` collects the groups, consumers and pending entries of a stream. Pass the same set, which is empty
+        at first, for all records of a key.
         """
         if self.type not in _COLLECTION_TYPES:
             raise ValueError(f"key {self.key!r} cannot have the type {self.type!r}")
@@ -133,17 +134,18 @@ class ChunkRecord(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class Trailer(msgspec.Struct, frozen=True):
-    """The last line."""
+    """The last line of a backup, which proves that it is complete."""
 
     keys: int
     sha256: str
-    """Of all earlier lines, each in UTF-8 and with one line feed."""
+    """The checksum of all earlier lines, each in UTF-8 and with one line feed."""
 
 
 class Encoder:
     """Encodes one backup: call `header`, then `records` or `parts` any number of times, then `trailer`.
 
-    Rows come with their names among `names`. Without those, they are text keys of database 0.
+    `names` translates the stored name of each row into a database and a key. Without it, each name is a key of
+    database 0.
     """
 
     def __init__(self, names: Names | None = None) -> None:
@@ -164,7 +166,10 @@ class Encoder:
         has_counters: bool = False,
         nodes: int = 0,
     ) -> bytes:
-        """The first line. `has_databases`: see `Names.needs_databases`. `has_counters`: a stream may have them."""
+        """Encode the header, with the lowest format version that can hold the keys.
+
+        `has_databases`: some key is not a text key of database 0. `has_counters`: some stream may have counters.
+        """
         needs = {COLLECTIONS_VERSION: has_collections, DATABASES_VERSION: has_databases, GROUPS_VERSION: has_counters}
         format_version = max([number for number, is_needed in needs.items() if is_needed], default=FORMAT_VERSION)
         return self._lines(
@@ -172,11 +177,11 @@ class Encoder:
         )
 
     def records(self, rows: Iterable[tuple[str, Row]]) -> bytes:
-        """The lines of these rows."""
+        """Encode these rows as lines of the backup."""
         return b"".join(self.parts(rows))
 
     def parts(self, rows: Iterable[tuple[str, Row]]) -> Iterator[bytes]:
-        """The same in parts: all strings, then each chunk when it is needed. No row is kept meanwhile."""
+        """Encode rows in parts: all strings at once, then each chunk of a collection on demand. No row is kept."""
         strings, collections = [], []
         for name, row in rows:
             db, key = _database_and_key(self._names, name)
@@ -188,7 +193,7 @@ class Encoder:
         return chain([self._lines(strings)], (self._lines([record]) for each in collections for record in each))
 
     def trailer(self) -> bytes:
-        """The last line."""
+        """Encode the trailer, with the number of keys and the checksum of all lines so far."""
         return _encode_lines([Trailer(self._keys, self._digest.hexdigest())])
 
     def _lines(self, items: Iterable[msgspec.Struct]) -> bytes:

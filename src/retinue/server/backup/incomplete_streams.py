@@ -1,4 +1,4 @@
-"""Making a stream consistent that may have lost a patch or a chunk, so that the commands can use it and skip no job."""
+"""Repairing a stream that may have lost a patch or a chunk, so that the commands can use it and skip no job."""
 
 import msgspec
 
@@ -24,7 +24,7 @@ from retinue.core.keyspace.stream_layout import (
 
 
 def made_consistent(row: Row) -> Row:
-    """The row with all that the commands expect of a stream. Any other row, and an intact stream, stay as they are."""
+    """Repair the head and the groups of the stream in `row`. Any other row, and an intact stream, stay as they are."""
     if not isinstance(row, CollectionRow) or row.encoding != STREAM:
         return row
     stream = Stream(row.collection)
@@ -43,7 +43,7 @@ def made_consistent(row: Row) -> Row:
 
 
 def rewound(row: Row) -> tuple[Row, list[Cursor]]:
-    """The row with each group at the start of its stream, and the earlier cursors of the groups that have moved.
+    """Set each group of a stream back to its start. Returns the row, and the old cursors of the groups that moved.
 
     A lost patch may have made entries pending that are behind a later cursor, so that no worker would get them.
     """
@@ -58,7 +58,7 @@ def rewound(row: Row) -> tuple[Row, list[Cursor]]:
 
 
 def _consistent(stored: dict[bytes, bytes]) -> Changes:
-    """The fields of the groups that these ordered fields belong to."""
+    """Complete the ordered fields of a stream's groups with the cursors, consumers and pending entries they imply."""
     parts = {
         kind: [decode_part(field, value) for field, value in stored.items() if field.startswith(kind)]
         for kind in (CURSORS, CONSUMERS, OWNED, PENDING)

@@ -39,7 +39,7 @@ from retinue.server.backup.format import (
 STDIN = Path("-")
 
 OnProgress = Callable[[int, float | None], None]
-"""Called now and then with the number of keys so far, and the fraction that is done if that is known."""
+"""A callback for progress. It gets the number of keys so far, and the fraction that is done if that is known."""
 
 _PROGRESS_KEYS = 4096
 _START_BYTES = 32
@@ -73,7 +73,7 @@ class BackupSummary(msgspec.Struct, frozen=True):
 
 
 class Reader:
-    """An open backup. What `rows` yields counts only once it has ended without an error."""
+    """An open backup. Its rows are verified only once `rows` has reached the end without an error."""
 
     def __init__(self, name: str, text: TextIO, fraction: Callable[[], float | None]) -> None:
         self._name, self._text, self._fraction = name, text, fraction
@@ -81,14 +81,14 @@ class Reader:
         self._line = 0
         self._line_characters = _LINE_CHARACTERS
         self._unfinished: ChunkRecord | None = None
-        """The last record, if its collection has more."""
+        """The last record that was read, if more records of its collection must follow."""
         self._known_parts: set[bytes] = set()
-        """See `ChunkRecord.stored`."""
+        """A field for each group, consumer and pending entry that has been read of the current stream."""
         self.names = Names(new_mark(os.urandom))
-        """Those of the rows. No key of the backup begins with a new mark."""
+        """Gives each key its stored name. The mark is new and random, so no key of the backup begins with it."""
         self.keys = 0
         self.elements = 0
-        """Those of all collections so far."""
+        """The number of elements in all collections so far."""
         with self._explaining():
             self.header = self._read_header()
         if self.header.format_version >= COLLECTIONS_VERSION:
@@ -121,7 +121,7 @@ class Reader:
             raise EOFError
 
     def verify(self, progress: OnProgress | None = None) -> BackupSummary:
-        """Read to the end. Raises `BackupError`."""
+        """Read the backup to its end, and verify its checksum. Raises `BackupError`."""
         for _ in self.rows(progress=progress):
             pass
         return BackupSummary(self.header, self.keys)
@@ -140,7 +140,7 @@ class Reader:
         return record.stored(self._known_parts)
 
     def _count(self, record: KeyRecord | ChunkRecord) -> bool:
-        """Count a record's key, unless it continues a collection: then return true. Raises `ValueError` at a gap."""
+        """Return whether a record continues a collection, and count its key if not. Raises `ValueError` at a gap."""
         chunk = record if isinstance(record, ChunkRecord) else None
         is_continued = chunk is not None and self._unfinished is not None and chunk.follows(self._unfinished)
         if not is_continued:
@@ -157,7 +157,7 @@ class Reader:
             raise ValueError(f"key {last.key!r} ends after {last.end} of its {last.count} elements")
 
     def _read_line(self) -> str:
-        """The next line; empty at the end. Raises `ValueError` before a line that is none fills the memory."""
+        """The next line; empty at the end. Raises `ValueError` before an endless line can fill the memory."""
         self._line += 1
         chunks, limit = [self._text.readline(MIB)], self._line_characters
         while len(chunks[-1]) == MIB and chunks[-1][-1] not in "\n\0" and len(chunks) * MIB <= limit:

@@ -24,7 +24,7 @@ from retinue.server.backup.seeding import MAX_BASE_VERSION, STAGING_NAME, seed, 
 
 
 class Source(Protocol):
-    """Like a `Reader`, for rows that come without a checksum."""
+    """Keys to restore that come without a checksum, such as those of a running Redis, and are verified once stored."""
 
     header: Header
     names: Names
@@ -32,7 +32,7 @@ class Source(Protocol):
     elements: int
 
     def rows(self, version: int, progress: OnProgress | None) -> Iterator[tuple[str, Row]]:
-        """See `Reader.rows`."""
+        """Each key's name with its row, which gets this `version`; a collection has a row for each chunk."""
 
     def verify_stored(self, slices: Iterable[Slice]) -> None:
         """Raise `BackupError` unless the new store, which has these slices, may be used."""
@@ -42,15 +42,15 @@ class Restored(msgspec.Struct, frozen=True):
     """The result of a restore."""
 
     header: Header
-    """That of the backup."""
+    """The header of the backup."""
     keys: int
     expired: int
-    """Keys that were left out, because their TTL has passed."""
+    """The number of keys that were left out, because their TTL has passed."""
     cluster_id: str
     version: int
     """The version of all restored keys."""
     elements: int = 0
-    """Those of all collections in the backup."""
+    """The number of elements in all collections of the backup."""
 
 
 def has_data(data_dir: Path) -> bool:
@@ -105,7 +105,10 @@ def restore_into(
 
 
 def _base_version(header: Header, now_ms: int) -> int:
-    """The microseconds since 1970, which no cluster's versions overtake, and at least more than the backup's."""
+    """The first version of the new cluster: the microseconds since 1970, or more if the backup's version needs it.
+
+    No cluster's versions grow faster than the clock, so the new versions are above all those of the old cluster.
+    """
     base = max(now_ms, header.taken_ms, header.version // BASE_STEP + 1) * BASE_STEP
     if base > MAX_BASE_VERSION:
         raise BackupError(f"The new cluster would begin at version {base}, which is too high: check the clock.")

@@ -52,7 +52,10 @@ def save(
 def stream(
     client: Client, sink: IO[bytes], *, stale: bool = False, progress: OnProgress | None = None
 ) -> BackupSummary:
-    """Write a backup to a pipe, and verify it on the way. Raises as `save` does; `sink` then has no valid backup."""
+    """Write a backup to a pipe, and verify it on the way.
+
+    Raises `BackupError`, and the errors of a read; `sink` then has no valid backup.
+    """
     with _download(client, stale=stale) as chunks:
         tee = _Tee(chunks, sink)
         try:
@@ -65,7 +68,7 @@ def stream(
 
 
 class _Tee(io.RawIOBase):
-    """Reads chunks, and writes each to `sink` as well."""
+    """A readable stream of `chunks` that also writes each chunk to `sink`."""
 
     def __init__(self, chunks: Iterator[bytes], sink: IO[bytes]) -> None:
         self._chunks, self._sink, self._rest = chunks, sink, memoryview(b"")
@@ -111,7 +114,7 @@ def _target(file: Path) -> Path:
 
 
 def _header_of(file: Path) -> Header | None:
-    """The header of a backup; `None` if the file is missing or is none."""
+    """The header of a backup; `None` if the file is missing or is not a backup."""
     try:
         with open_backup(file) as reader:
             return reader.header
@@ -120,7 +123,7 @@ def _header_of(file: Path) -> Header | None:
 
 
 def _partial_name(directory: Path) -> Path:
-    """A new name for an unfinished file. Those that killed backups have left are deleted."""
+    """Choose a name for an unfinished backup, and delete the unfinished files that killed commands have left."""
     for stray in directory.glob(_PARTIAL.format("*")):
         with suppress(OSError):
             remove_temporary(stray, wait=False)
@@ -128,7 +131,7 @@ def _partial_name(directory: Path) -> Path:
 
 
 def _keep_foreign(target: Path, new: Header) -> Path | None:
-    """If `target` is a backup of another cluster, put the time when it was taken into its name, and return that."""
+    """If `target` is a backup of another cluster, add its timestamp to its name, and return the new path."""
     old = _header_of(target)
     if old is None or old.cluster_id == new.cluster_id:
         return None

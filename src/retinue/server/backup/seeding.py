@@ -29,7 +29,7 @@ from retinue.plumbing.platforms import sync_path
 STAGING_NAME = "restoring"
 SLICE_BYTES = 128 << 10
 MAX_BASE_VERSION = (1 << 53) - (1 << 48)
-"""Leaves room for the writes of the new cluster, whose versions stay below 2^53."""
+"""The highest first version of a new cluster. It leaves room for writes, whose versions must stay below 2^53."""
 
 
 @contextmanager

@@ -1,5 +1,6 @@
-"""A stream in a backup. Its elements are its entries, and then the parts of its groups without their index.
+"""A stream in a backup. Its elements are its entries, and then its *parts*: groups, consumers and pending entries.
 
+The index of pending entries by consumer is left out, and is rebuilt when they are read.
 Counts are text, because they may be too large for the numbers of other tools.
 """
 
@@ -29,7 +30,7 @@ from retinue.core.keyspace.stream_layout import (
 from retinue.server.backup.words import Word, raw_of, word_of
 
 _MAX_COUNT = MAX_DELIVERIES
-"""The highest count that a command takes."""
+"""The highest value that a stream command accepts for a counter."""
 
 _Time = Annotated[int, msgspec.Meta(ge=UNKNOWN, le=(1 << 63) - 1)]
 
@@ -59,20 +60,20 @@ _ELEMENTS = list[tuple[str, list[Word]] | _Group | _Consumer | _Pending]
 
 
 def encode_head(head: Head) -> dict[str, Any]:
-    """The fields that each record of the stream has."""
+    """Encode a stream's last id and counters as the JSON fields that each of its records repeats."""
     counters = {"max_deleted_id": _text(head.max_deleted_id), "entries_added": str(head.entries_added)}
     return {"last_id": _text(head.last_id)} | (counters if head.has_counters else {})
 
 
 def decode_head(last_id: str, max_deleted_id: str, entries_added: str) -> Head:
-    """The inverse of `encode_head`; an absent field is empty. Raises `ValueError`."""
+    """Decode a stream's head from the fields of a record, where an absent field is "". Raises `ValueError`."""
     if not (max_deleted_id or entries_added):
         return Head(_id("last_id", last_id))
     return Head(_id("last_id", last_id), _id("max_deleted_id", max_deleted_id), _count("entries_added", entries_added))
 
 
 def encode_element(field: bytes, value: bytes) -> object:
-    """An entry, or a part of a group."""
+    """Encode one stored field of a stream as a JSON element: an entry, a group, a consumer or a pending entry."""
     if not is_group_field(field):
         return _text(field), [word_of(word) for word in decode_words(value)]
     part = decode_part(field, value)
@@ -85,9 +86,9 @@ def encode_element(field: bytes, value: bytes) -> object:
 
 
 def decode_elements(head: Head, elements: list[Any], known: set[bytes]) -> Changes:
-    """The fields and values of a record. Raises `ValueError` and `MsgspecError`.
+    """Decode the elements of a stream's record into stored fields and values. Raises `ValueError` and `MsgspecError`.
 
-    `known` has a field for each part in the stream's earlier records, and gets those of this one.
+    `known` has a field for each group, consumer and pending entry of the earlier records. This record's are added.
     """
     changes = {LAST_ID: head.encode()}
     for element in msgspec.convert(elements, _ELEMENTS):
@@ -104,10 +105,10 @@ def decode_elements(head: Head, elements: list[Any], known: set[bytes]) -> Chang
 
 
 def with_valid_counters(head: Head, changes: Changes) -> Changes:
-    """A whole stream whose counters the commands can go on from. Raises `ValueError` if its head contradicts the rest.
+    """Check a whole stream against its head, and cap its groups' counters. Raises `ValueError` on a contradiction.
 
-    The counts of its groups stop at the highest that a command takes: reads can have raised them above it. A restore
-    does not use this, because a backup must hold any state, such as that of an import or of an earlier salvage.
+    The cap is the highest value that a command accepts, which reads can have exceeded. A restore does not use this
+    function, because a backup must hold any state, such as that of an import or of an earlier salvage.
     """
     parts = [decode_part(field, value) for field, value in changes.items() if is_group_field(field)]
     length = len(changes) - len(parts) - 1

@@ -1,4 +1,4 @@
-"""What a recovery and a salvage make of the entries above a node's trusted prefix, which may have been acknowledged."""
+"""The entries above a node's trusted prefix that a recovery or a salvage keeps, as they may have been acknowledged."""
 
 from collections.abc import Iterable, Mapping
 

@@ -1,4 +1,4 @@
-"""Bytes in a backup: text if they are UTF-8, and otherwise base64."""
+"""A *word* is a byte string as a backup's JSON has it: text if the bytes are UTF-8, and otherwise base64."""
 
 import msgspec
 
@@ -13,7 +13,7 @@ Word = str | Binary
 
 
 def word_of(raw: bytes) -> Word:
-    """These bytes as a backup has them."""
+    """Encode bytes for a backup: as text if they are UTF-8, and otherwise as `Binary`."""
     try:
         return raw.decode()
     except UnicodeDecodeError:
@@ -21,5 +21,5 @@ def word_of(raw: bytes) -> Word:
 
 
 def raw_of(word: Word) -> bytes:
-    """The inverse of `word_of`."""
+    """Decode a text or a `Binary` of a backup into its bytes."""
     return word.encode() if isinstance(word, str) else word.base64

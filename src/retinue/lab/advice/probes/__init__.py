@@ -50,20 +50,20 @@ class Probed(msgspec.Struct, frozen=True, kw_only=True):
     cluster: str
     choices: list[Choice]
     replicas: list[str]
-    """Fastest to acknowledge first."""
+    """The names of the replicas, the fastest to acknowledge first."""
     settings: tuple[tuple[str, str], ...]
     """Pairs of purpose and command that set another quorum.
 
     Both are format strings with the field `quorum`, so escape names in them with `literal`.
     """
     note: str
-    """What the figures never cover."""
+    """A caveat on what the measured latencies do not cover."""
     distances_ms: list[float | None] = []
     """Round-trip time to each replica, if the cluster reports it."""
     write_quorum: int | None = None
     """The current quorum; `None` if each write chooses its own, or no choice describes the configuration."""
     configured: int = 0
-    """The number in the setting that `settings` would replace."""
+    """The quorum in the cluster's current setting, which the commands in `settings` would replace."""
     withheld: str = ""
     """Why a possibly unsafe line is missing from `settings`."""
     warnings: list[str] = []
@@ -94,7 +94,7 @@ def rounds(probes: int) -> Iterator[int]:
 async def probe_each(
     replicas: Sequence[str], probes: int, probe: Callable[[int], Awaitable[tuple[float, Iterable[str]]]]
 ) -> tuple[list[Choice], list[str]]:
-    """Probe every quorum in each round, one probe at a time. Returns `choices` and `replicas` of `Probed`.
+    """Probe every quorum in each round, one at a time. Returns their latencies, and the replicas, the fastest first.
 
     `probe` takes the quorum, and returns its latency in ms and the replicas that had acknowledged by then.
     """

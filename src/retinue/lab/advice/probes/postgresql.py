@@ -55,7 +55,7 @@ FROM pg_settings WHERE name = 'synchronous_standby_names'
 _MESSAGE = (
     "SELECT set_config('synchronous_commit', 'local', true), pg_logical_emit_message(true, 'retinue-lab-advice', '')"
 )
-"""The setting ends with this statement's own transaction."""
+"""The statement of a probe. Its change of `synchronous_commit` ends with its own transaction."""
 
 
 async def probe(url: SplitResult, probes: int) -> Probed:
@@ -182,7 +182,7 @@ async def _probe(connection: Any, standbys: Mapping[int, str]) -> tuple[float, d
         polled_ms = elapsed_ms()
         for (pid,) in flushed:
             if flushed_ms.get(pid) == NEVER_MS:
-                flushed_ms[pid] = (earlier_ms + polled_ms) / 2  # It flushed between the two polls.
+                flushed_ms[pid] = (earlier_ms + polled_ms) / 2  # The standby flushed between the two polls.
         earlier_ms = polled_ms
         await asyncio.sleep(max(MIN_POLL_S, POLL_FRACTION * polled_ms / 1000))
     return local_ms, flushed_ms

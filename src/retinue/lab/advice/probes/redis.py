@@ -142,7 +142,7 @@ def _offsets(fields: dict[str, str]) -> dict[str, int]:
     for number in range(int(fields.get("connected_slaves", 0))):
         replica = dict(part.split("=", 1) for part in fields.get(f"slave{number}", "").split(",") if "=" in part)
         if replica.get("state") == "online":
-            address = f"{replica['ip']}:{replica['port']}"  # Replicas behind one gateway have the same.
+            address = f"{replica['ip']}:{replica['port']}"  # Replicas behind one gateway share an address.
             found[f"{address} (replica {number + 1})" if address in found else address] = int(replica["offset"])
     return found
 

@@ -1,6 +1,6 @@
 """Analysis of PostgreSQL's `synchronous_standby_names` on one primary, and whether a new value is safe to suggest.
 
-A line is suggested only if it changes nothing but the number: the setting is empty, or is `ANY k` of exactly the
+A new value is suggested only if it changes nothing but the number: the setting is empty, or is `ANY k` of exactly the
 streaming standbys. Any other value may express an intent that is not visible from here.
 """
 
@@ -31,7 +31,7 @@ class Receiver(NamedTuple):
 
     pid: int
     name: str
-    """Its `application_name`."""
+    """The receiver's `application_name`."""
     role: ReceiverKind
 
     def __str__(self) -> str:
@@ -65,7 +65,7 @@ class Replication:
 
     receivers: list[Receiver]
     setting: str
-    """`synchronous_standby_names`."""
+    """The value of `synchronous_standby_names`."""
     level: str | None
     """The server's `synchronous_commit`; `None` if this connection overrides it, which hides it."""
     overrides: list[str]
@@ -80,7 +80,7 @@ class Replication:
 
     @property
     def wanted(self) -> StandbyNames:
-        """The parsed setting."""
+        """The parsed value of `synchronous_standby_names`."""
         return StandbyNames.parse(self.setting)
 
     @property
@@ -126,7 +126,7 @@ class Replication:
         return found
 
     def why_no_line(self) -> str:
-        """Why `lines` might weaken or stall the cluster, or have no effect; empty if they are safe."""
+        """Why setting a new quorum might weaken or stall the cluster, or have no effect; empty if it is safe."""
         return self._why_other_settings_interfere() or self._why_names_are_unsafe() or self._why_more_would_change()
 
     def _why_other_settings_interfere(self) -> str:

@@ -26,7 +26,7 @@ from retinue.plumbing.redaction import redact
 TIMEOUT_S = 5.0
 
 FEWEST_ROUND_TRIPS = 40
-"""A member samples its round-trip time to each peer four times a minute. The first samples are too small."""
+"""The samples that a mean round-trip time needs. A member takes four a minute, and its first ones are too low."""
 
 _ROUND_TRIPS = re.compile(
     r'^etcd_network_peer_round_trip_time_seconds_(sum|count)\{To="([0-9a-f]+)"\} (\S+)$', re.MULTILINE
@@ -53,7 +53,7 @@ class Gateway:
         self._secrets: list[str] = []
 
     async def log_in(self, user: str, password: str) -> None:
-        """Authenticate all further requests as this user. Raises the same as `request`."""
+        """Authenticate all further requests as this user. Raises a `RetinueError` if that fails."""
         self._secrets.append(password)
         body = await self.request("/v3/auth/authenticate", {"name": user, "password": password})
         self._secrets.append(body["token"])
@@ -101,7 +101,7 @@ class Gateway:
         return ClusterError(f"The etcd at {self.url} refused {path}: {why}.")
 
     async def status(self) -> dict[str, Any]:
-        """The member's status. Raises the same as `request`."""
+        """The member's status. Raises a `RetinueError` if the request fails."""
         return await self.request("/v3/maintenance/status", {})
 
     async def round_trips_ms(self) -> dict[str, float]:
@@ -141,7 +141,7 @@ class Gateway:
 OPTIONS = {"heartbeat-interval": "200", "election-timeout": "2000", "log-level": "error"}
 
 SHORTEST_ENTRY_BYTES = 58
-"""The smallest chunk with a write: an empty value under a one-letter key. Shorter ones are commit notifications."""
+"""The size of a chunk with the smallest write: a one-letter key, no value. Shorter chunks only announce commits."""
 
 
 class EntriesProxy(DelayProxy):
@@ -263,7 +263,7 @@ async def _serves(port: int) -> bool:
 
 
 class EtcdTarget(EngineTarget):
-    """Puts go to the leader; reads go to any member and are served locally."""
+    """The target for etcd. Puts go to the leader; reads go to any member and are served locally."""
 
     hides_undecided = True
     _servers: EtcdServers
@@ -297,7 +297,7 @@ class EtcdTarget(EngineTarget):
             await leader.request("/v3/kv/put", name | {"value": in_base64(value)}, timeout_ms / 1000)
 
     async def value_of(self, node: str, key: str) -> str | None:
-        """Serializable read at one member."""
+        """A key's value on one member, by a serializable read; `None` if the key is absent."""
         found = await self._read(node, {"key": in_base64(key)})
         return _text(found[0].get("value", "")) if found else None
 

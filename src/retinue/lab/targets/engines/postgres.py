@@ -157,7 +157,7 @@ def _configure(server: Path, setting: str, value: str) -> None:
 
 
 class PostgresTarget(PromotingTarget):
-    """Each client has its own connection, because a waiting commit blocks the rest of its connection."""
+    """The target for PostgreSQL. Each client has its own connection, because a waiting commit blocks a connection."""
 
     _servers: PostgresServers
 
@@ -219,7 +219,7 @@ class PostgresTarget(PromotingTarget):
         await self.execute(node, "SELECT pg_promote()")
 
     async def value_of(self, node: str, key: str) -> str | None:
-        """Read at one server."""
+        """A key's value on one server; `None` if the key is absent."""
         rows = await self.execute(node, _READ, key)
         return rows[0][0] if rows else None
 

@@ -21,7 +21,7 @@ PACKAGES: Final = {
     "postgres": "postgresql 18.*",
     "etcd": "etcd 3.4.*",
 }
-"""The package with each program, in the release series that the tests run against."""
+"""The conda-forge package of each program, in the release series that the tests run against."""
 
 DEBIAN: Final = "usr/lib/postgresql/*/bin"
 """Where Debian keeps programs that are not on the path."""

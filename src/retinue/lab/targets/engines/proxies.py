@@ -66,7 +66,7 @@ class DelayProxy:
             self._serving.discard(task)
 
     async def recognise(self, connected: asyncio.StreamReader) -> tuple[str | None, bytes]:
-        """Identify the replica, or `None` for an undelayed connection. Also returns the bytes read to do so."""
+        """Return the name of the replica that has connected, or `None` for no delay, and the bytes read to find out."""
         return self._replica, b""
 
     def is_data(self, chunk: bytes) -> bool:

@@ -40,7 +40,7 @@ _POLL_S = 0.05
 
 
 class Servers(ABC):
-    """The servers run for the `async with` block, and leave nothing behind, however this program ends.
+    """An engine's server processes, which run for an `async with` block and leave nothing, however this program ends.
 
     `network`: if given, a proxy in front of each replica delays what the primary sends to it. `parent`: where their
     folder is created. `ports` has the primary's port, then the replicas'.
@@ -155,9 +155,9 @@ class Servers(ABC):
 
 
 class EngineTarget(Target):
-    """Base target for such servers; each engine implements writes and reads.
+    """The base class of targets on another engine's servers. Each engine implements the writes and reads.
 
-    `engine`: its name and version.
+    `engine`: the engine's name and version.
     """
 
     deletes = True

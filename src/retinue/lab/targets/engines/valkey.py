@@ -28,7 +28,7 @@ OPTIONS = {
     "client-output-buffer-limit": "replica 0 0 0",
 }
 SYNCED = {"appendonly": "yes", "appendfsync": "always", "auto-aof-rewrite-percentage": "0"}
-"""Each server syncs a write before it confirms it."""
+"""The options with which each server syncs a write before it confirms it."""
 
 
 class ValkeyServers(Servers):
@@ -84,7 +84,7 @@ class ValkeyServers(Servers):
 
 
 class ValkeyTarget(PromotingTarget):
-    """Each client has its own connection, because `WAIT` blocks the rest of its connection."""
+    """The target for Valkey. Each client has its own connection, because `WAIT` blocks a connection."""
 
     def __init__(self, servers: ValkeyServers, engine: str) -> None:
         super().__init__(servers, engine)
@@ -127,7 +127,7 @@ class ValkeyTarget(PromotingTarget):
         await self._readers[node].execute("REPLICAOF", "NO", "ONE")
 
     async def value_of(self, node: str, key: str) -> str | None:
-        """Read at one server."""
+        """A key's value on one server; `None` if the key is absent."""
         return _text(await self._readers[node].execute("GET", key))
 
     async def dump(self, node: str) -> dict[str, Cell]:

@@ -44,7 +44,7 @@ class ApiOperation(NamedTuple):
     path: str
     query: tuple[str, ...]
     fields: tuple[str, ...]
-    """Of its JSON body."""
+    """The names of the fields in the operation's JSON body."""
 
 
 def with_placeholders(path: str) -> str:
@@ -163,7 +163,7 @@ def _is_harmless(path: str) -> bool:
 
 
 def _write_forms(path: str) -> Iterator[Route]:
-    """The places for key and value: the JSON body, the query, or the path."""
+    """The routes that may write at `path`, with the key and the value in the JSON body, the query, or the path."""
     methods = ("PUT", "POST") if "{key}" in path else ("POST", "PUT")
     yield from (Route(method, path) for method in methods)
     if "{value}" not in path:

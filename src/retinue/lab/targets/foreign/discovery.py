@@ -1,4 +1,4 @@
-"""API discovery by trial: a write and a read belong together if a value that went in comes out, and no other key's.
+"""API discovery by trial: a write route and a read route match if the read returns the written value, and no other.
 
 The values are unique, so they can be found in a response of any schema. Their keys begin with `PROBE_PREFIX`.
 """
@@ -39,15 +39,15 @@ class Api:
     dialect: Dialect
     receipts: Receipts = field(default_factory=Receipts)
     reader: ReadRoute | None = None
-    """`None` if the user named the dialect and the server stored no value."""
+    """The route that reads at the leader; `None` if the user named the dialect and the server stored no value."""
     dumper: Dumper | None = None
     follower_reader: ReadRoute | None = None
-    """`None` if no route is known to read at a follower."""
+    """The route that reads at a follower; `None` if none is known."""
     follower_dumper: Dumper | None = None
     is_replicated: bool = False
-    """A value reached a follower."""
+    """Whether a written value reached a follower."""
     unreadable: str = ""
-    """Why there is no `reader`, unless it is that every write fails."""
+    """Why there is no `reader`; empty if there is one, or if every write fails."""
 
 
 class TrialWrite(NamedTuple):
@@ -83,7 +83,7 @@ class DiscoveryOptions(NamedTuple):
     named: Dialect | None = None
     """The user's dialect: its write is used, and its other routes are tried first."""
     source_paths: Sequence[str] = ()
-    """See `Candidates`."""
+    """URL paths from the server's source code. Giving any also permits trials that are unsafe on a server in use."""
     wants_dump: bool = True
     write_timeout_s: float = 12.0
 
@@ -194,7 +194,7 @@ class _Trial:
         return TrialWrite(route, key, value, response)
 
     async def _confirm(self, first: TrialWrite) -> Api | None:
-        """The API with this write route, if its value can be read."""
+        """Discover the rest of the API from the trial write `first`; `None` if no route returns its value."""
         leader = self._leader
         if not (await self._find_read(leader, first, self._reads) or await self._find_dump(leader, first, self._dumps)):
             return None
@@ -207,7 +207,7 @@ class _Trial:
             await self._read_followers(api, first, second)
         written = [first, second]
         if first.response is not None:
-            written.append(await self._write(first.route, first.key))  # an overwrite may have other words
+            written.append(await self._write(first.route, first.key))  # an overwrite may get another response
             await self._find_delete(api, written[-1], second)
         for attempt in written:
             response = attempt.response
@@ -240,7 +240,7 @@ class _Trial:
     async def _responses(
         self, pool: Pool, routes: Iterable[Route], key: str = ""
     ) -> AsyncIterator[tuple[Route, Response]]:
-        """Send the first request, then the others a few at a time. Give up when a second batch times out."""
+        """Yield each route's response: the first alone, the others in batches. Stops once two batches time out."""
         waiting = iter(routes)
         stalls = 0
         for size in itertools.chain([1], itertools.repeat(CONCURRENCY)):
@@ -312,7 +312,7 @@ class _Trial:
     # --- deletes ---
 
     async def _find_delete(self, api: Api, kept: TrialWrite, doomed: TrialWrite) -> None:
-        """Add the route after which one key is gone and the other is not. It then removes the other too."""
+        """Add to `api` the route that deletes the key of `doomed` and not that of `kept`. Then delete `kept` too."""
         reader, leader = api.reader, self._leader
         assert reader is not None
         named = [self._named.delete] if self._named and self._named.delete else []

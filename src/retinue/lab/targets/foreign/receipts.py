@@ -1,4 +1,4 @@
-"""Responses of other servers to writes. A 2xx acknowledges a write, unless its words report a failure."""
+"""Responses of other servers to writes. A 2xx acknowledges a write, unless its body reports a failure."""
 
 import re
 from collections.abc import Mapping
@@ -8,7 +8,7 @@ from retinue.core.events import Outcome
 from retinue.lab.targets.foreign.schemas import document_of
 
 Words = Mapping[str, str | bool]
-"""The truth values and texts of a response by field, without what changes from write to write."""
+"""The booleans and strings of a response by field, without the key, the value and numbers, which vary by write."""
 
 MAX_FIELDS = 100
 MAX_TEXT_CHARS = 1000
@@ -22,7 +22,7 @@ _WARNING = re.compile(rf"{_FAILURE.pattern}|partial|degraded|\bonly\b|unable|war
 
 
 def words_of(response: Response, key: str, value: str | None) -> Words:
-    """The words of the response to this write: its fields, and those of the objects in them."""
+    """Extract the booleans and strings from the response to a write, including those in its `data` and `result`."""
     document = document_of(response)
     fields = dict(list(document.items())[:MAX_FIELDS]) if isinstance(document, dict) else {"": document}
     for name in ("data", "result"):
@@ -38,7 +38,7 @@ def words_of(response: Response, key: str, value: str | None) -> Words:
 
 
 def reports_failure(words: Words) -> bool:
-    """Whether the words say outright that the write failed, as `"success": false` and `"status": "error"` do."""
+    """Whether a response's fields state that the write failed, as `"success": false` and `"status": "error"` do."""
     verdicts = [word for name, word in words.items() if _VERDICT_FIELD.fullmatch(name)]
     if verdicts:
         return any(word is False or (isinstance(word, str) and _FAILURE.search(word)) for word in verdicts)
@@ -46,7 +46,7 @@ def reports_failure(words: Words) -> bool:
 
 
 class Receipts:
-    """What the responses to healthy writes have in common."""
+    """Learns how a healthy server responds to writes, and judges later responses by that."""
 
     def __init__(self) -> None:
         self._common: dict[str, str | bool] | None = None
@@ -58,18 +58,18 @@ class Receipts:
         return self._common is not None
 
     def learn(self, words: Words) -> None:
-        """Add the response to a write that was acknowledged by a healthy cluster."""
+        """Learn from the fields of a response with which a healthy cluster has acknowledged a write."""
         known = words if self._common is None else self._common
         self._common = {name: word for name, word in known.items() if words.get(name) == word}
         self._usual_warnings |= _warnings(words)
 
     def is_usual(self, words: Words) -> bool:
-        """Whether a response has all the words that healthy ones share, and no new warning."""
+        """Whether a response has all the field values that healthy responses share, and no failure or new warning."""
         same = all(words.get(name) == word for name, word in (self._common or {}).items())
         return same and not reports_failure(words) and not _warnings(words) - self._usual_warnings
 
     def outcome(self, response: Response, key: str, value: str | None) -> Outcome:
-        """The outcome of a put, or of a delete (`None`)."""
+        """Judge by its response whether a write was committed. For a delete, `value` is `None`."""
         if 400 <= response.status < 500:
             # Some servers use these for a missed quorum, when the leader has long stored the write.
             return Outcome.UNKNOWN if response.status in (400, 408, 409, 412, 424) else Outcome.NOT_WRITTEN

@@ -15,9 +15,9 @@ Path = tuple[str | int | None, ...]
 
 MAX_DEPTH = 8
 MAX_TEXT_CHARS = 4096
-"""A value is looked for in this much of a text."""
+"""The number of characters at the start of a string that are searched for a value."""
 CONTEXT_CHARS = 12
-"""A value within prose is recognised by this much text on each side."""
+"""The number of characters on each side by which a value inside a longer string is recognised."""
 
 
 def document_of(response: Response) -> Any:
@@ -96,7 +96,7 @@ class DumpSchema(NamedTuple):
 
     rows: Path
     key: Path | None
-    """`None` if the rows are the fields of an object, named by their keys."""
+    """The path of the key in a row; `None` if the rows are the fields of an object, named by their keys."""
     value: ValueSchema
 
     @classmethod
@@ -153,7 +153,7 @@ class ReadRoute(NamedTuple):
         return None if value is None or value.replace(key, "{key}") in self.absent_values else value
 
     def knowing_absent(self, response: Response, key: str) -> ReadRoute:
-        """This reader, having learned from the response for a key that is absent."""
+        """A copy of this route that recognises an absent key, given the response for such a key."""
         if not 200 <= response.status < 300:
             return self._replace(absent_status=response.status)
         value = self.value_in(response, key)
@@ -167,7 +167,7 @@ class Dumper(NamedTuple):
     route: Route
     schema: DumpSchema
     has_deleted: bool = False
-    """It still lists the values of deleted keys, so only its keys can be used."""
+    """Whether the dump still lists the values of deleted keys, so that only its keys can be used."""
 
     def values_in(self, response: Response) -> dict[str, str]:
         """All values by key. Raises `ValueError` if the dump failed."""

@@ -99,7 +99,7 @@ class ForeignServer(HttpTarget):
         return await self._read(node, key, "", self.read_timeout_s)
 
     def reader(self, node: str) -> ReadRoute:
-        """The way to read at a node. Raises `ClusterError` if none is known."""
+        """The route and the response schema for reads at a node. Raises `ClusterError` if none is known."""
         reader = self.api.reader if node == self._leading else self.api.follower_reader
         if reader is None:
             raise ClusterError(self._cannot_read(node))

@@ -34,18 +34,18 @@ RELEASED = b"released"
 
 
 def info_of(reply: list[Any]) -> Info:
-    """The fields of a reply."""
+    """Convert a reply of `XINFO`, in which names and values alternate, to a dictionary."""
     return dict(zip(reply[::2], reply[1::2], strict=True))
 
 
 def head_of(info: Info) -> Head:
-    """The head of a stream."""
+    """The last id and the counters of a stream, from the reply to `XINFO STREAM`."""
     last_id, max_deleted_id = _id(info[b"last-generated-id"]), _id(info.get(b"max-deleted-entry-id", b"0-0"))
     return Head(last_id, max_deleted_id, _unsigned(info.get(b"entries-added") or info[b"length"]))
 
 
 def group_pages(connection: Connection, key: bytes, group: Info, last_id: bytes) -> Iterator[Changes]:
-    """The fields of a group, with its pending entries up to `last_id`."""
+    """Read a consumer group as stored fields: its cursor, its consumers, and its pending entries up to `last_id`."""
     name, read = group[b"name"], group.get(b"entries-read")
     yield Cursor(name, _id(group[b"last-delivered-id"]), UNKNOWN if read is None else _unsigned(read)).fields()
     consumers: dict[bytes, Consumer] = {}
@@ -70,7 +70,7 @@ def group_pages(connection: Connection, key: bytes, group: Info, last_id: bytes)
 
 
 def without_times(field: bytes, value: bytes) -> tuple[object, ...]:
-    """What two passes must agree on in a part of a group. Its times come from idle times, and so differ."""
+    """A stored cursor, consumer or pending entry without its timestamps, which differ between two passes."""
     part = decode_part(field, value)
     if isinstance(part, PendingEntry):
         return field, part.consumer, part.deliveries
@@ -91,7 +91,7 @@ def _pending(connection: Connection, key: bytes, group: bytes, last_id: bytes) -
 
 
 def _time_ms(idle_ms: int) -> int:
-    """The time by this machine's clock, so that an idle time stays as it is if the source's clock differs."""
+    """Convert an idle time to a timestamp by this machine's clock, because the source's clock may differ."""
     return UNKNOWN if idle_ms == UNKNOWN else max(now_ms() - idle_ms, 0)
 
 
@@ -104,5 +104,5 @@ def _deliveries(count: int) -> int:
 
 
 def _unsigned(count: int) -> int:
-    """A server shows a count from 2^63 on as a negative number."""
+    """Convert a count to unsigned: a server reports a count from 2^63 on as a negative number."""
     return count % (1 << 64)

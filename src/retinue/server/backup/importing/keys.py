@@ -44,12 +44,12 @@ Content = bytes | Iterable[Changes]
 
 
 def now_ms() -> int:
-    """The time since 1970."""
+    """The wall-clock time, in milliseconds since 1970."""
     return time.time_ns() // 1_000_000
 
 
 class KeyReader:
-    """Reads keys, and notes those that a cluster with this limit on values cannot take. Raises `BackupError`."""
+    """Reads the source's keys, and adds to `found` those that the cluster cannot take. Raises `BackupError`."""
 
     def __init__(self, connection: Connection, value_bytes: int, found: obstacles.Obstacles) -> None:
         self.server = Server(connection)
@@ -57,10 +57,10 @@ class KeyReader:
         self._connection, self._value_bytes = connection, value_bytes
         self._checks_field_ttls = self.server.may_have_field_ttls
         self._collection_bytes = PAGE_BYTES
-        """The room that a collection gets in the next pipeline."""
+        """The estimated size of each collection in the next pipeline."""
 
     def read(self) -> Iterator[tuple[Key, Content]]:
-        """Each key with its content, which must be used before the next. Like `SCAN`, this may repeat a key."""
+        """Yield each key with its content, which must be consumed before the next key. A key may come twice."""
         for database in self.server.databases:
             if database:  # A server with only database 0 may refuse `SELECT`.
                 self._connection.call(b"SELECT", b"%d" % database)
@@ -73,7 +73,7 @@ class KeyReader:
                 self._connection.call(b"SELECT", b"0")
 
     def _look_up(self, database: int, raws: list[bytes]) -> list[Key]:
-        """The keys with their types and TTLs."""
+        """Look up the type and the TTL of each key. Keys that have vanished or cannot be imported are left out."""
         connection, keys, sent_ms = self._connection, [], now_ms()
         replies = connection.exchange([(word, raw) for raw in raws for word in (b"TYPE", b"PTTL")])
         received_ms, checked = now_ms(), map(connection.checked, replies)
@@ -97,7 +97,7 @@ class KeyReader:
         return keys
 
     def _pipelines(self, keys: list[Key]) -> Iterator[list[Key]]:
-        """The keys in groups of about `PIPELINE_BYTES`."""
+        """Split the keys into lists whose values take about `PIPELINE_BYTES`."""
         lengths = iter(self._connection.exchange([(b"STRLEN", key.raw) for key in keys if key.type == STRING]))
         group, held_bytes = [], 0
         for key in keys:
@@ -155,7 +155,7 @@ class KeyReader:
     def _stream_pages(
         self, key: Key, first: ElementPage, info: groups.Info, found: list[groups.Info]
     ) -> Iterator[Changes]:
-        """The head, the entries up to its last id, and the groups that were `found`."""
+        """The pages of a stream: its head, its entries up to the head's last id, and the consumer groups in `found`."""
         head = groups.head_of(info)
         yield {LAST_ID: head.encode()}
         for entries in self._pages(key, first):

@@ -1,4 +1,4 @@
-"""What an application has used on the source, and will miss on the new cluster."""
+"""Warnings about features of Redis that an application has used on the source, and that the new cluster lacks."""
 
 import re
 from collections.abc import Sequence, Set
@@ -13,14 +13,17 @@ _ADMINISTRATIVE = re.compile(
     r"|migrate|module|monitor|pfdebug|pfselftest|replicaof|restore-asking|save|shutdown|slaveof)(\|.*)?"
     r"|client\|(capa|import-source|pause|unblock|unpause)|function\|(dump|list|stats)|script\|(debug|show)|.*\|help"
 )
-"""The commands of operators and their tools. The source has flags for these, but a reader may not call `COMMAND`."""
+"""The commands of operators and their tools. `COMMAND` would flag them, but a read-only user may not call it."""
 
 _OWN = {"hpttl"}
 """The commands that an import sends, and the cluster lacks."""
 
 
 def missing_features(server: Server, hyperloglogs: Sequence[str], commands: Set[str]) -> list[str]:
-    """The warnings for a source with these described keys, and a cluster whose commands have these full names."""
+    """Return a warning for each feature that the source uses and retinue lacks.
+
+    `hyperloglogs` has the formatted keys of that type, and `commands` the full names of retinue's commands.
+    """
     url, info, found = server.url, server.info, []
     if lacking := sorted(name for name in server.served - commands - _OWN if not _ADMINISTRATIVE.fullmatch(name)):
         found.append(

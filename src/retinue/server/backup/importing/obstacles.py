@@ -1,6 +1,6 @@
-"""What the source has that a cluster cannot take. All of it is collected, so that one run names it.
+"""Obstacles: data of the source that a cluster cannot take. All are collected, so that one run reports them all.
 
-The source may be in use, and it is the way back. So no message of the import advises a change to it.
+The source may be in use, and the user may need to return to it. So no message of the import advises a change to it.
 """
 
 from collections import defaultdict
@@ -18,7 +18,7 @@ class Obstacle(NamedTuple):
 
     reason: str
     loss: str = ""
-    """What its keys lose if they are imported anyway. If this is empty, they are left out."""
+    """What happens to such keys if they are imported anyway. If this is empty, they are left out."""
 
 
 FIELD_TTLS = Obstacle("Hashes with TTLs on fields", "keep those fields, which then never expire")
@@ -38,13 +38,13 @@ def large_value(limit_bytes: int) -> Obstacle:
 
 
 def describe(database: int, key: bytes) -> str:
-    """A key for a message."""
+    """Format a key and its database for a message. A long key is shortened."""
     text = key[:_SHOWN_BYTES].decode(errors="backslashreplace") + ("..." if len(key) > _SHOWN_BYTES else "")
     return f'"{text}" (database {database})'
 
 
 def listing(keys: Sequence[str]) -> str:
-    """The first of these described keys."""
+    """Join the first few formatted keys for a message, and give the number of the others."""
     return ", ".join(keys[:_SHOWN_KEYS]) + (f" and {len(keys) - _SHOWN_KEYS} more" if len(keys) > _SHOWN_KEYS else "")
 
 
@@ -56,17 +56,17 @@ class Obstacles:
         self.left_out: set[tuple[int, bytes]] = set()
 
     def add(self, obstacle: Obstacle, database: int, key: bytes) -> None:
-        """Note a key, perhaps again."""
+        """Record that a key has this obstacle. Recording it twice has no effect."""
         self._keys[obstacle].add((database, key))
         if not obstacle.loss:
             self.left_out.add((database, key))
 
     def described(self) -> dict[str, list[str]]:
-        """The described keys for each reason."""
+        """The keys of each obstacle, formatted for messages, by the obstacle's reason."""
         return {obstacle.reason: [describe(*key) for key in sorted(keys)] for obstacle, keys in self._keys.items()}
 
     def messages(self) -> list[str]:
-        """For each obstacle, its keys and what becomes of them."""
+        """A message for each obstacle, which names its keys and what `--skip-unsupported` does with them."""
         keys = self.described()
         return [
             f"{reason}: {listing(keys[reason])}. With --skip-unsupported, they {loss or 'are left out'}."

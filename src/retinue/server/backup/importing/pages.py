@@ -12,7 +12,7 @@ from retinue.server.backup.importing.connection import Command, Connection
 PAGE_BYTES, PIPELINE_BYTES = 1 << 20, 8 << 20
 FIRST_ELEMENTS, GROWTH, PAGE_ELEMENTS = 4, 4, 1000
 
-_WORD_BYTES = 64  # what a word takes in memory beside its content
+_WORD_BYTES = 64  # the memory that a string of a reply takes beside its content
 _SCANS = {HASH: b"HSCAN", SET: b"SSCAN", ZSET: b"ZSCAN"}
 
 
@@ -28,7 +28,7 @@ class ElementPage(msgspec.Struct, gc=False):
 
     @property
     def next_count(self) -> int:
-        """How many elements the next request may ask for."""
+        """The number of elements to request for the next page."""
         element_bytes = max(self.size_bytes // self.count, self.longest_bytes)
         return min(PAGE_BYTES // (element_bytes + 1) + 1, GROWTH * self.count, PAGE_ELEMENTS)
 
@@ -60,7 +60,7 @@ def first_pages(connection: Connection, types: dict[bytes, int]) -> dict[bytes, 
 
 
 def all_pages(connection: Connection, type_: int, key: bytes, page: ElementPage) -> Iterator[ElementPage]:
-    """This page of a collection, and those after it."""
+    """Yield `page`, and then read and yield the remaining pages of its collection."""
     yield page
     while page.cursor:
         reply = connection.call(*_command(type_, key, page.cursor, page.next_count))
@@ -69,7 +69,7 @@ def all_pages(connection: Connection, type_: int, key: bytes, page: ElementPage)
 
 
 def stream_id(text: bytes) -> int:
-    """An id as a number."""
+    """Convert a stream id such as `17-0` to one integer."""
     ms, sequence = text.split(b"-")
     return int(ms) << SEQUENCE_BITS | int(sequence)
 
@@ -95,7 +95,7 @@ def _page(type_: int, reply: Any, cursor: int, count: int) -> ElementPage:
 
 
 def _decode(type_: int, reply: Any, cursor: int, count: int) -> tuple[Changes, list[bytes], int]:
-    """The elements of a page, its words, and the next cursor, which is 0 at the end."""
+    """The elements of a page, all strings of its reply, and the next cursor, which is 0 at the end."""
     if type_ == LIST:
         items = {index * POSITION_GAP: word for index, word in enumerate(reply, cursor)}
         return items, reply, cursor + count if len(reply) == count else 0

@@ -12,7 +12,7 @@ _SLOTS = 16384
 
 
 class Server:
-    """The state of the source at one time. Raises `BackupError` if it cannot be imported."""
+    """The mode, databases and statistics of the source at one time. Raises `BackupError` if it cannot be imported."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection, self.url = connection, connection.url
@@ -34,15 +34,15 @@ class Server:
         self._expiring_keys = sum(map(int, re.findall(r"(?m)^db\d+:keys=\d+,expires=(\d+)", text)))
         statistics = self._read_info(b"commandstats") if text else ""
         self.served = set(re.findall(r"(?m)^cmdstat_([\w.|-]+):calls=[1-9]", statistics.lower()))
-        """The full names of the commands that it has run since its start, such as `get` and `client|id`."""
+        """The full names of the commands that the source has run since its start, such as `get` and `client|id`."""
 
     @property
     def lacks_primary(self) -> bool:
-        """Whether it is a replica that gets no writes from its primary."""
+        """Whether the source is a replica that gets no writes from its primary."""
         return self.info.get("master_link_status") == "down"
 
     def has_written_since(self, earlier: Server) -> bool:
-        """Whether its count of changes shows a write.
+        """Whether the source's count of changes shows a write since the state `earlier`.
 
         A save resets that count. But a server saves by itself only after a change, so a save also shows a write if
         nothing was unsaved before.
@@ -56,7 +56,10 @@ class Server:
         return changes > expiries
 
     def check_has_all_keys(self) -> None:
-        """In cluster mode, look up a key of each slot. Unlike `CLUSTER INFO`, that needs no further permission."""
+        """Raise `BackupError` if the source is in cluster mode and does not serve every slot.
+
+        This looks up a key of each slot, which unlike `CLUSTER INFO` needs no further permission.
+        """
         if self.mode != "cluster":
             return
         connection = self._connection

@@ -40,7 +40,7 @@ from retinue.server.backup.reading import OnProgress
 from retinue.server.backup.seeding import SLICE_BYTES
 
 TTL_TOLERANCE_MS = 5000
-"""A deadline that comes from a remaining time differs between the passes by their latencies."""
+"""How far a key's expiry may differ between the passes. If computed from a remaining TTL, it varies with latency."""
 
 _PROGRESS_KEYS = 500
 
@@ -50,11 +50,14 @@ class _Digest(msgspec.Struct, gc=False):
 
     expires_ms: int
     rest: int = 0
-    """The hash of its content, less that of the rows that are verified."""
+    """The hash of the key's content, minus the hashes of its rows that were read back. It ends at 0 if they match."""
 
 
 class RedisSource:
-    """The rows of a running server, for `nodes` nodes on this machine. `stage` gives the progress of each pass."""
+    """The keys of a running Redis as rows, for a cluster with `nodes` nodes on this machine.
+
+    `stage` takes the name of a pass, and returns the callback for its progress.
+    """
 
     def __init__(
         self,
@@ -70,7 +73,7 @@ class RedisSource:
         self.names = Names(new_mark(os.urandom))
         self.keys = self.elements = 0
         self.changed: list[str] = []
-        """The described keys in which the passes differ."""
+        """The keys that changed between the passes, each as text for a message."""
         self.hyperloglogs: list[str] = []
         self.obstacles = Obstacles()
         self.warnings: list[str] = []
@@ -91,7 +94,7 @@ class RedisSource:
         """Whether the source took a write during the copy, which may have come after its key was read."""
 
     def rows(self, version: int = 0, progress: OnProgress | None = None) -> Iterator[tuple[str, Row]]:
-        """Survey the source, then yield its rows as `Reader.rows` does. Raises `BackupError`."""
+        """Survey the source, then read it again and yield each key's name with its rows. Raises `BackupError`."""
         for name, row in self._read(version, self._stage("checking")):
             self._digests.setdefault(name, _Digest(row.expires_ms)).rest += _hash(row)
         self.header = msgspec.structs.replace(self.header, taken_ms=now_ms())
@@ -111,13 +114,13 @@ class RedisSource:
             )
 
     def _fail_or_warn(self, fault: str, advice: str, consequence: str = "") -> None:
-        """The copy may lack a write. Raises `BackupError`, unless changes are ignored."""
+        """Report that the copy may lack a write: raise `BackupError`, or add a warning if changes are ignored."""
         if not self._ignores_changes:
             raise BackupError(f"{fault} Nothing was imported: {advice}.", changed=self.changed)
         self.warnings.append(f"{fault} {consequence}".rstrip())
 
     def _read(self, version: int, progress: OnProgress | None) -> Iterator[tuple[str, Row]]:
-        """One pass. Beyond the limit on data, it only adds up the rest."""
+        """Read all keys once, and yield their rows. Beyond the limit on data, it only adds up their sizes."""
         reader, seen = KeyReader(self._connection, self._value_bytes, self.obstacles), set()
         total = sum(reader.server.databases.values())
         self.keys = self.elements = self._data_bytes = 0
@@ -156,7 +159,7 @@ class RedisSource:
             raise BackupError(" ".join([start, *messages]), unsupported=self.obstacles.described())
 
     def _values(self, key: Key, content: Content) -> Iterator[bytes]:
-        """A string, or the chunks of a collection. Adds up their sizes."""
+        """Yield the values of a key's rows, a string or the chunks of a collection, and add up their sizes."""
         if isinstance(content, bytes):
             self._data_bytes += len(content)
             yield content
@@ -191,7 +194,7 @@ class RedisSource:
 
 
 def _chunks(type_: int, pages: Iterable[Changes]) -> Iterator[tuple[Changes, int]]:
-    """The elements in chunks of about a slice, each with the memory that it takes on a node."""
+    """Regroup a collection's pages into chunks of about `SLICE_BYTES`, each with the memory that it takes on a node."""
     chunk, size_bytes = {}, 0
     for page in pages:
         for field, value in page.items():
@@ -204,7 +207,7 @@ def _chunks(type_: int, pages: Iterable[Changes]) -> Iterator[tuple[Changes, int
 
 
 def _hash(row: Row) -> int:
-    """Its sum over a collection's rows does not depend on how the elements are spread over them."""
+    """Hash a row. The sum over a collection's rows does not depend on how the elements are spread over them."""
     elements: Iterable[Any] = decode_patch(row.value)[1].items() if row.encoding >= HASH else [row.value]
     if row.encoding == STREAM:
         elements = [without_times(*each) if is_group_field(each[0]) else each for each in elements]

@@ -22,7 +22,7 @@ _MALFORMED = (
 
 @dataclass(frozen=True)
 class SourceUrl:
-    """Where the source is, and how to connect. As text it is the address alone."""
+    """The address, credentials and TLS options of the server to import. `str` gives only the address."""
 
     host: str
     port: int

@@ -12,7 +12,7 @@ from retinue.node.storage.rows import DamagedRow, entries_of, row_of, slice_chec
 from retinue.server.backup.salvage.pages import Record
 
 MAX_GUESSES = 1 << 21
-"""A row has no more candidates than this, so that one of them fits any other damage less than once in 2,000 times."""
+"""The most corrections to try on a row. With this many, a wrong one fits the CRC less than once in 2,000 rows."""
 
 _MALFORMED = (AttributeError, TypeError, ValueError, struct.error, msgspec.MsgspecError, DamagedRow)
 _EFFECTS = [crc32(bytes([byte])) ^ crc32(b"\0") for byte in range(256)]
@@ -44,7 +44,10 @@ def guess_slice(record: Record) -> Record | None:
 
 
 def _corrected(data: bytes, difference: int) -> bytes:
-    """Run the CRC backwards until the difference is one byte, or in a long row one bit. Raises `ValueError`."""
+    """Correct one byte of `data`, or in a long row one bit, so that its CRC changes by `difference`.
+
+    This runs the CRC backwards until the difference fits into one byte. Raises `ValueError` if it never does.
+    """
     if len(data) * 8 <= MAX_GUESSES and difference >> 32 == 0:
         for at in reversed(range(len(data))):
             byte = _BYTE_BY_EFFECT[difference >> 24]

@@ -1,6 +1,6 @@
 """Putting the remains of a store in order: its log, its checkpoints, and the versions that are lost.
 
-A right checksum shows that a row was written, but not that it is the last copy of its version: a later leader may have
+A right checksum shows that a row was written, but not that it is the last entry of its version: a later leader may have
 replaced it, on a page that is gone. A version counts as lost if that may have happened.
 """
 
@@ -22,23 +22,23 @@ from retinue.server.backup.untrusted import taken_over
 
 @dataclass
 class Checkpoint:
-    """What is left of the state at one version."""
+    """The slices that are left of one checkpoint, which held all keys at `version`."""
 
     version: int
     slices: dict[int, Record] = field(default_factory=dict)
-    """Its rows by their place."""
+    """The rows of the slices, by their position in the checkpoint."""
     guessed: set[int] = field(default_factory=set)
     count: int | None = None
-    """How many slices it had, if the last one is left."""
+    """The number of slices that the checkpoint had; `None` if its last slice is lost."""
 
     @property
     def is_complete(self) -> bool:
-        """Whether it names all keys."""
+        """Whether all slices are left, so that the checkpoint names all keys."""
         return len(self.slices) == self.count
 
 
 class ReplayPlan:
-    """The checkpoints and entries to replay, and what they lack."""
+    """The checkpoints and entries of a damaged store to replay, and the versions that are lost."""
 
     def __init__(self, remains: Remains) -> None:
         self._remains = remains
@@ -68,7 +68,7 @@ class ReplayPlan:
             uncertain.add(self.hard.floor)  # Up to there, a lost row looks like a compacted one.
         certain = [covered, *(at for at in self._log if at > covered and at not in uncertain), last + 1]
         self.lost = [(before + 1, after - 1) for before, after in pairwise(certain) if after > before + 1]
-        """The first and last of each run of versions that neither the log nor a complete checkpoint has."""
+        """The first and last version of each range that neither the log nor a complete checkpoint has."""
 
     def _applied(self, start: int) -> list[Entry]:
         # A take-over fills every hole, and a node that awaits a snapshot has a vast one before its first entry.
@@ -110,7 +110,10 @@ class ReplayPlan:
 
 
 def _without_ghosts(entries: Iterable[Entry], epochs: dict[int, int]) -> Iterator[Entry]:
-    """Ghosts are the last entries of their epoch. Testing each entry against all epochs would be slow."""
+    """Leave out the entries that a later epoch proves uncommitted.
+
+    These ghosts are the last entries of their epoch, so bisection finds them. Testing each entry would be slow.
+    """
     for _, group in groupby(entries, attrgetter("epoch")):
         run = list(group)
         yield from run[: bisect_right(run, False, key=partial(began_below, epochs))]

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO
 from retinue.node.storage.wal import HEADER_BYTES
 
 PAGE_BYTES = 4096
-"""SQLite's default, which every release has used."""
+"""SQLite's default page size, which every release of retinue has used."""
 
 _SECTOR_BYTES = 512
 _FRAME = struct.Struct(">II8s8x")  # The page's number, the database's size if the frame ends a commit, the salts.
@@ -29,7 +29,7 @@ _MALFORMED = (LookupError, ValueError, struct.error)
 Record = list[Any]
 """The columns of a row, as integers and bytes."""
 Cell = Iterator[Record]
-"""The readings of one record, the likeliest first. A long record continues on pages that may have several images."""
+"""The possible contents of one record, the likeliest first. Its overflow pages may exist in several versions."""
 
 
 class Pages:
@@ -41,7 +41,7 @@ class Pages:
         self._usable_sizes = dict.fromkeys([PAGE_BYTES - reserved, PAGE_BYTES])
         self._offsets = range(HEADER_BYTES + _FRAME.size, _size(wal), _FRAME.size + PAGE_BYTES)
         self._images: dict[int, list[int]] = {}
-        """Where the WAL has each page."""
+        """For each page number, the offsets in the WAL of the page's images, which are its successive versions."""
         self._commits: list[int] = []
         """Where each commit ends in the WAL."""
         generations: dict[bytes, int] = {}
@@ -56,7 +56,7 @@ class Pages:
         self._commits.append(_size(wal))
         self._newest_commit = next(iter(generations.values()), 0)
         self._newest_frame = next(iter(ends.values()), 0)
-        """Where the current generation ends, even if its last commit is cut off."""
+        """Where the frames since the last reset of the WAL end, even if their last commit is cut off."""
 
     def database_cells(self) -> Iterator[Cell]:
         """The records in the database file. Its first page has only the schema."""
@@ -64,7 +64,7 @@ class Pages:
             yield from self._cells(_read(self._database, offset, PAGE_BYTES), 0)
 
     def wal_cells(self) -> Iterator[Cell]:
-        """The records in all frames, also in those after a damaged one and in those of earlier generations."""
+        """The records in all WAL frames, including frames after a damaged one and frames from before a reset."""
         for offset in self._offsets:
             commit = self._commits[bisect_left(self._commits, offset)]
             yield from self._cells(_read(self._wal, offset, PAGE_BYTES), commit)
@@ -135,7 +135,7 @@ def _read(file: BinaryIO | None, offset: int, size: int) -> bytes:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A number of variable length, and the offset after it."""
+    """Decode the SQLite varint at offset `at`. Returns its value and the offset after it."""
     number = 0
     while (byte := data[at]) & 0x80:
         number, at = (number | byte & 0x7F) << 7, at + 1

@@ -1,4 +1,4 @@
-"""The rows that are left in a store's files. The number of its columns tells the table of a record."""
+"""The rows that are left in a store's files. The table of a record is recognised by its number of columns."""
 
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
@@ -18,16 +18,19 @@ from retinue.server.backup.salvage.pages import Cell, Pages, Record
 
 
 class Remains:
-    """Reads a data directory, without its lock. Raises `OSError` if a file exists and cannot be opened."""
+    """The rows that can still be read in a data directory, whose lock is not taken.
+
+    Raises `OSError` if a file exists and cannot be opened.
+    """
 
     def __init__(self, data_dir: Path) -> None:
         self.watermark = read_watermark(data_dir)
         self.entries: dict[int, Entry] = {}
-        """The copy of each version that has the highest epoch."""
+        """For each version, the entry with the highest epoch."""
         self.ambiguous: set[int] = set()
-        """The versions with different copies in one epoch. A node that has lost commits may use an epoch again."""
+        """The versions with different entries in one epoch. A node that has lost commits may use an epoch again."""
         self.slices: dict[tuple[int, ...], Record] = {}
-        """The rows of all checkpoints, by their number, version and place."""
+        """The rows of all checkpoints, by their number, version and position in the checkpoint."""
         self.epochs: dict[int, int] = {}
         self.states: list[HardState] = []
         self.format = 0
@@ -50,11 +53,11 @@ class Remains:
             """The versions whose entry is a ghost that the node has deleted."""
             if self.watermark is not None and self.watermark.serial == self._newest_serial:
                 self.deleted = deleted_ghosts(self.entries.values(), self.watermark, pages)
-        if _has_had_wal(database):  # A start deletes the marker only in the WAL.
+        if _has_had_wal(database):  # A start deletes the marker of a clean shutdown only in the WAL.
             self.closed_with = None
         mark, hard = self.watermark, self.newest_state()
         if mark is not None and (hard is None or (mark.trusted, mark.promised) > (hard.trusted, hard.promised)):
-            # This stands in for the last state, which is lost.
+            # The watermark stands in for the last hard state, which is lost.
             self.states.append(HardState("", mark.name, mark.members, mark.cluster_id, mark.promised, mark.trusted))
 
     def newest_state(self) -> HardState | None:

@@ -1,7 +1,7 @@
 """Replaying what is left of a history, and tracking which keys may be wrong.
 
 A lost version may have written any key. So a key is certain only if a later entry replaces or deletes it, or a later
-checkpoint has all of it. A patch leaves the doubt as it is.
+checkpoint has all of it. A patch, which changes a part of a collection, does not make a key certain.
 """
 
 import heapq
@@ -30,11 +30,11 @@ class _Chunk(NamedTuple):
     row: Row
     is_guessed: bool
     borders_on_loss: bool
-    """A lost slice may have had more of this collection."""
+    """Whether an adjacent slice is lost, which may have had more of this collection."""
 
 
 class Replay:
-    """The keys at `history.version`. The values of guessed rows are left out, unless `with_guesses`."""
+    """Rebuilds the keys at `history.version`. Values of rows corrected by a guess are used only if `with_guesses`."""
 
     def __init__(self, history: ReplayPlan, *, with_guesses: bool) -> None:
         self.rows: dict[str, Row] = {}
@@ -46,7 +46,7 @@ class Replay:
         """The groups that were set back to the start of their stream, each with its key and its earlier cursor."""
         self._with_guesses = with_guesses
         losses = [_Loss(min(last, history.version)) for first, last in history.lost if first <= history.version]
-        # The last loss casts all the doubt of the earlier ones.
+        # Only the last loss matters: it puts every key in doubt that an earlier loss would.
         for event in heapq.merge(history.entries, losses[-1:], history.checkpoints, key=attrgetter("version")):
             if isinstance(event, Entry):
                 self._apply(event, is_guessed=event.version in history.guessed)
@@ -73,7 +73,7 @@ class Replay:
         if entry.kind in FLUSH_KINDS:
             self._keep_only(set())
         for key, row in entry.rows().items():
-            if self._has(key, entry.version):  # Checkpoints are fuzzy.
+            if self._has(key, entry.version):  # A checkpoint may include writes after its version.
                 continue
             is_whole = row.encoding < HASH or decode_patch(row.value)[0]
             if is_guessed or not (is_whole or key in self.rows):
@@ -113,7 +113,7 @@ class Replay:
 
 
 def _chunks(checkpoint: Checkpoint) -> Iterator[_Chunk]:
-    """The rows in order. Only the last collection of a slice can continue, as the first row of the next one."""
+    """A checkpoint's rows in order. Only a slice's last collection can continue, as the first row of the next slice."""
     for place, part in zip(checkpoint.slices, slices_of(checkpoint.slices.values(), 0), strict=True):
         follows_loss = place > 0 and place - 1 not in checkpoint.slices
         precedes_loss = place + 1 != checkpoint.count and place + 1 not in checkpoint.slices

@@ -30,10 +30,10 @@ from retinue.server.backup.salvage.remains import Remains
 from retinue.server.backup.salvage.replay import Replay
 from retinue.server.backup.saving import GZIP_LEVEL
 
-_STEP_ROWS = 4096
+_CHUNK_ROWS = 4096
 
 DATABASES_FORMAT = 7
-"""Up to release 0.26, a store got this format with the databases flag."""
+"""The store format that releases up to 0.26 switched to when the databases flag was set."""
 
 
 class RewoundGroup(msgspec.Struct, frozen=True):
@@ -106,7 +106,10 @@ def _read(data_dir: Path) -> Remains:
 
 
 def _mark(remains: Remains, history: ReplayPlan, replay: Replay) -> str | None:
-    """The mark of the databases flag. If the flag may be lost, the names show it."""
+    """The cluster's mark, which begins the stored names of keys in other databases; `None` if it has none.
+
+    The mark is the value of the databases flag. If that flag may be lost, the mark is inferred from the names.
+    """
     saved = history.hard.configuration
     entries = [each for each in history.entries if each.kind == Kind.CONFIG and each.version not in history.guessed]
     for configuration in filter(None, [saved, *map(decode_configuration, entries)]):
@@ -153,6 +156,6 @@ def _encoded(report: Salvaged, node: str, rows: dict[str, Row], names: Names) ->
         has_counters=any(each.type == STREAM and Stream(each).has_counters for each in collections),
         nodes=report.nodes,
     )
-    while step := list(islice(items, _STEP_ROWS)):
-        yield from encoder.parts(step)
+    while chunk := list(islice(items, _CHUNK_ROWS)):
+        yield from encoder.parts(chunk)
     yield encoder.trailer()
