@@ -12,8 +12,7 @@ from retinue.node.storage.directory import DATABASE_NAME
 from retinue.node.storage.manifest import decode_state_row
 from retinue.node.storage.rows import DamagedRow, entries_of, slice_checksum, text_checksum
 from retinue.node.storage.wal import read_index, size_of, wal_of
-from retinue.node.storage.watermark import read_watermark
-from retinue.server.backup.salvage.ghosts import deleted_ghosts
+from retinue.node.storage.watermark import Watermark, read_watermark
 from retinue.server.backup.salvage.pages import Cell, Pages, Record
 
 
@@ -52,7 +51,7 @@ class Remains:
             self.deleted: set[int] = set()
             """The versions whose entry is a ghost that the node has deleted."""
             if self.watermark is not None and self.watermark.serial == self._newest_serial:
-                self.deleted = deleted_ghosts(self.entries.values(), self.watermark, pages)
+                self.deleted = _deleted_ghosts(self.entries.values(), self.watermark, pages)
         if _has_had_wal(database):  # A start deletes the marker of a clean shutdown only in the WAL.
             self.closed_with = None
         mark, hard = self.watermark, self.newest_state()
@@ -124,6 +123,36 @@ class Remains:
             self.format = max(self.format, int(value))
         elif name == b"clean" and b" entries," in value:
             self.closed_with = int(value.split()[0])
+
+
+def _deleted_ghosts(entries: Iterable[Entry], mark: Watermark, pages: Pages) -> set[int]:
+    """The versions of the ghosts that the node has deleted, and that are left in free pages and old WAL frames.
+
+    They are the untrusted entries of earlier epochs that the current log lacks, although it is complete. A follower
+    deletes them before it stores the start of the new epoch, so the table of epochs does not always show them.
+    """
+    candidates = [entry for entry in entries if entry.version > mark.trusted and entry.epoch < mark.promised]
+    if not candidates or mark.lost_commits or (epochs := _untrusted_epochs(mark, pages)) is None:
+        return set()
+    return {entry.version for entry in candidates if epochs.get(entry.version) != entry.epoch}
+
+
+def _untrusted_epochs(mark: Watermark, pages: Pages) -> dict[int, int] | None:
+    """The epoch of each untrusted version on the current pages; `None` if these pages disagree with the watermark."""
+    epochs: dict[int, int] = {}
+    manifest = None
+    for readings in pages.current_cells():
+        with suppress(DamagedRow, ValueError, msgspec.DecodeError):
+            match next(readings, None):
+                case [int(version), _, _, _, _, _, _, _, _] as record if version > mark.trusted:
+                    (entry,) = entries_of([record])
+                    epochs[version] = entry.epoch
+                case [b"state", bytes(value), checksum] if text_checksum("state", value.decode()) == checksum:
+                    _, manifest = decode_state_row(value.decode())
+    if manifest is None or manifest.serial != mark.serial:
+        return None
+    weight = manifest.trusted_weight + sum(epoch + 1 for epoch in epochs.values())
+    return epochs if weight == mark.weight else None
 
 
 def _has_had_wal(database: Path) -> bool:
