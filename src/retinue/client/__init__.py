@@ -13,4 +13,5 @@ has their reads, `writing.py` their writes, and `updating.py` and `turns.py` the
 An exception of the application may strike at any line: read `interruptions.py` before you write an `except` clause.
 
 For a single request without retries there are `blocking.call` and `pool.Pools`, which the laboratory measures with.
+`redis_connection.py` stands apart: it is the Redis client of the import and of the laboratory.
 """

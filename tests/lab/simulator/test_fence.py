@@ -88,7 +88,7 @@ def test_a_pop_that_was_answered_with_null_does_not_come_back_under_a_later_lead
         client.connect(L)
     producer.send(b"RPUSH other 1")
     worker.send(b"BLPOP jobs 0.5")
-    cluster.cut_off(L)
+    cluster.isolate(L)
     producer.send(b"RPUSH jobs job")  # Only the leader has the entry with this push and the pop.
     cluster.kill(L)
 

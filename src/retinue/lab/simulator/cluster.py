@@ -184,14 +184,14 @@ class SimulatedCluster:
         if self.nodes[name].up and self.nodes[name].paused:
             self.nodes[name].resume()
 
-    def cut_off(self, name: str) -> None:
+    def isolate(self, name: str) -> None:
         """Partition this node from all others."""
         if name not in self._isolated:
             self._isolated.add(name)
             self.network.cut(self._links(name))
 
     def heal(self, name: str) -> None:
-        """Reconnect a node that `cut_off` has partitioned. Does nothing for any other."""
+        """Reconnect a node that `isolate` has partitioned. Does nothing for any other."""
         if name in self._isolated:
             self._isolated.remove(name)
             self.network.heal(self._links(name))

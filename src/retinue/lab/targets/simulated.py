@@ -278,7 +278,7 @@ class SimulatedTarget(Target):
             Action.START: cluster.start,
             Action.PAUSE: cluster.pause,
             Action.RESUME: cluster.resume,
-            Action.ISOLATE: cluster.cut_off,
+            Action.ISOLATE: cluster.isolate,
             Action.HEAL: cluster.heal,
         }[action](node)
 
