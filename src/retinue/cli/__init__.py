@@ -1,7 +1,8 @@
 """The `retinue` command. Each subcommand is a function from parsed arguments to an exit code.
 
-This package may import every other package, and no other package imports it. Begin with `main` and `build_parser` here.
-Then read `keys.py` for typical subcommands, and `destination.py` for how a subcommand chooses its cluster.
+This package may import every other package but `embedded`, and no other package imports it. Begin with `main` and
+`build_parser` here. Then read `keys.py` for typical subcommands, and `destination.py` for how a subcommand chooses its
+cluster.
 
 An error is one line on standard error, and with `--json` also JSON on standard output. The exit code identifies its
 kind (see `retinue.errors`). Users never see a traceback.

@@ -33,7 +33,10 @@ class LoadGenerator:
         self.rate = 0.0
         self._writes = writes
         self._shades = [-1] * len(KEYS)
-        """The shade last written to each key. It starts as -1, so that the background is painted too."""
+        """The shade last written to each key.
+
+        It starts as -1, so that the background is painted too: other keys may be shown in those cells.
+        """
 
     async def run(self, watched: Callable[[], bool]) -> None:
         """Write until cancelled; pause while there are no viewers."""

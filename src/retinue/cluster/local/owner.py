@@ -35,7 +35,10 @@ OWN_NAMES = (
 """The patterns of the cluster's files. The directory may also have files that are not the cluster's."""
 
 _PASSED_VARIABLES = ("RETINUE_", "PYTHON", "LANG", "LC_", "LD_LIBRARY_PATH", "PATH", "TZ")
-"""The prefixes of root's variables that the owner's processes get. The others may be secrets."""
+"""The prefixes of root's variables that the owner's processes get.
+
+The others may be secrets, and the owner can read the environment of those processes.
+"""
 
 _PROBE = """
 import os, sys, retinue.cluster.local.state

@@ -312,7 +312,10 @@ class Supervisor:
         return holders.is_held(self.data_dir) or SUPERVISOR.running(self.data_dir) is not None
 
     def _claim_ports(self) -> PortClaims:
-        """Claim the nodes' ports. Raises `SettingsError` if the cluster of another directory has claimed one."""
+        """Claim the nodes' ports. Raises `SettingsError` if the cluster of another directory has claimed one.
+
+        A claim counts as another directory's if it lasts while no process of this directory runs.
+        """
         claims = PortClaims()
         has_processes = any(map(self.running, self.names)) or SUPERVISOR.running(self.data_dir)
         for waited_s in Polls(_CLAIM_POLL_S):

@@ -44,9 +44,10 @@ class Container(ABC):
 
     @abstractmethod
     def parts(self) -> Parts:
-        """The container's lists and dictionaries, for `Garbage`.
+        """The lists and dictionaries of a large container, for `Garbage`.
 
-        The result may be iterated after the container is gone.
+        The result is iterated later, after the container is gone. So it must yield the parts that the container had at
+        its end, not those that it has now.
         """
 
 

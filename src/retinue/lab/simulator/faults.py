@@ -598,7 +598,10 @@ def draw_scattered(rng: random.Random) -> SeedPlan:
 
 
 def draw_injected(rng: random.Random) -> SeedPlan:
-    """A plan with reordered and lost entries under frequent take-overs, and clients that inject entries."""
+    """A plan with reordered and lost entries under frequent take-overs, and clients that inject entries.
+
+    The injected entries have the same versions as the leader's.
+    """
     return _changed(draw_scattered(rng), {"inject": 200})
 
 

@@ -148,8 +148,8 @@ class MemberFaults(FaultInjector):
     def _may_lose(self, node: SimulatedNode) -> bool:
         """Whether this node may lose its disk now.
 
-        A member may only while all members vote, by every roster that one of them still uses. Any other node may too,
-        except the first.
+        A member may lose it only while all members vote, by every roster that one of them still uses. A node that is no
+        member needs no such condition, but the first node keeps its disk once it is no member.
         """
         if not node.up or not all((each.up or each.is_retired) and not each.is_astray for each in self.nodes.values()):
             return False

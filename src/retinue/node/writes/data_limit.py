@@ -49,7 +49,10 @@ class DataLimit:
         self._replica = replica
         self._near_bytes = 0
         self._recounted_bytes = 0
-        """The value of `spare_bytes` after the last `recount`. The difference is what was charged since."""
+        """The balance that the last `recount` found, before it charged the batches that had no version yet.
+
+        It exceeds `spare_bytes` by the charges that `_pending` lacks.
+        """
         self._pending: deque[tuple[int, int]] = deque()
         """The bytes charged for untrusted writes, each with the version from which the table includes them."""
         self._pending_bytes = 0

@@ -55,7 +55,7 @@ class Linger:
     def finished(self, clients: int, waiting: int) -> None:
         """Wait for the `clients` of the entry `behind`, which has its result, to write again.
 
-        `waiting` others already have.
+        `waiting` is the number of other clients whose writes were queued before that result.
         """
         if clients > 1:
             self.follow(self.behind)

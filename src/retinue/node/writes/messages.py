@@ -67,7 +67,10 @@ class MessageLog:
         self._kept_bytes = self._collected = 0
 
     def reset(self) -> None:
-        """Start over after a change of leadership. A new leader finds the kept messages in its state."""
+        """Start over after a change of leadership. A new leader finds the kept messages in its state.
+
+        It need not deliver them, because it has no subscriber yet that waits for them.
+        """
         self.pending, self._kept, self._kept_bytes = {}, deque(), 0
         rows = self._replica.log.rows.internal_rows(MESSAGES_PREFIX) if self._replica.serving else {}
         for version, name in sorted((row.version, name) for name, row in rows.items()):

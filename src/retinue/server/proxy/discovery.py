@@ -287,7 +287,7 @@ class Discovery:
     def _is_new(self, url: str, status: dict[str, Any]) -> bool:
         """Whether a serving node is the successor of `leader`.
 
-        One of another cluster is, once the known one is gone.
+        A node of another cluster is the successor only if the user gave its URL, and the known cluster is gone.
         """
         if (leader := self.leader) is None:
             return True

@@ -11,7 +11,10 @@ from retinue.core.keyspace.datatypes.datatype import Budget, Ranked
 SEARCH_CHUNK = 10_000
 
 SPREAD_GAP, SPREAD_REACHES = 16, (32, 128, 512, 2048)
-"""An insertion without a free position moves its neighbours apart: the gap between them, and how many may move."""
+"""An insertion that finds no free position moves its neighbours apart, to a distance of at most `SPREAD_GAP`.
+
+`SPREAD_REACHES` has the numbers of neighbours on each side that it tries to move, in order.
+"""
 
 _element_of = itemgetter(1)
 

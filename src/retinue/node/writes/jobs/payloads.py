@@ -4,7 +4,10 @@ import re
 from itertools import islice
 
 MIN_JOB_BYTES = 64
-"""The least size of an element that counts as a job. A shorter one, such as an id, may occur in any value."""
+"""The least size at which an element is taken for a whole job.
+
+A shorter one, such as a job's id, may be part of a value that is not its record.
+"""
 
 _SEARCHED_BYTES = 32 << 10
 _CHAIN_IDS = 8

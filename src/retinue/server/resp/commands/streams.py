@@ -206,7 +206,10 @@ def _trim_at_once(edits: Edits, arguments: list[bytes]) -> bytes:
 
 
 def _trim_what_fits(edits: Edits, arguments: list[bytes]) -> bytes:
-    """Run as much of an XTRIM as fits into one step. Sets `is_unfinished` if more is left and there is no `LIMIT`."""
+    """Run as much of an XTRIM as fits into one step.
+
+    Sets `is_unfinished` if more is left, unless the command has a `LIMIT`, given or implied by `~`.
+    """
     trim = _trim_of(arguments[2:], is_add=False)
     stream = edits.stream(arguments[1])
     excess = _excess(stream, trim)

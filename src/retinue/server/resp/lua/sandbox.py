@@ -80,7 +80,10 @@ def _no_attributes(_object: object, _name: object, _setting: bool) -> NoReturn:
 
 
 class Sandbox:
-    """The Lua interpreter with its caps and its cache of bytecode. It runs one script at a time, on one thread."""
+    """The Lua interpreter with its caps and its cache of bytecode.
+
+    It runs one script at a time, on one thread at a time.
+    """
 
     _clock: StepClock  # the clock of the script that is compiled or run
 
