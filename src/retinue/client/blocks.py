@@ -32,7 +32,10 @@ def _is_beginning_with(frame: FrameType) -> bool:
 
 
 def _is_bound_to_caller(frame: FrameType) -> bool:
-    """Whether only the caller runs this frame. Any thread may resume a generator that no `with` statement drives."""
+    """Whether only the current thread or task can run this frame.
+
+    That is false for a generator, which any thread may resume, unless a `with` statement drives it by `contextlib`.
+    """
     if not frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
         return True
     driver = frame.f_back.f_back if frame.f_back and frame.f_back.f_globals is vars(contextlib) else None
@@ -40,7 +43,10 @@ def _is_bound_to_caller(frame: FrameType) -> bool:
 
 
 class _Statement:
-    """A `with` statement that `frame` is about to run."""
+    """One execution of a `with` statement on `manager`, which shows whether that statement is still running.
+
+    It is created when `frame` is about to run the statement.
+    """
 
     def __init__(self, manager: object, frame: FrameType) -> None:
         self.manager_id = id(manager)
@@ -52,9 +58,10 @@ class _Statement:
         return (on_stack := self._on_stack) is not None and on_stack() is not None
 
     def track(self, exit_method: MethodType) -> Callable[..., Any]:
-        """Return the wrapper of `exit_method` that the statement keeps on its stack, and watch it by a weak reference.
+        """Wrap `__exit__` or `__aexit__`, so that `is_running` can tell when the `with` statement has ended.
 
-        The wrapper is a `partial`, because a bound method would leave the stack while it is called.
+        The statement keeps the returned wrapper on its stack while it runs, and this object holds a weak reference to
+        it. The wrapper is a `partial`, because a bound method would leave the stack while it is called.
         """
         is_async = inspect.iscoroutinefunction(exit_method)
         tracked = partial(self._begin_async_exit, exit_method) if is_async else partial(exit_method)

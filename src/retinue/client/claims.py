@@ -39,7 +39,7 @@ class Claim:
         return (owner := self.owner) is not None and owner() is caller and self.is_active()
 
     def is_wanted(self) -> bool:
-        """Whether the caller is still there: its `with` block has not ended, and it has not dropped its wait."""
+        """Whether the caller still wants the lock: it has not dropped the lock object, or left its `with` block."""
         return self.lock() is not None and (self.block is None or self.block.is_open)
 
     def is_active(self) -> bool:
@@ -47,11 +47,15 @@ class Claim:
         return not self.lease.is_released and self.is_wanted()
 
     def is_competing(self) -> bool:
-        """Whether the claim waits for the lock."""
+        """Whether this claim is still waiting for the lock, and has not got it yet."""
         return not self.lease.fencing_token and self.is_active()
 
     def acquire(self, queue: ClaimQueue, name_key: object, deadline_s: float) -> LockFlow[bool]:
-        """Wait in the lock object's `queue`, then in that of `name_key`, then for the holders in other clients."""
+        """Acquire the lock, and return whether that succeeded by the deadline.
+
+        The claim first waits in `queue`, behind the other users of the same lock object. It then waits behind the other
+        lock objects with the same `name_key`, and last for the holders in other clients.
+        """
         self._queue, self._name_key = queue, name_key
         if not (yield from queue.wait(self, deadline_s)):
             return False
@@ -81,7 +85,10 @@ class Claim:
 
 
 class ClaimQueue:
-    """Claims in the order of their arrival, from any threads and event loops. Only those that are `present` count."""
+    """A queue of the claims on a lock, in the order of their arrival, from any threads and event loops.
+
+    A claim for which the function `present` returns false is skipped.
+    """
 
     def __init__(self, present: Callable[[Claim], bool]) -> None:
         self._is_present = present
@@ -109,7 +116,7 @@ class ClaimQueue:
         return True
 
     def leave(self, claim: Claim) -> None:
-        """Remove a claim, and wake the first one."""
+        """Remove a claim from the queue, and wake the claim that is now first."""
         self._remove(claim)
         if (first := self.first()) is not None:
             first.wakeup.set()

@@ -10,7 +10,7 @@ from retinue.client.retries import Flow
 from retinue.plumbing.clock import now_s
 
 MIN_REQUEST_S = 0.005
-"""The least time before a deadline in which a request is still sent."""
+"""The time that must be left before a deadline for `until` to send another request."""
 
 
 class DeadlinePassed(Exception):

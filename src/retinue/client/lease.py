@@ -55,7 +55,10 @@ CLEANUP_S = 1.0
 """The time for deleting the key after a lost lease or an interrupted acquisition."""
 
 MAX_LATE_GRANTS = 3
-"""An acquisition fails if this many leases have ended before their response arrived."""
+"""The number of late grants after which an acquisition of a lock fails.
+
+A grant is late if its lease has already ended when the response arrives.
+"""
 
 _TAKEN_AWAY = "its key has expired, or another client has deleted or overwritten it"
 
@@ -67,7 +70,10 @@ class Pause(NamedTuple):
 
 
 class Read(NamedTuple):
-    """An action of a lock flow: return the next chunk of the stream that was opened last, which a `Pause` closes."""
+    """A request of a lock flow to its client: read the next chunk of the watch on the lock's key.
+
+    The chunk comes from the event stream that the flow has opened last. A `Pause` closes that stream.
+    """
 
     deadline_s: float
 
@@ -77,7 +83,10 @@ type LockFlow[T] = Generator[LockAction, Any, T]
 
 
 class LockLease:
-    """One acquisition of a lock. Run `acquire`; then `keep` until `try_end` and `release`, or else `abandon`.
+    """One acquisition of a lock, from the put of its key to the deletion.
+
+    Run `acquire` first. Once the lock is held, run `keep` to renew it, and end with `try_end` and `release`. After a
+    failed or interrupted call, run `abandon` instead.
 
     `keep` may run in another thread than the rest. `is_closed` reports whether the client is closed.
     """
@@ -100,15 +109,21 @@ class LockLease:
         In another generation, the same version may be another holder's.
         """
         self._start_s = 0.0
-        """A time before the TTL of `_version` started."""
+        """When the put or renewal that wrote `_version` was begun. The key's TTL cannot have started earlier."""
         self._renewal: tuple[int, str, float] | None = None
-        """The version, request id and start of the last renewal. If `keep` is cancelled, its next run repeats that."""
+        """The last renewal that was begun: the version that it renews, its request id, and its start time.
+
+        If `keep` is cancelled, its next run repeats this renewal.
+        """
         self._loss = ""
         self._ended: dict[str, object] = {}
         """The caller that has ended the lease, under the key "by". `setdefault` tests and sets it atomically."""
         self._backoff_s = MIN_BACKOFF_S
         self._open_watch: EventParser | None = None
-        """The parser of a watch that has shown a deletion, and that the next wait continues."""
+        """The parser of a watch on the lock's key that is still open after it has reported a deletion.
+
+        The next wait for the lock continues this watch.
+        """
 
     @property
     def is_inherited(self) -> bool:
@@ -187,9 +202,10 @@ class LockLease:
         return receipt
 
     def _confirm(self, receipt: WriteReceipt) -> Flow[bool]:
-        """Whether the lease is still valid after its put. If the put was slow or replayed, renew the lease first.
+        """Return whether the lease is still valid, now that the put of the lock's key has returned `receipt`.
 
-        A replayed receipt may be of any age.
+        The lease is renewed first if the put was slow, or if the receipt is the replay of an earlier attempt's: a
+        replayed receipt may be of any age.
         """
         if receipt.answer.get("replayed") or now_s() >= self._renew_s:
             try:
@@ -271,7 +287,10 @@ class LockLease:
     # --- releasing ---
 
     def try_end(self, caller: object = None) -> bool:
-        """Stop renewing, and decide whether the lease has lasted. False if another caller has ended it before."""
+        """End the lease, which stops its renewals and makes the result of `loss` final.
+
+        Returns false if another caller has ended it before.
+        """
         self.loss()
         caller = caller or object()
         return self._ended.setdefault("by", caller) is caller
@@ -322,12 +341,13 @@ def _request_id() -> str:
 
 
 def _conditional[T](write: Flow[T]) -> Flow[T]:
-    """Run a conditional write, and raise `ConditionFailed` if a retry after an unknown outcome fails its condition.
+    """Run a conditional write of a lock's key, and treat any failure of its condition as definite.
 
-    This includes a failure that is not marked as final, as on a leader of release 0.26.
+    A retry after an unknown outcome that fails its condition raises `ConditionFailed` here, not `QuorumTimeout`. This
+    includes a failure that is not marked as final, as on a leader of release 0.26.
 
-    Had the earlier attempt been applied, the retry would have got its receipt. If a put is applied later, the next one
-    gets its receipt, or the key expires.
+    That is safe: had the earlier attempt been applied, the retry would have got its receipt. If a put is applied later,
+    the next put gets its receipt, or the key expires.
     """
     try:
         return (yield from write)

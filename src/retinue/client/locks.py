@@ -84,9 +84,10 @@ class _LockState:
         return threading.current_thread()
 
     def _block(self) -> Block | None:
-        """The `with` block of this lock that the caller is in, if any.
+        """The `with` block of this lock that the running thread or task is in, if any.
 
-        A task that was started in a block stays in it after its end, because it must not see a later holder's lease.
+        A task that was started inside a block counts as inside it even after the block has ended, because that task
+        must not see a later holder's lease.
         """
         blocks, caller = _entered.get(), self._caller()
         own = (block for block in blocks if block.manager() is self)
@@ -94,7 +95,10 @@ class _LockState:
 
     @property
     def _claim(self) -> Claim | None:
-        """The caller's claim. A `with` block keeps its own, even if the lock is released and taken again meanwhile."""
+        """The acquisition of this lock that the running thread or task refers to; outside a block, the latest.
+
+        A `with` block keeps its own claim, even if the lock is released and taken again meanwhile.
+        """
         block = self._block()
         return self._last_claim if block is None else _entered.get()[block]
 
@@ -123,7 +127,10 @@ class _LockState:
         return claim
 
     def _end(self, claim: Claim, call: object) -> None:
-        """End the lease, which begins a release. Of several concurrent calls, all but one raise `LockError`."""
+        """Begin to release the lock, by ending the lease of `claim`.
+
+        If several calls release it concurrently, all but one raise `LockError`.
+        """
         if not claim.lease.try_end(call):
             raise LockError(f"Lock {self.name!r} is being released already.")
         claim.wakeup.set()
@@ -163,7 +170,10 @@ class _LockState:
         return self._queue.has_claim_of(caller)
 
     def _new_claim(self, block: Block | None) -> Claim:
-        """A claim for `block`. After a release within a block, the next acquisition belongs to that block too."""
+        """Create the claim for a new acquisition of this lock, which belongs to the `with` block `block`.
+
+        If the caller releases the lock inside a block and acquires it again, the new claim belongs to that block too.
+        """
         caller = self._caller()
         if block is None and (current := self._block()) is not None and current.encloses(caller):
             block = current
@@ -183,7 +193,10 @@ class _LockState:
 
     @contextmanager
     def _leaving(self, error: BaseException | None) -> Iterator[None]:
-        """End a `with` block. An error of the release does not replace the block's own, such as a cancellation."""
+        """A context for the release at the end of a `with` block. It closes the block afterwards.
+
+        If the block has raised `error`, such as a cancellation, a `LockError` of the release does not replace it.
+        """
         # Another thread or task may have entered the block.
         block = self._block() or (None if self._last_claim is None else self._last_claim.block)
         try:
@@ -407,7 +420,10 @@ async def _keep_async(run: _AsyncRun, claim: Claim, lock: _LockState) -> None:
 
 
 def _keep_elsewhere(keep: Callable[[], Any], claim: Claim, name: str, _: object) -> None:
-    """Move the renewal to a thread if its task has ended while the lock is held, because its event loop ends."""
+    """Continue to renew a lock in a new thread, if the task that renewed it has ended while the lock is held.
+
+    That happens when the task's event loop ends.
+    """
     if not claim.lease.is_released and not claim.lease.loss():
         _start_thread(lambda: asyncio.run(keep()), name)
 

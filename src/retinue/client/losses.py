@@ -13,7 +13,10 @@ from retinue.client.interruptions import suppress_own
 _CONTAINERS = (dict, list)
 
 _DERIVED = object()
-"""The placeholder for a tag or a computed field. The type derives such a field again, so it is never lost."""
+"""The placeholder for a value that a type derives itself: a struct's tag, or a pydantic computed field.
+
+The type derives such a field again, so it never counts as lost.
+"""
 
 
 def is_model(value: object) -> bool:
@@ -56,9 +59,10 @@ def _unread_part(stored: object, value: Any, path: str, *, is_candidate: bool = 
 
 
 def _unread_in_all(stored: object, elements: Set[object], path: str) -> str | None:
-    """The path of a part of a `stored` element that every element of a set lacks, or `None`.
+    """Find data of one `stored` JSON element that was lost when its array was read into the set `elements`.
 
-    Each element is tried, because a set has no order by which to pair it with the stored ones.
+    Returns the path of the lost part, or `None` if some element of the set has all of `stored`. Each element is tried,
+    because a set has no order by which to pair it with the stored ones.
     """
     losses = []
     for element in elements:
@@ -70,7 +74,7 @@ def _unread_in_all(stored: object, elements: Set[object], path: str) -> str | No
 
 
 def _named_places(stored: dict[str, object], value: Any) -> dict[Any, object] | None:
-    """The parts of a value that was read from a JSON object, under the names of that object."""
+    """The fields or items of `value`, under the names that they have in `stored`, the JSON object it was read from."""
     if not isinstance(value, dict):
         return _fields_of(value)
     if len(value) == len(stored) and value.keys() != stored.keys():  # The keys were converted to another type.

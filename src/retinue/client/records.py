@@ -50,7 +50,10 @@ class RecordsClient:
         return self._send("GET", "/records" + query_of({"prefix": prefix, "after": after}), None, {}, RecordsResponse)
 
     def load(self, records: Sequence[bytes]) -> Loaded:
-        """Write records atomically and once. Without any, this only returns the limits."""
+        """Write records atomically, and only once even if the request is retried.
+
+        Without records this writes nothing, and only returns the leader's size limits for values and batches.
+        """
         headers = {"Content-Type": JSON, "Idempotency-Key": os.urandom(12).hex()}
         return self._send("POST", "/records", b'{"records":[%b]}' % b",".join(records), headers, Loaded)
 

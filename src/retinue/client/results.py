@@ -82,7 +82,8 @@ class WriteReceipt:
 class ProvisionalTags:
     """The ETags of the most recent uncommitted values that a client has returned, by key and version.
 
-    If such a write is lost, its version is reused. So when that version is passed as `if_version`, the ETag is sent.
+    If an uncommitted write is lost, another write gets its version number. So when a program passes such a version as
+    `if_version`, the client sends the ETag instead.
 
     If the client has returned two writes with one version, the number is ambiguous. The older tag is then kept until a
     write with it has failed its condition, after which that caller reads again.
@@ -114,7 +115,7 @@ class ProvisionalTags:
         return next((older for older, is_rejected in tags.items() if not is_rejected), newest) or version
 
     def reject(self, key: str, version: object, sent: object) -> None:
-        """Mark the tag `sent` as rejected, because a write with it has failed its condition. `resolve` returned it."""
+        """Record that a write has failed its condition on the ETag `sent`, which `resolve` had returned."""
         tags = self._tags_of(key, version)
         if isinstance(sent, str) and sent in tags:
             tags[sent] = True

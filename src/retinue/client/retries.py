@@ -81,7 +81,10 @@ The rest is kept because a better node may appear meanwhile.
 """
 
 SLOWEST_BYTES_PER_S = 1 << 20
-"""The rate at which a large body extends the default timeouts. A node that is busy with it must not get it again."""
+"""The assumed upload rate of a large request body. The body's time at this rate extends the default timeouts.
+
+Otherwise a node that is still busy with the body would be sent it again.
+"""
 
 DEFAULT_TIMEOUT_S, LONG_STEP_TIMEOUT_S = 10.0, 180.0
 """The default timeout of an operation, and how far it grows while followers report a long step of the leader.
@@ -128,24 +131,34 @@ class _Round(msgspec.Struct):
     """The response of a stale node, which is used if no node is better."""
 
     def hold_stale(self, response: Response, address: Address) -> NoReturn:
-        """Keep a stale node's response, and raise `NotServing` so that another node is tried."""
+        """Keep the response of a node that lags behind as a fallback, and raise `NotServing` to try another node."""
         self.stale = self.stale or response
         raise NotServing(f"{address.url} is stale.")
 
     def raise_if_hopeless(self, refusal: RetinueError | None, in_doubt: bool) -> None:
-        """Raise a refusal that no retry would change, or else a node's rejection unless a leader has responded."""
+        """Raise an error if another round of attempts would be useless.
+
+        That is so after a `refusal`, an error that no retry would change. It is also so after a node's `rejection` of
+        the client's cluster or token, unless a leader has responded.
+        """
         if error := refusal or (None if self.leader_error else self.rejection):
             raise _final(error, in_doubt)
 
     def best_error(self, last: RetinueError) -> RetinueError:
-        """The error that ends the round. The leader's error is more informative than the followers' redirects."""
+        """The most informative error of this round of attempts, of which `last` is the latest.
+
+        The leader's error is more informative than the followers' redirects.
+        """
         if isinstance(last, Unreachable):
             last = self.no_service or last
         return self.leader_error or self.unlisted_leader or _without_leader(last)
 
 
 class _Waits(msgspec.Struct):
-    """The timeouts of an operation's attempts. Connecting always gets `first_s`, so a dead node costs no more."""
+    """The timeouts of the attempts of one operation.
+
+    The timeout for connecting is always `first_s`, the first attempt's, so a dead node never costs more than that.
+    """
 
     first_s: float
     next_s: float
@@ -154,15 +167,15 @@ class _Waits(msgspec.Struct):
     """When the current round of attempts began."""
     backoff_s: float = MIN_BACKOFF_S
     doubled_s: dict[Address | None, float] = {}
-    """The timeouts after lost responses: of each node, and under `None` the latest of any."""
+    """The timeouts that were doubled after a lost response, by node. The key `None` has the one doubled last."""
     is_per_node: bool = False
-    """Whether each node has its own timeout.
+    """Whether a lost response lengthens only the timeout of its own node, and not that of all nodes.
 
     That is so once a follower has named the leader, as only the leader can be slow. Until then any address may be.
     """
 
     def note(self, address: Address, error: RetinueError) -> None:
-        """Double the timeout if a request got no response."""
+        """Record a failed attempt at `address`: if its response was lost, double the timeout of later attempts."""
         self.is_per_node |= isinstance(error, NotLeader) and bool(error.fields.get("leader"))
         if isinstance(error.__context__, ResponseLost):
             self.doubled_s[address] = self.doubled_s[None] = min(2 * self._full_s(address), self.longest_s)
@@ -191,10 +204,10 @@ class _End(msgspec.Struct):
     at_s: float
     latest_s: float
     busy_s: float
-    """When the last attempt ended, if it met a long step; else infinite."""
+    """When the previous attempt ended, if it failed because of a long step of the leader; otherwise infinite."""
 
     def note(self, error: RetinueError, pause_s: float) -> None:
-        """Postpone the end if the failed attempt has met a long step of the leader.
+        """Postpone the time at which the operation gives up, if an attempt has failed during the leader's long step.
 
         Once a follower has reported the step, a silent node counts as busy too, because the followers must apply it.
         """
@@ -210,7 +223,10 @@ class Retries(NodeChoice):
     """The attempts of one client's requests, and the session that their responses advance."""
 
     _busy_until_s = -math.inf
-    """Until this time, a new operation may meet the long step that was reported to an earlier one."""
+    """The time until which a new operation assumes that the leader may be in a long step.
+
+    It is set when a node reports such a step to any operation of this client.
+    """
 
     def __init__(
         self, nodes: str | Iterable[str], *, has_token: bool, timeout_s: float, retry: bool, has_cluster_ca: bool
@@ -294,7 +310,7 @@ class Retries(NodeChoice):
         return self._send(self.named[0], method, path, body, headers, _Waits(wait_s, wait_s, wait_s))
 
     def _timeouts(self, body: bytes | None, wait_s: float | None, *, fail_fast: bool) -> tuple[_Waits, _End]:
-        """The timeouts of the attempts, and the end of all attempts."""
+        """Compute for a new operation the timeouts of its attempts, and the time at which it gives up."""
         has_default = self.timeout_s == DEFAULT_TIMEOUT_S
         body_s = len(body) / SLOWEST_BYTES_PER_S if body and len(body) > UPLOAD_BYTES else 0.0
         max_wait_s = (wait_s or self._attempt_timeout_s()) + body_s * has_default
@@ -412,7 +428,7 @@ class Retries(NodeChoice):
 
 
 def _effect(method: str, path: str) -> str:
-    """The method by which to judge a lost response: `GET` for every read."""
+    """The HTTP method that tells whether a request with a lost response may have written: `GET` for every read."""
     return "GET" if path.startswith(READ_MANY_PATH) else method
 
 

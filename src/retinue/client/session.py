@@ -45,15 +45,22 @@ class Session:
         return states[max(states)]
 
     def learn(self, sent: SessionState, cluster: str, token: object) -> None:
-        """Keep the newest token. A response from another cluster restarts the session there."""
+        """Take the session token of a response, if it is newer than the session's own.
+
+        If the response is from another cluster, a new session begins in that cluster.
+        """
         self._update(_learned, sent, cluster, token if isinstance(token, str) else "")
 
     def restart(self, sent: SessionState, cluster: str, token: object) -> None:
-        """Discard the token, whose version no longer exists, and continue in `cluster`."""
+        """Begin a new session in `cluster` with `token`, because the version of the old token no longer exists."""
         self._update(_restarted, sent, cluster, token if isinstance(token, str) else "")
 
     def _update(self, change: Callable[..., SessionState], sent: SessionState, cluster: str, token: str) -> None:
-        """Apply an idempotent change until it is in the current state. `setdefault` is the compare-and-set."""
+        """Replace the session's state by the result of `change`, without a lock.
+
+        The change must be idempotent, because it is repeated until the current state includes it. `setdefault` on the
+        next revision number acts as the compare-and-set.
+        """
         while True:
             states = self._states.copy()
             state = states[revision := max(states)]

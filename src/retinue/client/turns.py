@@ -39,7 +39,7 @@ class Turn:
         self.wakeup = Wakeup()
 
     def wait_s(self) -> float:
-        """How long to wait for `wakeup` before the next call; 0 if the update may begin."""
+        """How long the update should wait for `wakeup` before it checks its turn here again; 0 if it may begin."""
         queue = self._queue
         if queue.first is self.wakeup:
             return 0.0

@@ -75,7 +75,10 @@ def _builtins_of(value: object) -> object:
 
 
 def _dump_model(model: Any) -> object:
-    """Convert a pydantic model that reads back unchanged. A secret, an excluded field or a validator may prevent it."""
+    """Convert a pydantic model to plain JSON values. Raises `TypeError` unless they would read back as the same model.
+
+    A secret, an excluded field or a validator may make them differ.
+    """
     name = type(model).__name__
     if not is_model(model):
         raise TypeError(

@@ -73,7 +73,7 @@ class ResponseParser:
         self._is_head, self._may_stream, self.is_streaming = method == "HEAD", may_stream, False
         self._state = _IN_HEAD
         self._is_followed = False
-        """Whether another response has begun after the parsed one, and has overwritten its status and headers."""
+        """Whether a second response has begun in the input, and has overwritten the first's status and headers."""
         self._head: bytes | None = b""
         """All input so far, until the head of the final response is complete."""
         self._body: list[bytes] = []

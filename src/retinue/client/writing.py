@@ -56,20 +56,23 @@ class _Write(msgspec.Struct):
     query: Mapping[str, object] | None = None
     is_conditional: bool = False
     failing: _Write | None = None
-    """A copy of this write with conditions that always fail, which is sent if the cluster was recreated.
+    """The request to send in place of this write if the cluster was recreated: a copy whose conditions always fail.
 
-    It is `None` unless a condition names a version.
+    A version of the old cluster means nothing in the new one. It is `None` unless a condition names a version.
     """
 
 
 class Writing(Retries):
-    """The writes of one client, with its provisional versions and its calls in doubt."""
+    """The write operations of one client.
+
+    It remembers the ETags of uncommitted versions, and the conditional writes whose outcome is unknown.
+    """
 
     def __init__(self, nodes: str | Iterable[str], **options: Any) -> None:
         super().__init__(nodes, **options)
         self.tags = ProvisionalTags()
         self._calls_in_doubt: dict[str, str] = {}
-        """The ids of the conditional calls whose outcome is unknown, by the caller's request id."""
+        """The header `Retinue-Call` of each conditional write with an unknown outcome, by the caller's request id."""
 
     # --- operations ---
 
@@ -218,9 +221,10 @@ class Writing(Retries):
         return self._send_write(write, w, timeout_ms)
 
     def _call(self, request_id: str, headers: dict[str, str], flow: Flow[WriteReceipt]) -> Flow[WriteReceipt]:
-        """Send a conditional write whose request id the caller may use again.
+        """Send a conditional write that has a request id from the program, which may use that id again.
 
-        A final failure ends only this call. If its outcome stays unknown, the next write with that id continues it.
+        The header `Retinue-Call` tells the uses of the id apart, so a final failure ends only this use. If the outcome
+        stays unknown, the next write with that id is sent as a retry of this one.
         """
         calls = self._calls_in_doubt
         if request_id in calls:
@@ -268,7 +272,10 @@ class Writing(Retries):
         return receipt
 
     def try_restart_session(self, sent: SessionState, error: Conflict) -> bool:
-        """Restart the session if `error` shows that the cluster is another one, or lacks the session's version."""
+        """Begin a new session if `error` shows that the cluster is another one, or lacks the session token's version.
+
+        Returns whether the error shows that.
+        """
         cluster, last = error.fields.get("cluster"), error.fields.get("last_version")
         if not isinstance(cluster, str) or (isinstance(last, int) and version_of(sent.token) <= last):
             return False
@@ -309,7 +316,10 @@ def _page_id(request_id: str, page: int) -> str:
 
 
 def _recovered_header(cluster: str) -> dict[str, str]:
-    """The cluster header if `cluster` was recovered from another one, which must not accept the write; else none."""
+    """The header that restricts a write to `cluster`, if that was recovered from another cluster; else no header.
+
+    The cluster that it has replaced must not accept the write.
+    """
     return cluster_header(cluster) if base_version(cluster) else {}
 
 

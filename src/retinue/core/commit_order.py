@@ -68,14 +68,20 @@ class CommitOrder:
         self.reads: dict[int, Mapping[str, int]] = {}
         """`Write.reads` by version, until that version is trusted."""
         self._like_flushes: list[int] = []
-        """The versions with `Write.involves_all_keys`. Trusted ones are removed only when another is added."""
+        """The versions that are ordered like a flush, because their write has `Write.involves_all_keys`.
+
+        A version that has become trusted is removed only when another is added.
+        """
         self.deferred: dict[int, set[int]] = {}
         """The versions that have their quorum, by the earlier version that they wait for."""
         self.released: set[int] = set()
         """Versions that were deferred, and have to be examined again."""
         self._batches, self._readers = _VersionsByKey(), _VersionsByKey()
         self._indexed = 0
-        """`_batches` and `_readers` have the uncommitted versions up to this one. In-order commits add none."""
+        """The version up to which the uncommitted entries have been added to `_batches` and `_readers`.
+
+        As long as versions commit in order, none is added.
+        """
 
     def defers(self, version: int) -> bool:
         """Whether a version that has its quorum must wait. If so, it is added to `deferred`."""
@@ -102,14 +108,17 @@ class CommitOrder:
                     self._readers.add(earlier, self.reads[earlier])
 
     def release(self, version: int) -> None:
-        """Release the versions that wait for this one, which has just committed or become trusted."""
+        """Move the deferred versions that wait for `version` to `released`: it has just committed or become trusted."""
         if version <= self._indexed:
             self._batches.discard(version)
             self._readers.discard(version)
             self.released.update(self.deferred.pop(version, ()))
 
     def take_released(self) -> list[int]:
-        """Return the released versions in order, and forget them: `defers` defers those again that must still wait."""
+        """Empty `released`, and return its versions in order, so that the leader tries again to commit them.
+
+        `defers` defers those again that must still wait.
+        """
         released, self.released = sorted(self.released), set()
         return released
 
@@ -119,7 +128,10 @@ class CommitOrder:
         return max((flush for flush in flushes if self._log.trusted < flush <= version), default=0)
 
     def order_like_flush(self, version: int) -> None:
-        """Let an entry that involves all keys count as a flush."""
+        """Order this version like a flush, because its write involves all keys.
+
+        It then commits after all earlier versions, and before all later ones.
+        """
         self._like_flushes = [each for each in (*self._like_flushes, version) if each > self._log.trusted]
 
     def has_patch(self, version: int) -> bool:
@@ -135,5 +147,8 @@ class CommitOrder:
         return self._readers.last_below(version, keys)
 
     def pins(self, key: str, row_version: int) -> bool:
-        """Whether an entry that is not trusted yet relies on this expiring value of `key`."""
+        """Whether an entry that is not trusted yet has read the value with a TTL that `key` got in `row_version`.
+
+        If so, that value must not expire yet.
+        """
         return any(reads.get(key) == row_version for reads in self.reads.values())

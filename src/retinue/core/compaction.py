@@ -34,13 +34,16 @@ SNAPSHOT_LOG_FACTOR = 4
 """The log may grow to this multiple of its usual size while a follower receives a snapshot."""
 
 SHRINK_SLICES = 24
-"""While the node is shrinking, a tick saves or drops the size of this many slices."""
+"""How much a tick saves of a checkpoint, or drops of the log, while the node is shrinking, counted in slices."""
 
 FALLING_TICKS = 10
-"""No checkpoint begins until the total size of state and log has not reached a new low for this many ticks."""
+"""The ticks for which a checkpoint is put off after the total size of state and log has reached a new low."""
 
 KEPT_FRACTION = 64
-"""After the state has halved, the log keeps the size of the state, and at least this fraction of `log_bytes`."""
+"""The divisor of `log_bytes` that gives the least log to keep after the state has lost half of its size.
+
+If the state is larger than that, as much log is kept as the size of the state.
+"""
 
 MAX_SLICES = 64
 MAX_ROWS = 8192
@@ -58,13 +61,16 @@ class Compaction:
 
     def __init__(self, log: Log, retention: int, log_bytes: int, slice_bytes: int) -> None:
         self.store_is_behind = False
-        """Set by the driver while the store has not returned the space that was freed; shrinking then slows down."""
+        """Whether the store has yet to return freed space to the file system. The driver sets this.
+
+        Meanwhile a shrinking node drops its log more slowly.
+        """
         self.is_paused = False
         """Set by the driver while it writes a fresh store: nothing is saved or dropped."""
         self.aged = 0
-        """Set by the driver: the last trusted version that is too old for the history."""
+        """The last trusted version that is too old for a watch to begin in. The driver sets this."""
         self.overdue = 0
-        """Set by the driver: a version so old that a checkpoint is due if the last one does not cover it."""
+        """A version old enough to make a checkpoint due, unless the last one covers it. The driver sets this."""
         self._outweighed = 0  # The history before this version was given up when the state halved.
         self._log = log
         self._retention = retention
@@ -101,7 +107,7 @@ class Compaction:
         return max(self.aged, self._outweighed, self._log.trusted - self._retention)
 
     def restart_at(self, version: int) -> None:
-        """Go on with a fresh store, which has a checkpoint at `version` and only the log after it."""
+        """Reset the compaction for a new store, which has a checkpoint at `version` and only the log after it."""
         self._raise_floor(version)
         self._log.covered, self._begun_bytes = version, self._floor_bytes
         self._slices, self._is_shrinking = None, False
@@ -142,9 +148,10 @@ class Compaction:
             yield SaveSlice(self._begun, part or Slice(), is_last=part is None)
 
     def _is_falling(self) -> bool:
-        """Count a tick, and return whether deletes are freeing more than the log grows.
+        """Return whether deletes are freeing more than the log grows, so that a checkpoint should wait.
 
-        Only a new low of the total size extends the wait, so the log grows by less than the state's size meanwhile.
+        Each call counts as one tick. Only a new low of the total size of state and log extends the wait, so the log
+        grows by less than the state's size meanwhile.
         """
         total_bytes = self._log.rows.size_bytes + self._log.written_bytes
         if total_bytes < self._low_bytes - self._slice_bytes:

@@ -10,7 +10,10 @@ if TYPE_CHECKING:
 MAX_IDLE_MS = 1000.0
 
 TIMER_SLACK_MS = 2.0
-"""Added to an idle leader's pause: a timer may fire early, and a tick before a heartbeat is due would not send it."""
+"""The time that is added to the pause between an idle leader's ticks.
+
+A timer may fire early, and a tick that comes before a heartbeat is due would not send the heartbeat.
+"""
 
 
 def idle_ms(replica: Replica, now_ms: float) -> float:

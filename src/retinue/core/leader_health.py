@@ -12,9 +12,10 @@ if TYPE_CHECKING:
     from retinue.core.replica import Replica
 
 STALLED_TIMEOUTS, LONGEST_STALL_TIMEOUTS = 1.5, 0.7
-"""In election timeouts: the sum of stalls above which a leader is missed, and the most that one stall adds.
+"""Two limits on the sum of a leader's stalls, both as multiples of the election timeout.
 
-So it takes at least three stalls.
+Above `STALLED_TIMEOUTS`, the follower misses the leader. One stall adds at most `LONGEST_STALL_TIMEOUTS` to the sum, so
+that takes at least three stalls.
 """
 
 
@@ -28,7 +29,10 @@ class LeaderHealth:
 
     @property
     def keeps_stalling(self) -> bool:
-        """Whether the leader has stalled so much that the election timer runs on, even during its long steps."""
+        """Whether the leader has stalled so much that it should be replaced.
+
+        If so, neither its messages nor its long steps reset this node's election timer.
+        """
         return self._stalled_ms > STALLED_TIMEOUTS * self.replica.limits.failover_ms
 
     def heard(self, *, is_able: bool) -> None:

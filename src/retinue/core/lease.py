@@ -30,7 +30,10 @@ if TYPE_CHECKING:
 LEASE_MS = 100.0
 BOUND_MS = 1.1 * LEASE_MS
 RENEW_MS = LEASE_MS / 2
-"""A read renews a lease that has less time left. A round without enough responses is repeated after the same time."""
+"""The remaining time of the lease below which a read renews it.
+
+It is also the time after which a round of confirmations without enough responses is repeated.
+"""
 
 _HELD = ReadResult(Reason.OK)
 
@@ -49,22 +52,28 @@ class Lease(StrongReads):
         self._needed: list[tuple[frozenset[str], int]] = []
 
     def reconsider(self, quorums: Iterable[tuple[frozenset[str], int]]) -> None:
-        """Recompute whom the lease needs, from the followers and write quorum of each possible configuration."""
+        """Recompute how many of which followers must confirm the lease.
+
+        `quorums` has the followers and the write quorum of each configuration that may be in force.
+        """
         needed = [(followers, self.followers_needed(len(followers), k)) for followers, k in quorums]
         if needed != self._needed:
             self._needed = needed
             self.until_ms = math.inf if self.is_enough(()) else -math.inf
 
     def followers_needed(self, followers: int, write_quorum: int) -> int:
-        """How many bound followers keep every other node from committing."""
+        """How many followers must be bound by the lease, so that no other leader can commit anything."""
         return min(write_quorum, followers - write_quorum)
 
     def is_enough(self, names: Container[str]) -> bool:
-        """Whether these followers suffice in each configuration."""
+        """Whether the confirmations of these followers grant the lease, in each configuration that may be in force."""
         return all(sum([name in names for name in followers]) >= count for followers, count in self._needed)
 
     def add(self, read: StrongRead) -> None:
-        """Reply at once if the lease holds, and otherwise after a round that begins now or later."""
+        """Tell a read that this node still leads: at once if the lease holds, else after a round of confirmations.
+
+        That round must begin now or later.
+        """
         leadership, now = self.leadership, self.leadership.replica.now
         if now < self.until_ms:
             leadership.reply(read.call_id, _HELD)
@@ -86,16 +95,20 @@ class Lease(StrongReads):
         self.bound_until_ms = self.sent_ms + BOUND_MS
 
     def confirmed(self, sender: str, message: Confirmed) -> None:
-        """Count a confirmation. Its sender is bound from when it got the request, which may have been just now.
+        """Count a follower's confirmation of the lease, and extend `bound_until_ms`.
 
-        Earlier rounds do not count: behind a slow link, they would delay a transfer for as long as they keep arriving.
+        The follower is bound from when it got the request, which may have been just now. Confirmations of earlier
+        rounds do not count: behind a slow link, they would delay a transfer for as long as they keep arriving.
         """
         if message.round == self.round:
             self.bound_until_ms = self.leadership.replica.now + BOUND_MS
         super().confirmed(sender, message)
 
     def _end_round(self) -> None:
-        """Extend the lease. If it holds now, the reads that have arrived during the round need no further one."""
+        """Extend the lease, because enough followers have confirmed the round.
+
+        If the lease holds now, the reads that have arrived during the round are completed too, without another round.
+        """
         self.until_ms = max(self.until_ms, self._begun_ms + LEASE_MS)
         if self.leadership.replica.now < self.until_ms:
             self.confirming, self.waiting = self.confirming + self.waiting, []

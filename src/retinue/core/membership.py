@@ -53,7 +53,10 @@ class Membership:
         return sorted(names - {self.replica.name}, key=number_of)
 
     def is_added(self, configurations: Sequence[Configuration], name: str, node_id: str) -> bool:
-        """Whether the first roster with this added member names this disk. It then votes, even before it knows that."""
+        """Whether `name` is no founder, and was added to the cluster with the disk `node_id`.
+
+        The first of `configurations` whose roster has the name decides. Such a disk votes even before it knows that.
+        """
         first = next((each for each in configurations if name in each.roster), None)
         return name not in self.replica.members and first is not None and first.members.get(name) == node_id
 
@@ -62,7 +65,10 @@ class Membership:
         return lacks(self.replica.trusted_configuration, name)
 
     def listens_to(self, sender: str) -> bool:
-        """Whether to handle messages of a node that is no founder. It may lead before this node has heard of it."""
+        """Whether this node handles the messages of `sender`, which is not a founder.
+
+        An added member may lead before this node has heard of it.
+        """
         return bool(self.replica.members) and is_member_name(sender)
 
     def save_roster(self, saved_version: int) -> None:
@@ -77,9 +83,10 @@ class Membership:
         return f"follower{self.replica.trusted_configuration.next_number or self.replica.nodes}"
 
     def for_blank_nodes(self) -> Configuration | None:
-        """The roster that a seal carries for blank nodes; `None` if the members are still the founders.
+        """The roster and write quorum that a seal carries, so that a blank node learns who the members are.
 
-        Without it, a founder that starts late would apply the present write quorum to the founders.
+        It is `None` if the members are still the founders. Without it, a founder that starts late would apply the
+        present write quorum to the founders.
         """
         trusted = self.replica.trusted_configuration
         if not trusted.roster:
@@ -87,7 +94,10 @@ class Membership:
         return Configuration(trusted.write_quorum, roster=trusted.roster, next_number=trusted.next_number)
 
     def peers(self) -> dict[str, Location | None]:
-        """The nodes to dial while links are open. The location is `None` for a founder without a roster."""
+        """The nodes that this node dials as a leader or candidate, each with its location.
+
+        The location of a founder is `None` as long as the cluster has no roster.
+        """
         leadership, takeover = self.replica.leadership, self.replica.takeover
         configurations = self.known_configurations()
         if takeover is not None and takeover.promises:

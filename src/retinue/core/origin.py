@@ -12,7 +12,7 @@ import re
 from functools import lru_cache
 
 BASE_STEP = 1000
-"""A base version is a multiple of this."""
+"""The unit of base versions, at which restored clusters begin: each is a multiple of this."""
 
 _LINEAGE_DIGITS = 15
 _RESTORED_ID = re.compile(r"([0-9a-f]{12})8[0-9a-f]{19}")

@@ -51,10 +51,11 @@ def owner_of(epoch: int, founders: int) -> int:
 
 
 def next_epoch(seen: int, number: int, founders: int) -> int:
-    """The lowest epoch of member `number` in the first round of epochs after the one that `seen` belongs to.
+    """The epoch in which member `number` takes over, if `seen` is the highest epoch that it knows of.
 
-    A round has one epoch for each node. The first member usually leads. If it misses the promotion of another node, it
-    requests the first epoch of the same round when it restarts. That is lower than the promoted node's, and rejected.
+    Epochs come in rounds, with one epoch for each node. The result is the member's epoch in the round after that of
+    `seen`. The first member usually leads. If it misses the promotion of another node, it requests the first epoch of
+    the same round when it restarts. That is lower than the promoted node's, and rejected.
     """
     epoch = 1 + number if seen == 0 else ((seen - 1) // founders + 1) * founders + number + 1
     if number < founders and epoch < WIDE_EPOCHS:

@@ -44,7 +44,10 @@ class Readiness:
         self._target, self._awaits_heartbeat = math.inf, True
 
     def heartbeat(self, commit: int) -> None:
-        """Handle the leader's commit point. A ready node stays ready if one range covers what it missed."""
+        """After a leader has connected, take the commit point of its first heartbeat as the version to catch up to.
+
+        A node that is ready stays ready if it has missed no more than `Limits.catch_up_batch` versions.
+        """
         if self._awaits_heartbeat:
             missing = commit - self.replica.log.trusted
             if not self.ready or missing > self.replica.limits.catch_up_batch:

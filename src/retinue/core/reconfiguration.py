@@ -52,9 +52,12 @@ class Transition(msgspec.Struct):
     call_id: int | None
     deadline: float
     cover: int = 0
-    """Enough followers must hold everything up to this version before a smaller `P` may be published."""
+    """The version up to which enough followers must hold the log before this change gets its entry.
+
+    Only then may the entry publish a smaller `P`.
+    """
     version: int = 0
-    """The version of its entry; 0 until one is assigned."""
+    """The version of this change's configuration entry; 0 until one is assigned."""
     from_settings: bool = False
     """The change applies the write quorum of the settings, and no client has requested it."""
 
@@ -89,7 +92,10 @@ class Reconfiguration:
         return configuration
 
     def _reconsider(self) -> None:
-        """Enforce the largest write quorum of the trusted configuration, the pending ones, and the one in flight."""
+        """Recompute the write quorum to enforce, and the followers that count towards it.
+
+        The quorum is the largest of the trusted configuration, the pending ones, and the change in flight.
+        """
         in_flight = [] if self.change is None else [self.change.configuration]
         configurations, progress = [self.trusted, *self.pending.values(), *in_flight], self.leadership.progress
         self.quorums = {}
@@ -104,7 +110,10 @@ class Reconfiguration:
             follower.is_member = name in names
 
     def enforced(self, configurations: list[Configuration]) -> list[Configuration]:
-        """The configurations whose write quorum a commit needs: all that may be in force. A mutant overrides this."""
+        """Select from the configurations that may be in force those whose write quorum a commit needs: all of them.
+
+        It is a method so that a mutant can override it.
+        """
         return configurations
 
     def followers_in(self, configuration: Configuration) -> frozenset[str]:
@@ -139,7 +148,7 @@ class Reconfiguration:
         return Transition(self.trusted.changed(write_quorum=write_quorum), call_id, deadline, cover)
 
     def apply_setting(self) -> None:
-        """Begin the change to a new write quorum of the settings, if there is one and it can commit.
+        """If the settings ask for a new write quorum, begin the configuration change to it, once that can commit.
 
         Only followers that have promised count: another may be a learner, whose admission the change would block.
         """
@@ -189,7 +198,7 @@ class Reconfiguration:
     # --- one change at a time ---
 
     def propose(self, configuration: Configuration, call_id: int | None, deadline: float, cover: int = 0) -> None:
-        """Begin a change. No other may be in flight."""
+        """Begin the change to this configuration. No other configuration change may be in flight."""
         self._begin(Transition(configuration, call_id, deadline, cover))
 
     def _begin(self, change: Transition) -> None:
@@ -199,7 +208,7 @@ class Reconfiguration:
         self.advance()
 
     def advance(self) -> None:
-        """Assign the configuration entry when that is safe; admit learners that have caught up."""
+        """Admit the learners that have caught up, and put the change in flight into the log once that is safe."""
         leadership = self.leadership
         # Learners first, because the change in flight may need the acknowledgement of one.
         for progress in self.admitted():
@@ -239,7 +248,10 @@ class Reconfiguration:
                 self.report(done.call_id, entry.version)
 
     def give_up(self) -> bool:
-        """Time out a change at its deadline. Return whether it is abandoned, which it is if it has no version yet."""
+        """Time out the request for the configuration change in flight, if its deadline has passed.
+
+        Returns whether the change itself is abandoned. That happens only if its entry has no version yet.
+        """
         change = self.change
         replica = self.leadership.replica
         if change is None or change.call_id is None or change.deadline > replica.long_steps.due_ms(replica.now):
@@ -277,9 +289,9 @@ class Reconfiguration:
         return known in (None, node_id) and all(each.members.get(name, node_id) == node_id for each in later)
 
     def _configurations(self) -> list[Configuration]:
-        """The configuration in force and all that may follow.
+        """The trusted configuration and the pending ones, any of which may come into force.
 
-        The entry of an accepted loss voids all earlier configurations, once its surviving voters hold it.
+        A configuration that accepts a loss voids all earlier ones, once its surviving voters hold its entry.
         """
         found = [self.trusted]
         for version, configuration in self.pending.items():
@@ -289,7 +301,10 @@ class Reconfiguration:
         return found
 
     def survivors_hold_log(self, version: int, configuration: Configuration) -> bool:
-        """Whether all surviving voters hold the log up to this configuration, so that none elects a lost node."""
+        """Whether the surviving voters of an accepted loss all hold the log up to `version`, the entry that accepts it.
+
+        From then on, none of them elects a lost node.
+        """
         leadership = self.leadership
         followers = [
             leadership.progress[name] for name in configuration.surviving_voters if name in leadership.progress
@@ -302,7 +317,10 @@ class Reconfiguration:
         )
 
     def admitted(self) -> list[Progress]:
-        """Learners that have caught up, and that the configuration in force or their first roster names."""
+        """The learners that may become voters now: they have caught up, and a configuration names their disk.
+
+        That is the configuration in force or, for an added member, the first one whose roster has it.
+        """
         found = [*self._configurations(), *([] if self.change is None else [self.change.configuration])]
         is_added = self.leadership.replica.membership.is_added
         return [
@@ -316,14 +334,17 @@ class Reconfiguration:
         return [progress for progress in self.followers if progress.has_caught_up]
 
     def _admit_first(self) -> None:
-        """Admit a learner by an entry that names its node id, if that entry can commit."""
+        """Propose the entry that gives a vote to the first learner that has caught up, if that entry can commit.
+
+        The entry is a configuration that names the learner's node id.
+        """
         learners = self._caught_up()
         if learners and self.leadership.recovered and self._able() >= self.quorum:
             admitting = self.trusted.changed(members=self.trusted.members | {learners[0].name: learners[0].node_id})
             self.propose(self.members.with_locations(admitting), None, float("inf"))
 
     def force_admit(self, call_id: int) -> None:
-        """Complete a promotion with an accepted loss."""
+        """Make all connected followers voters, to complete a promotion in which the operator has accepted a loss."""
         self.admit_connected(call_id)
 
     def admit_connected(self, call_id: int | None) -> None:

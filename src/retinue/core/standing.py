@@ -35,7 +35,10 @@ class ExclusionReason(enum.StrEnum):
 
     @property
     def ends_cluster(self) -> bool:
-        """Whether the reason holds for the node's whole cluster, which must get no vote or acknowledgement from it."""
+        """Whether this reason shuts out the node's whole cluster, and not only the node.
+
+        If so, the node must give that cluster no vote or acknowledgement.
+        """
         return self in (ExclusionReason.SUPERSEDED, ExclusionReason.SECOND_CLUSTER)
 
 
@@ -50,7 +53,7 @@ class Standing(msgspec.Struct, frozen=True):
     cluster_id: str
     promised: Number = 0
     followed: Number = 0
-    """The last epoch of which the node has accepted entries."""
+    """The latest epoch from whose leader the node has accepted entries."""
     trusted: Number = 0
     configured: Number = 0
     """The version of `configuration`."""
@@ -65,28 +68,37 @@ class Standing(msgspec.Struct, frozen=True):
     process: str = ""
     """A random id of the node's process, which is new at each start."""
     original: str = ""
-    """In a response: the address of the caller's member, if another process with the caller's node id runs there."""
+    """The address at which the original runs, if the inquiring node is a clone. Set only in a response.
+
+    It is the address of the inquirer's member, if another process with the inquirer's node id runs there.
+    """
     is_voter: bool | None = False
     """Whether the node has a vote. Release 0.26 sends `None` for false."""
     leads: bool = False
-    """The node leads, or an operator has accepted a loss so that it can."""
+    """Whether the node is the leader, or is taking over with an operator's acceptance of a loss."""
     wants_snapshot: bool = False
-    """In an inquiry: the caller's store is damaged, and a snapshot is to follow the response."""
+    """Whether the inquiring node has a damaged store, and asks for a snapshot after the response."""
     intact: Number | None = None
     """If the node's store is damaged: the version up to which it offers a snapshot; 0 if it offers none yet."""
     history: tuple[Number, Number] | None = None
-    """If only a node with the same trusted prefix may use that snapshot: its end and its checksum chain."""
+    """The trusted version and checksum chain that a node must have to use the snapshot offered in `intact`.
+
+    It is `None` if the snapshot has no such restriction.
+    """
 
     @property
     def authority(self) -> str:
-        """The id of the cluster that the node knows to be the valid one: a successor, a rival, or else its own."""
+        """The id of the cluster that the node knows to be the valid one: `successor`, `rival`, or else its own."""
         return self.successor or self.rival or self.cluster_id
 
 
 def standing_of(
     replica: Replica, addresses: dict[str, str], verdict: ExclusionReason | None = None, by: str = ""
 ) -> Standing:
-    """The standing of a node, which the cluster `by` may have shut out. A history that has diverged proves nothing."""
+    """Build a node's standing. `verdict` is why the node is shut out, if it is, and `by` the cluster that caused it.
+
+    A node in quarantine reports no progress or configuration, because a history that has diverged proves nothing.
+    """
     successor = by if verdict is ExclusionReason.SUPERSEDED else ""
     rival = by if verdict is ExclusionReason.SECOND_CLUSTER and replica.bootstrapped else ""
     known = Standing(replica.name, replica.node_id, replica.cluster_id, successor=successor, rival=rival)
@@ -129,10 +141,11 @@ def judge(replica: Replica, other: Standing, called: str = "") -> ExclusionReaso
 
 
 def _has_outgrown(other: Standing, replica: Replica) -> bool:
-    """Whether another cluster has grown from this node's address, and this node has since bootstrapped an empty one.
+    """Whether this node has bootstrapped an empty cluster by mistake, at an address from which `other`'s has grown.
 
-    A cluster that was restored, or whose members were changed, is what an operator wanted. A member that this
-    node has seen before has merely been given the wrong data. Without any roster, see `Replica.note_foreign`.
+    It is no mistake if this node's cluster was restored, or its members were changed: an operator wanted that. If this
+    node has seen `other` as a member before, that member has merely been given the wrong data. For the case that
+    neither cluster has a roster, see `Replica.note_foreign`.
     """
     own = replica.trusted_configuration
     is_untouched = replica.bootstrapped and not base_version(replica.cluster_id) and not own.roster
@@ -141,10 +154,10 @@ def _has_outgrown(other: Standing, replica: Replica) -> bool:
 
 
 def judge_address(replica: Replica, other: Standing, occupant: Standing | None) -> ExclusionReason | None:
-    """Why this node must be shut out, given that `other` lists it at an address that does not lead to this process.
+    """The reason to shut this node out, when `other` lists it at an address that does not lead to this process.
 
-    `occupant` is the node that responded there, if any. Silence alone proves nothing: the address may have changed, or
-    be that of a NAT gateway.
+    Returns `None` if that gives no reason. `occupant` is the node that responded at the address, if any. Silence alone
+    proves nothing: the address may have changed, or be that of a NAT gateway.
     """
     if other.cluster_id != replica.cluster_id or other.configured < replica.log.configuration_version:
         return None
@@ -158,9 +171,10 @@ def judge_address(replica: Replica, other: Standing, occupant: Standing | None) 
 
 
 def was_rolled_back(replica: Replica, other: Standing) -> bool:
-    """Whether another node has seen this voter lead further than its disk remembers, and the rest can do without it.
+    """Whether this voter's disk was rolled back: `other` has seen it lead further than the disk remembers.
 
-    If the other members cannot, every election includes all of them, and so recovers what this disk has forgotten.
+    The result is false if the other members cannot elect a leader without this node. Then every election includes all
+    of them, and so recovers what this disk has forgotten.
     """
     if (
         other.cluster_id != replica.cluster_id

@@ -32,7 +32,10 @@ class LeadershipTransfer:
         self.transferee = ""
         """The member that is to lead; empty if no transfer is in progress."""
         self.requester = ""
-        """The member whose request waits for pop receipts or the end of the lease, until `until_ms`."""
+        """The member whose transfer request is on hold, at most until `until_ms`; empty if there is none.
+
+        The request waits for the pop receipts to be removed, or for the read lease to end.
+        """
         self.held: list[Write] = []
         """Writes that arrived during the transfer. They have no version."""
         self.until_ms = 0.0
@@ -41,7 +44,7 @@ class LeadershipTransfer:
 
     @property
     def is_begun(self) -> bool:
-        """Whether a transfer is in progress, or waits to begin."""
+        """Whether a leadership transfer is in progress, or has been requested and waits to begin."""
         return bool(self.transferee or self.requester)
 
     def begin(self, transferee: str) -> None:
@@ -62,7 +65,7 @@ class LeadershipTransfer:
         return stays and leadership.recovered and (progress := leadership.progress[name]).live and progress.voter
 
     def is_drained(self) -> bool:
-        """Whether the log has no pop receipts."""
+        """Whether the log has no pop receipts left, for whose removal a transfer would wait."""
         return not self.leadership.log.has_pop_receipts
 
     def _begin_if_drained(self) -> None:
@@ -140,7 +143,8 @@ class Succession:
     def successors(self, candidates: tuple[str, ...]) -> list[Progress]:
         """The followers among `candidates` to which this node could transfer the leadership now.
 
-        There are none if the others could not write without this node: it then resumes after its restart.
+        The list is empty if the other nodes could not write without this one. This node then leads again after its
+        restart.
         """
         leadership = self.replica.leadership
         if leadership is None or not self.replica.election.enabled or leadership.reachable <= leadership.quorum:
@@ -150,7 +154,10 @@ class Succession:
         return [each for each in followers if each.name in staying and each.live and each.voter and each.reachable]
 
     def stop(self, candidates: tuple[str, ...]) -> None:
-        """Offer the leadership to the most advanced successor; when called again, to the next, as one may hang."""
+        """Handle the coming stop of this node: if it leads, offer the leadership to the most advanced follower.
+
+        Each further call offers it to the next follower, because the one before may hang.
+        """
         replica, leadership, takeover = self.replica, self.replica.leadership, self.replica.takeover
         self.stopping = True
         if takeover is not None and takeover.mode is Mode.TRANSFER and takeover.stage is Stage.LINKING:

@@ -62,7 +62,10 @@ class PendingVersion(msgspec.Struct):
     """The followers that have acknowledged it, each with the milliseconds since `assigned_ms`."""
     committed: bool = False
     has_own_quorum: bool = False
-    """A client has requested its own number of acknowledgements, so one below the write quorum may end its wait."""
+    """Whether a waiting client has chosen its own number of acknowledgements.
+
+    If so, its wait may end before the version has the write quorum.
+    """
 
 
 class PendingVersions:
@@ -77,9 +80,9 @@ class PendingVersions:
         self.tail_bytes = 0
         """The size of all entries above the trusted prefix, which a take-over would have to collect."""
         self.large_bytes = 0
-        """The part of `tail_bytes` that is in large entries.
+        """The part of `tail_bytes` that is in entries of at least `LARGE_BYTES`.
 
-        The executor limits it by waiting, so it makes no write fail.
+        The executor keeps it within bounds by holding writes back, so it never makes a write fail.
         """
         self._awaited_order: list[int] = []
         self._deadlines: list[tuple[float, int]] = []
@@ -109,9 +112,9 @@ class PendingVersions:
         return pending
 
     def join(self, version: int, write: Write, *, replayed: bool = False) -> PendingVersion:
-        """Register a write as a waiter of a version.
+        """Make the client of a write wait for `version`.
 
-        The version of a `replayed` write may be committed and gone already.
+        For a retry (`replayed`), that version may be committed and no longer tracked here. It is then added again.
         """
         if version not in self.versions:
             holders = self.leadership.holders(version)
@@ -125,14 +128,17 @@ class PendingVersions:
         return pending
 
     def decided(self) -> int:
-        """The version up to which further acknowledgements no longer matter."""
+        """The version up to which acknowledgements no longer matter: all is trusted, and no client waits for more."""
         order, trusted = self._awaited_order, self.leadership.log.trusted
         while order and order[0] not in self.awaited:
             heapq.heappop(order)
         return min(order[0] - 1, trusted) if order else trusted
 
     def serve(self, pending: PendingVersion) -> None:
-        """Reply to the waiters that are satisfied, and drop a committed version that has none left."""
+        """Reply to the clients of a version that have as many acknowledgements as they wait for.
+
+        A committed version for which no client waits any more is forgotten.
+        """
         waiting, pending.waiters = pending.waiters, []
         for waiter in waiting:
             has_enough = pending.committed if waiter.acks is None else self._has_acks(pending, waiter.acks)
@@ -149,7 +155,10 @@ class PendingVersions:
                 heapq.heappush(self._awaited_order, pending.version)
 
     def _has_acks(self, pending: PendingVersion, acks: int) -> bool:
-        """Whether a version has `acks` acknowledgements. From the write quorum on, it must also be committed."""
+        """Whether a version satisfies a client that waits for `acks` acknowledgements.
+
+        If `acks` is at least the write quorum, the version must also be committed.
+        """
         return len(pending.acked) >= acks and (pending.committed or acks < self.leadership.quorum)
 
     def _reply(self, pending: PendingVersion, waiter: VersionWaiter, outcome: Outcome, reason: Reason) -> None:
@@ -196,12 +205,15 @@ class StrongReads:
         self.waiting: list[tuple[StrongRead, ReadResult]] = []
         """Reads that arrived after the current round began, and wait for the next."""
         self.confirming: list[tuple[StrongRead, ReadResult]] = []
-        """Reads that the current round will complete."""
+        """The reads, with their results, that are returned when the followers confirm the round in progress."""
         self.confirmed_by: set[str] = set()
         self.sent_ms = 0.0
 
     def add(self, read: StrongRead) -> None:
-        """Read the value now, and return it after a round that begins now or later."""
+        """Read the committed value now, and return it once the followers have confirmed that this node still leads.
+
+        Their round of confirmations must begin now or later.
+        """
         leadership = self.leadership
         if not leadership.recovered:
             leadership.reply(read.call_id, ReadResult(Reason.RECOVERING))
@@ -212,7 +224,7 @@ class StrongReads:
             self.wait_for_round(read, ReadResult(_OK, leadership.committed_row(read.key), session))
 
     def wait_for_round(self, read: StrongRead, result: ReadResult) -> None:
-        """Return this result after a round that begins now or later."""
+        """Hold a read's result until followers confirm the leadership, in a round that begins now or later."""
         self.waiting.append((read, result))
         if not self.is_in_round:
             self._begin_round()
@@ -244,7 +256,7 @@ class StrongReads:
             self._end_round()
 
     def is_enough(self, names: Container[str]) -> bool:
-        """Whether these followers are the write quorum."""
+        """Whether these followers make up a write quorum, so that their confirmations complete a round."""
         leadership, reconfiguration = self.leadership, self.leadership.reconfiguration
         members = [each.name for each in reconfiguration.followers if each.name in names]
         return len(members) >= leadership.quorum and (not reconfiguration.is_joint or leadership.is_quorum(members))

@@ -67,7 +67,7 @@ class PortClaims:
         return [each.fileno() for each in self._sockets.values()]
 
     def close(self) -> None:
-        """Give up this process's share of the claims."""
+        """Close this process's sockets for the claimed ports. A process that has inherited them keeps the claims."""
         while self._sockets:
             self._sockets.popitem()[1].close()
 

@@ -311,7 +311,7 @@ class Keeper:
         self._send_processes()
 
     def release(self, process: psutil.Process) -> None:
-        """Forget a process that has exited as intended."""
+        """Stop watching a process, because it has exited as intended."""
         del self._processes[process]
         self._send_processes()
 

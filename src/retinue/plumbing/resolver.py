@@ -149,7 +149,7 @@ class Lookup:
 
 
 _lookups: dict[str, Lookup] = {}
-"""The last lookup of each name."""
+"""For each host name, the lookup that this process has started most recently."""
 
 
 def look_up(host: str) -> Lookup:

@@ -67,7 +67,10 @@ START_GRACE_S = 15.0
 MIB = 1 << 20
 VALUE_BYTES_MAX, ENTRY_BYTES_MAX = 64 * MIB, 200 * MIB
 ENTRY_BYTES_PER_VALUE_BYTE = 3
-"""The entry of a blocking pop holds a sorted set's member twice in Base64: as the removal, and in the receipt."""
+"""The factor by which a log entry may have to be larger than the largest value.
+
+The entry of a blocking pop holds a sorted set's member twice in Base64: as the removal, and in the receipt.
+"""
 KEY_LIMIT_BYTES = TEXT_KEY_BYTES
 TIMEOUT_MIN_MS, TIMEOUT_LIMIT_MS = 1.0, 60_000.0  # range of a request timeout
 PORT_MAX = 65535
@@ -77,7 +80,7 @@ COUNT_MAX, BYTES_MAX, MS_MAX = 1 << 31, 1 << 40, 86_400_000
 DELAY_MAX_MS = 3_600_000
 Distribution = Literal["uniform", "fixed", "exponential", "lognormal"]
 RANDOM_DELAYS = ("min_delay_ms", "max_delay_ms", "delay_distribution")
-"""The settings that `distances_ms` excludes."""
+"""The settings of random network delays, which cannot be combined with `distances_ms`."""
 SIMULATED_NETWORK = (*RANDOM_DELAYS, "distances_ms", "loss", "in_order_delivery", "seed")
 FILES_BY_PROTECTION = {
     "tls": ("peer_secret_file", "tls_cert_file", "tls_key_file"),
@@ -86,7 +89,10 @@ FILES_BY_PROTECTION = {
 }
 """The settings that turn on TLS or tokens, each with the settings of the files that it uses."""
 PROTECTIONS = tuple(sorted(set(FILES_BY_PROTECTION).union(*FILES_BY_PROTECTION.values())))
-"""The settings that keep others from the data, and are off by default. Their variables also work without the prefix."""
+"""The settings for tokens and TLS, which keep others from the data and are off by default.
+
+Their environment variables also work without the prefix `RETINUE_`.
+"""
 
 CREATE_SECRET_COMMAND = "(umask 077; head -c 32 /dev/urandom | base64 > peer-secret)"  # noqa: S105 - a command
 

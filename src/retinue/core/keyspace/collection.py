@@ -55,7 +55,7 @@ Page = list[tuple[Any, Any]]
 
 encode_patch = msgspec.msgpack.Encoder().encode
 decode_patch = msgspec.msgpack.Decoder(tuple[bool, dict[bytes | int, bytes | float | None]]).decode
-"""Decodes a patch into two parts: whether it is fresh, and its changes."""
+"""Decodes a patch into two parts: whether it is fresh (it replaces the key's whole value), and its changes."""
 
 
 def element_bytes(type_: int, field: Any, value: Any) -> int:
@@ -99,9 +99,9 @@ class Collection:
         self._neighbour: Collection | None = None
         """The state from which this one is stored as a difference; `None` if the container holds this state."""
         self._difference: Changes = {}
-        """The changes that turn the neighbour into this state."""
+        """The changes that turn the elements of the collection `_neighbour` into those of this one."""
         self._patched: tuple[bytes, Collection] | None = None
-        """A patch in the log above this state, with its outcome."""
+        """A cache for `patched`: an encoded patch to this collection that is in the log, and its result."""
 
     @property
     def own_bytes(self) -> int:
@@ -109,7 +109,10 @@ class Collection:
         return self.size_bytes - CONTAINER_BYTES - self.count * ELEMENT_BYTES[self.type]
 
     def open(self) -> Container:
-        """The container with this state, to be read only, and only until a related collection is used."""
+        """Make the container, which related collections share, hold this collection's elements, and return it.
+
+        The caller may only read it, and only until another collection that shares it is used.
+        """
         container = self._container
         if self._neighbour is not None:
             path = [self]
@@ -155,7 +158,10 @@ class Collection:
         return self._neighbour
 
     def patched(self, patch: bytes, *, is_final: bool = False) -> Collection:
-        """The collection that results from an encoded patch. Unless the patch `is_final`, a repeated call is cached."""
+        """The collection that results from applying an encoded patch to this one.
+
+        The result is cached for another call with the same patch, unless `is_final` says that none will follow.
+        """
         if self._patched is None or self._patched[0] != patch:
             is_fresh, changes = decode_patch(patch)
             self._patched = patch, collection_of(self.type, changes) if is_fresh else self._with(changes)
@@ -166,7 +172,10 @@ class Collection:
         return collection
 
     def chunks(self, size_bytes: int) -> Iterator[bytes]:
-        """The elements, as patches of about this size that are not fresh."""
+        """The elements, encoded as patches of about `size_bytes` each.
+
+        None of the patches is fresh, so each adds to the elements of those before it.
+        """
         chunk: Changes = {}
         held = 0
         for field, value in self.elements():
@@ -216,17 +225,20 @@ class Patch:
     def __init__(self, base: Collection, is_fresh: bool = False) -> None:
         self.base = base
         self.is_fresh = is_fresh
-        """`base` is empty, and the patch replaces whatever the key has."""
+        """Whether the patch replaces whatever the key has. If so, `base` is empty."""
         self.collection = base
         """The collection that results from the changes so far."""
         self.changes: Changes = {}
         self.size_bytes = CONTAINER_BYTES if is_fresh else 0
         """An upper bound of the patch's size in the log, and of what it adds to the data."""
         self._before: Collection | None = None
-        """The neighbour of `collection`, as long as `put` may change that."""
+        """The earlier collection that is stored as its difference from `collection`, which each `put` extends.
+
+        It is `None` if the next `put` must make a new `collection`, and may not change the present one in place.
+        """
 
     def _open(self) -> Container:
-        """The container with the outcome so far; see `Collection.open`."""
+        """The container with the elements of `collection`, the result of the changes so far. See `Collection.open`."""
         collection = self.collection
         return collection._container if collection._neighbour is None else collection.open()
 
@@ -275,7 +287,7 @@ class Patch:
         self.collection, self._before = later.collection, None
 
     def encode(self) -> bytes:
-        """The patch for the log. When it is applied to `base`, its outcome is used again."""
+        """Encode this patch for the log. Its result may be cached in `base`, so that applying it there reuses that."""
         if self.is_fresh and self.base.type == HASH:
             # `HKEYS` may have shown the outcome. A field that was removed and put again has another place in `changes`.
             return encode_patch((True, cast(Map[bytes], self._open()).items))

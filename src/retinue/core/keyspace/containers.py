@@ -32,7 +32,7 @@ class Container(ABC):
     __slots__ = ("__weakref__", "garbage")
 
     garbage: Garbage | None
-    """Frees the container and its copies in slices; see `Collection.leave_to`."""
+    """The queue that frees this container and its copies in slices, if there is one. See `Collection.leave_to`."""
 
     @abstractmethod
     def put(self, field: Any, value: Any) -> Any:
@@ -91,7 +91,10 @@ class PlaceIndex:
             pass
 
     def _try_split(self, index: int, near: int) -> bool:
-        """Split a chunk that is too long near this offset. Fields with one place stay together."""
+        """Split chunk `index` near the offset `near` if the chunk is too long, and return whether it was split.
+
+        Fields with the same hash (place) stay in one chunk.
+        """
         chunk, places = self.chunks[index], self._places[index]
         if len(chunk) <= 2 * SMALL_ELEMENTS or not (at := bisect_left(places, places[near])):
             return False

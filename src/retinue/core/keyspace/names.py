@@ -33,12 +33,18 @@ INTERNAL_EXPIRES_MS = 1
 """The expiry time of all internal rows."""
 
 INTERNAL_PREFIX = "\x7f!7c1e9b4f/"
-"""The prefix of the node's own strings, of which there can be many. A key is as unlikely to have it as a mark."""
+"""The prefix of the names of the strings that the node stores for itself, of which there can be many.
+
+A client's key is as unlikely to begin with it as with the cluster's random mark.
+"""
 
 RECORDS_PREFIX, MESSAGES_PREFIX, SCRIPTS_PREFIX, HORIZONS_NAME = (f"{INTERNAL_PREFIX}{kind}/" for kind in "rmsh")
 
 DATABASES_FLAG = "feature/databases"
-"""The key of the metadata whose value is the mark. It is committed before the first marked name, and never changes."""
+"""The key in the configuration's metadata that stores the mark, the cluster's random prefix for names.
+
+It is committed before the first name with that prefix is written, and never changes.
+"""
 
 MARK_START = "\x7f"
 """The first character of a mark.
@@ -51,7 +57,7 @@ MARK_LENGTH = 11
 PREFIX_LENGTH = MARK_LENGTH + 2
 
 seems_marked = re.compile(MARK_START + r"[\w-]{10}[0-9a-f][:=]", re.ASCII).match
-"""Whether a name has the form of a marked one, with any mark."""
+"""Whether a name has the form of a marked one, in any cluster: a random prefix, a database, and ":" or "="."""
 
 
 def is_internal(name: str) -> bool:
@@ -60,18 +66,18 @@ def is_internal(name: str) -> bool:
 
 
 def new_mark(random_bytes: Callable[[int], bytes]) -> str:
-    """A mark with 60 random bits."""
+    """Generate a mark, the random prefix of names that a cluster uses for its databases. It has 60 random bits."""
     return (MARK_START + base64.urlsafe_b64encode(random_bytes(8)).decode())[:MARK_LENGTH]
 
 
 def likely_mark(names: Iterable[str]) -> str | None:
-    """The mark that most of these names seem to have, for a reader that lacks the flag."""
+    """Guess a cluster's mark as the most frequent one in these names, for a reader without `DATABASES_FLAG`."""
     marks = Counter(name[:MARK_LENGTH] for name in names if seems_marked(name))
     return marks.most_common(1)[0][0] if marks else None
 
 
 class Database:
-    """The names of one database's keys."""
+    """One of the 16 databases: it converts its keys to their names in the shared table, and back."""
 
     __slots__ = ("binary_prefix", "mark", "number", "prefix", "text_prefix")
 
@@ -80,11 +86,14 @@ class Database:
         self.set_mark(mark)
 
     def set_mark(self, mark: str) -> None:
-        """Change the mark in place, so that connections can keep this object."""
+        """Change the mark, the random prefix of names, in place, so that connections can keep this object."""
         self.mark = mark
         self.text_prefix, self.binary_prefix = f"{mark}{self.number:x}:", f"{mark}{self.number:x}="
         self.prefix = self.text_prefix if self.number else ""
-        """For the fast paths: what precedes a text key of ASCII that does not begin with `MARK_START`."""
+        """The prefix that turns an ASCII text key into its name, on the fast paths.
+
+        It does not apply to a key that begins with `MARK_START`.
+        """
 
     def name_of(self, key: bytes) -> str:
         """The name of a key."""
@@ -101,7 +110,7 @@ class Database:
         return (self.text_prefix if text.startswith(self.mark) else self.prefix) + text
 
     def text_of(self, name: str) -> str | None:
-        """The text key with this name, if the database can have one."""
+        """The text key that this name in the table stands for; `None` if it is no text key of this database."""
         if name.startswith(self.mark):
             return name[PREFIX_LENGTH:] if name.startswith(self.text_prefix) else None
         return None if self.number or is_internal(name) else name
@@ -148,27 +157,27 @@ def _after_all(prefix: str) -> str | None:
 
 
 class Names:
-    """The 16 databases of a cluster, and the mark with which the names of their keys are made."""
+    """The 16 databases of a cluster, and their mark: the random prefix with which their keys are named in the table."""
 
     def __init__(self, mark: str = MARK_START + "-" * 10) -> None:
         self.mark = mark
         self.is_committed = False
-        """Whether the mark is that of the trusted flag."""
+        """Whether `mark` comes from `DATABASES_FLAG` in the trusted configuration, and so is no longer provisional."""
         self.databases = [Database(number, mark) for number in range(DATABASES)]
 
     @property
     def flag(self) -> dict[str, str]:
-        """The item of the metadata that commits this mark."""
+        """The item to add to the configuration's metadata, so that `mark` becomes the cluster's for good."""
         return {DATABASES_FLAG: self.mark}
 
     def set_mark(self, mark: str) -> None:
-        """Use another mark. Marked names that were made before belong to no key afterwards."""
+        """Replace the mark in all databases. Names that were made with the old mark belong to no key afterwards."""
         self.mark = mark
         for database in self.databases:
             database.set_mark(mark)
 
     def adopt(self, metadata: Mapping[str, str]) -> None:
-        """Follow the metadata of the trusted configuration."""
+        """Take the cluster's mark from the metadata of the trusted configuration, if that has one."""
         self.is_committed = DATABASES_FLAG in metadata
         if self.is_committed and metadata[DATABASES_FLAG] != self.mark:
             self.set_mark(metadata[DATABASES_FLAG])

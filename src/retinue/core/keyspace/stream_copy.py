@@ -17,10 +17,10 @@ class StreamCopy:
         self.entries = elements.ranks_between(id_field(0), CURSORS)
         """The ranks of the entries."""
         self.parts = elements.ranks_between(CURSORS, OWNED)
-        """The ranks of the parts of all groups, without the index."""
+        """The ranks of the cursors, consumers and pending entries of all groups, without the index by consumer."""
 
     def under(self, prefix: bytes) -> range:
-        """The ranks of the parts whose fields have this prefix."""
+        """The ranks of the cursors, consumers or pending entries whose fields have this prefix."""
         return self._elements.ranks_between(prefix, end_of(prefix))
 
     def at(self, ranks: range) -> Iterator[tuple[bytes, bytes]]:

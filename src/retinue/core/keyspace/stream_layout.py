@@ -22,7 +22,10 @@ SEQUENCE_BITS = 64
 MAX_SEQUENCE, MAX_ID = (1 << SEQUENCE_BITS) - 1, (1 << 2 * SEQUENCE_BITS) - 1
 
 CURSORS, CONSUMERS, PENDING, OWNED = (b"\xff" * ID_BYTES + bytes([kind, 0]) for kind in range(4))
-"""The prefix of each kind of part. All prefixes end with a zero byte."""
+"""The prefixes of the fields that store consumer groups. All prefixes end with a zero byte.
+
+In order: the groups' cursors, their consumers, their pending entries, and the index of those by consumer.
+"""
 
 UNKNOWN = -1
 """Stands for a counter or a time that a group does not have, as in Redis."""
@@ -31,7 +34,7 @@ MAX_DELIVERIES = (1 << 63) - 1
 """The delivery count of an entry stops here, because clients reject a larger integer in a reply."""
 
 DELIVERY_BYTES = 8 << 20
-"""One command delivers entries until they take so much, together with what makes them pending."""
+"""The size at which one command stops delivering stream entries. It includes their records as pending entries."""
 
 encode_words = _encode = msgspec.msgpack.Encoder().encode
 decode_words = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -80,7 +83,10 @@ class Head(NamedTuple):
 
 
 def prefix_of(kind: bytes, *names: bytes) -> bytes:
-    """The prefix of the fields of one kind of part, within a group or within a group and a consumer."""
+    """The prefix of the fields of one `kind`, such as `PENDING`, that belong to a group or to one of its consumers.
+
+    `names` is the name of the group, optionally followed by that of the consumer.
+    """
     return kind + b"".join([b"%b%b\0" % (len(name).to_bytes(4), name) for name in names])
 
 
@@ -137,7 +143,10 @@ def idle_ms(now_ms: int, since_ms: int) -> int:
 
 
 def split_field(field: bytes) -> tuple[bytes, bytes, bytes]:
-    """The kind of a part, its group, and the rest of its field: the name of a consumer, or a pending id."""
+    """Split a field of a consumer group into its kind, such as `PENDING`, the group's name, and the rest.
+
+    The rest is the name of a consumer, or the id of a pending entry.
+    """
     kind, rest = field[: len(CURSORS)], field[len(CURSORS) :]
     if kind == CURSORS:
         return kind, rest, b""
@@ -146,7 +155,10 @@ def split_field(field: bytes) -> tuple[bytes, bytes, bytes]:
 
 
 def decode_part(field: bytes, value: bytes) -> Cursor | Consumer | PendingEntry:
-    """The part that a field of a group holds. A field of the index repeats a pending entry."""
+    """Decode the cursor, consumer or pending entry that a field of a consumer group stores.
+
+    A field of the index by consumer stores a second copy of a pending entry.
+    """
     kind, group, rest = split_field(field)
     if kind == CURSORS:
         return Cursor(group, *_decode(value))

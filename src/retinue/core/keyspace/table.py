@@ -41,14 +41,23 @@ from retinue.core.keyspace.ttl_index import TtlIndex
 PLACE_BITS = 32
 SHARDS = 4096
 SMALL_KEYS = 16_384
-"""A table with more keys is split into shards. So is one with more than `SMALL_SCAN_KEYS` when it is scanned."""
+"""The most keys that a table keeps in one dictionary. With more, it is split into shards.
+
+A scan already splits a table that has more than `SMALL_SCAN_KEYS`.
+"""
 
 SMALL_SCAN_KEYS = 1024
 SMALL_SNAPSHOT_BYTES = 4 << 20
-"""A larger table is split for a snapshot: a copy would keep all its values until the reader is done."""
+"""The size of the largest table that a snapshot copies. A larger one is split into shards instead.
+
+A copy would keep all the table's values in memory until the snapshot's reader is done.
+"""
 
 PAGES_PER_SHARD = 64
-"""Each page of a scan hashes its whole shard, so it returns at least this fraction of it."""
+"""The most pages into which a scan divides one shard: a page has at least that fraction of the shard's keys.
+
+The reason is that each page has to hash all keys of its shard.
+"""
 
 PAGE_KEYS = 1000
 """Keys in one page of `TableSnapshot.sorted_pages`."""
@@ -117,9 +126,12 @@ class Table(_Rows):
         self.ttl_count = 0
         """The number of rows with a TTL."""
         self.prefix_counts: dict[str, int] = {}
-        """The number of names that may be marked, by their prefix. The table need not know the mark."""
+        """The number of names that may have a database's prefix, as they begin with `MARK_START`, by that prefix.
+
+        They are counted under any such prefix, so the table need not know the cluster's random mark.
+        """
         self.prefix_ttl_counts: dict[str, int] = {}
-        """The number of names that may be marked and have a TTL, by their prefix."""
+        """The same counts as in `prefix_counts`, but only of the rows that have a TTL."""
         self.internal_strings: set[str] = set()
         """The names that begin with `INTERNAL_PREFIX`."""
         self._internal_string_bytes = 0
@@ -129,7 +141,7 @@ class Table(_Rows):
         self._small: dict[str, _Stored] | None = {}
         """All rows, until the table is split."""
         self._shards: list[dict[str, _Stored]] = []
-        """The rows by the top bits of their place, once the table is split."""
+        """The rows of a large table, in shards by the top bits of `place_of(key)`. Empty until the table is split."""
         self._order: SortedKeys | None = None
         self._unsorted: Iterator[list[str]] | None = None
         """The keys that `_order` may still lack, while it is being built."""
@@ -266,13 +278,16 @@ class Table(_Rows):
             yield from filterfalse(is_internal, keys if end is None else takewhile(end.__gt__, keys))
 
     def keys_of(self, database: Database, prefix: bytes = b"") -> Iterator[str]:
-        """The names of a database, at least those of keys with `prefix`. Without the index, this reads all keys."""
+        """The names of a database's keys: at least those of the keys with `prefix`, and possibly others.
+
+        Until `sort` has built the ordered index, this reads all keys.
+        """
         if self.is_sorted:
             return self.keys_in(database.ranges(prefix))
         return chain.from_iterable(map(database.among, self.key_pages() if self.count_of(database) else ()))
 
     def internal_rows(self, prefix: str) -> dict[str, Row]:
-        """The internal strings of one kind, in no order."""
+        """The rows of the node's internal strings whose names begin with `prefix`, in no order."""
         return {name: self[name] for name in self.internal_strings if name.startswith(prefix)}
 
     def count_of(self, database: Database) -> int:
@@ -303,9 +318,10 @@ class Table(_Rows):
             self._split()
 
     def _overwrite(self, writes: Iterator[tuple[str, Any]], head: bytes) -> tuple[str, Content] | None:
-        """Replace packed rows by short texts, up to the first other write, which is returned.
+        """The fast path of `apply`: perform `writes` as long as each puts a short text over a packed row.
 
-        Every node does this for most writes. Testing the types first would cost a third more than one exception.
+        Returns the first write of another kind, which is not performed. Every node does this for most writes. Testing
+        the types first would cost a third more than one exception.
         """
         small, shards = self._small, self._shards
         for key, content in writes:
@@ -363,10 +379,11 @@ class Table(_Rows):
             self._shards[shard][name] = old._shards[shard][name]
 
     def _patch(self, rows: dict[str, _Stored], key: str, patch: Row) -> None:
-        """Apply a patch or a chunk. A chunk adds to what is there: an incomplete checkpoint may lack the others.
+        """Apply to a key's collection a patch from the log, or a chunk of its elements from a checkpoint or snapshot.
 
-        Over a fuzzy checkpoint, a replayed patch may meet no collection, or a later one. An entry then follows that
-        replaces the key.
+        A chunk adds to what is there, because an incomplete checkpoint may lack the other chunks. A checkpoint saves
+        its rows at different times, so a patch that is replayed over it may meet no collection, or a later one. In that
+        case a later entry replaces the key.
         """
         row = patched_row(rows.get(key), patch, is_final=True)
         self._put(rows, key, row)
@@ -447,7 +464,7 @@ class Table(_Rows):
         self._small = None
 
     def _preserve(self, contents: Mapping[str, object]) -> None:
-        """Give the snapshots the rows that are about to change."""
+        """Let each live snapshot save the present rows of these keys, which are about to be written or deleted."""
         for snapshot in self.live_snapshots():
             for key, content in contents.items():
                 snapshot.preserve(key, is_deleted=content is None)
@@ -471,7 +488,10 @@ class Table(_Rows):
 
 
 def from_place(keys: Iterable[str], place: int, end: int, count: int) -> tuple[list[str], int]:
-    """The first `count` of these keys from `place` on, and the next place. Keys with one place stay together."""
+    """One page of a scan: the first `count` keys whose `place_of` is at least `place`, and the place to continue at.
+
+    Keys with the same place stay in one page.
+    """
     ordered = sorted(keys, key=place_of)
     first = bisect_left(ordered, place, key=place_of)
     if first + count >= len(ordered):
@@ -498,13 +518,16 @@ class TableSnapshot(_Rows):
         self._old: dict[int, dict[str, _Stored | None]] = {}
         """The old rows that differ from the table's, by shard. `None`: the key did not exist."""
         self._deleted = SortedKeys()
-        """An index that includes every key of the snapshot that the table lacks."""
+        """A sorted index that has at least those keys of this snapshot that are not in the table."""
         self._drained_shards = 0
         self._after = ""
         """The last key that `sorted_pages` has passed."""
 
     def preserve(self, key: str, *, is_deleted: bool) -> None:
-        """Keep the present row of `key`, which the table is about to write or delete. The table must be split."""
+        """Save the table's present row of `key` in this snapshot, before the table overwrites or deletes it.
+
+        The table must have been split into shards.
+        """
         shard = place_of(key) >> _SHIFT
         if shard < self._drained_shards or key <= self._after:
             return
@@ -516,7 +539,7 @@ class TableSnapshot(_Rows):
             self._deleted.add(key)
 
     def override(self, key: str, row: Row | None) -> None:
-        """Show this row for `key` instead, such as one that is not trusted yet."""
+        """Make this snapshot return `row` for `key` in place of the table's, such as a row that is not trusted yet."""
         if not is_internal(key):
             self._count += (row is not None) - (self.find(key) is not None)
         self._old.setdefault(place_of(key) >> _SHIFT, {})[key] = None if row is None else _detached(row)

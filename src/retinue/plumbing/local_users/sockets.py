@@ -80,9 +80,9 @@ def _query(sock_diag: socket.socket, request: bytes) -> bytes:
 
 
 def names_orphans() -> bool:
-    """Whether this kernel reports the real user of a closed socket, not root.
+    """Test whether this kernel reports the real user of an orphan, a socket that its process has closed, and not root.
 
-    Raises `OSError` if it reports no sockets.
+    Raises `OSError` if the kernel reports no sockets at all.
     """
     with open_sock_diag() as sock_diag, socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)

@@ -100,7 +100,10 @@ class Users:
 
 
 def _scan(uid: int, holders: Path) -> tuple[bool, set[int]]:
-    """Whether a process of this user holds the store open, and if not, the groups of the user and its processes."""
+    """Search the processes of a user, and return whether one has the embedded store open, and the user's groups.
+
+    The groups are those of the account and of its processes. They are complete only if no such process is found.
+    """
     groups = set(_groups_of_account(uid))  # /proc may hide the user's processes.
     for pid in psutil.pids():
         with suppress(OSError, psutil.Error):
@@ -142,9 +145,9 @@ def _holds(process: Path, holds: list[Path]) -> bool:
 
 
 def _has_inherited(process: psutil.Process | None, holds: list[Path]) -> bool:
-    """Whether a process, or one that it was forked from, has created one of these files.
+    """Whether a process, or one that it was forked from, has created one of the files in `holds`.
 
-    Their names begin with its pid.
+    The name of such a file begins with the pid of its creator.
     """
     while process is not None:
         if any(

@@ -90,7 +90,10 @@ class Credentials:
         return self._current().dialing
 
     def for_watcher(self) -> tuple[bytes, bytes, str, str]:
-        """What another process needs to dial: certificate and key, the key's password, `ca_pem` and `link_name`."""
+        """What the watcher process needs to dial this node's peers with TLS.
+
+        That is the certificate with its key, the key's password, `ca_pem` and `link_name`.
+        """
         return self._current().for_watcher
 
     @property

@@ -142,7 +142,10 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             self._refuse_plain_text()
 
     def _on_silence(self) -> None:
-        """Refuse a silent client after one more poll of the socket: this process may have stalled."""
+        """Refuse a client that has sent nothing, after a short extra wait in which the socket is polled once more.
+
+        The silence may only mean that this process has stalled.
+        """
         self._set_timer(_LAST_POLL_S, self._refuse_plain_text)
 
     def _refuse_plain_text(self) -> None:

@@ -14,7 +14,10 @@ from retinue.core.keyspace.garbage import Garbage
 CHUNK = 4000
 
 INPUTS_PER_RESULT = 5
-"""The operands may have this many times the members of the largest result, because their copies take less memory."""
+"""The most members that the operands of a set operation may have together, as a multiple of the result's limit.
+
+They may have more than the result, because their copies take less memory.
+"""
 
 LOOKUPS = 50_000
 """A task looks up at most this many members in one slice."""
@@ -75,7 +78,10 @@ def combine(
 
 
 def _copies(sets: list[Set | SortedSet], most: int, *, is_union: bool) -> Generator[None, None, list[_Copy]]:
-    """The elements of each set that matter. If the first set is small, its members are looked up in the larger ones."""
+    """A task that copies from each operand the elements that can affect the result of a set operation.
+
+    Except in a union, if the first set is small, only its members are looked up in the larger ones.
+    """
     first = sets[0].count
     counts = [each.count if is_union or first > LOOKUPS else min(each.count, first) for each in sets]
     if sum(counts) > INPUTS_PER_RESULT * most:

@@ -8,13 +8,13 @@ from retinue.core.keyspace.collection import CONTAINER_BYTES, ZSET, Changes, Col
 
 
 class Budget(Protocol):
-    """The limits under which many elements are changed at once."""
+    """The limits that a command must keep to when it changes many elements of a collection at once."""
 
     def expect(self, count: int) -> None:
         """Announce that `count` elements are about to change. Raises if they are too many."""
 
     def cost(self, count: int, size_bytes: int) -> tuple[bool, int]:
-        """Whether a patch with so many elements and bytes would be refused, and the memory that it takes."""
+        """Whether a patch of `count` elements and `size_bytes` would exceed the limits, and the memory it takes."""
 
 
 class Datatype(Patch):
@@ -69,9 +69,10 @@ class Ranked[T](Datatype):
         return elements
 
     def remove_ranks(self, spans: Sequence[range], budget: Budget) -> None:
-        """Remove the elements with these ascending ranks.
+        """Remove the elements whose ranks are in `spans`, which must ascend.
 
-        The patch rewrites the remaining elements instead, if that is cheaper.
+        If it is cheaper, the patch replaces the collection by the remaining elements, instead of listing the removed
+        ones.
         """
         if not (spans := list(filter(None, spans))):
             return

@@ -80,10 +80,10 @@ class List(Ranked[bytes]):
         return self._open().fields_at(spans)
 
     def search(self, element: bytes, wanted: int, length: int, *, is_atomic: bool) -> Generator[None, None, list[int]]:
-        """A task that finds the ranks of the first `wanted` matches among `length` elements; if negative, of the last.
+        """A task that finds the ranks of up to `wanted` occurrences of `element` among the first `length` elements.
 
-        Unless the task `is_atomic`, other commands run between its slices, so its first slice copies the elements that
-        are left.
+        If `wanted` is negative, the search begins at the end of the list. Unless the task `is_atomic`, other commands
+        run between its slices, so its first slice copies the elements that are left.
         """
         container = self._open()
         pairs = reversed(container.order) if wanted < 0 else iter(container.order)
@@ -110,7 +110,10 @@ class List(Ranked[bytes]):
         self.put((self.position_at(rank - 1) + self.position_at(rank)) // 2, element)
 
     def _spread(self, rank: int) -> None:
-        """Free positions before this rank. Most of the room gathers there, since more insertions are likely."""
+        """Make room for an insertion before this rank, by moving the neighbouring elements to other positions.
+
+        Most of the free positions gather at this rank, since more insertions there are likely.
+        """
         for reach in SPREAD_REACHES:
             start, stop = max(rank - reach, 0), min(rank + reach, self.count)
             low = self.position_at(start - 1) if start else self.position_at(0) - reach * POSITION_GAP

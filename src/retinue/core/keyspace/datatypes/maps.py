@@ -64,7 +64,10 @@ class Keyed[V](Datatype):
         return before - self.collection.count
 
     def page(self, place: int, count: int, limit_bytes: int) -> tuple[int, list[tuple[bytes, V]]]:
-        """The place to continue at (0 at the end), and about `count` elements from `place` on; all if they are few."""
+        """One page of a scan: the cursor of the next page (0 at the end), and about `count` elements.
+
+        The page begins at the cursor `place`, which is a hash of a field. A small collection needs only one page.
+        """
         container, size_bytes = self._open(), 0
         count = count if self.count > SMALL_ELEMENTS else SMALL_ELEMENTS
         items: list[tuple[bytes, V]] = []

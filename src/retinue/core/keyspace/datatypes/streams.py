@@ -44,7 +44,7 @@ class Stream(Ranked[tuple[bytes, list[bytes]]]):
 
     @property
     def has_counters(self) -> bool:
-        """Whether the head has counters, so that the stream needs the groups flag."""
+        """Whether the stream's head stores counters of past entries. Such a stream needs the feature flag of groups."""
         return len(self._stored_head) > ID_BYTES
 
     @property
