@@ -31,7 +31,7 @@ def _is_recorded(data_dir: Path) -> bool:
 
 
 def serve(data_dir: Path) -> int:
-    """Run the node for as long as the directory wants it, and return the exit code."""
+    """Run a node for as long as programs hold its directory (`cluster/local/lifetime.py`), and return the exit code."""
     own_lifetime = lifetime.Lifetime(data_dir, needs_holders=True)
     gc.disable()  # The imports leave no garbage.
     from retinue.server.process import run_node

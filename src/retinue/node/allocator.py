@@ -12,10 +12,16 @@ M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8
 KEPT_FREE_BYTES, MAPPED_BYTES = 64 << 20, 5 << 20
 
 TRIM_BYTES = 64 << 20
-"""The heap is trimmed each time this much data is gone. One tick returns this much of its large free blocks."""
+"""The heap is trimmed each time a node's data has shrunk by this many bytes.
+
+It is also about how much of the heap's large free blocks one tick returns to the system.
+"""
 
 BLOCK_SIZES = (4 << 20, 512 << 10)
-"""The sizes in which free memory is returned ahead of a trim; below `MAPPED_BYTES`, so that they come from the heap."""
+"""The sizes of the blocks that `trim_chunk` allocates to find free memory, and return it ahead of `malloc_trim`.
+
+They are below `MAPPED_BYTES`, so that they come from the heap.
+"""
 
 MIN_BYTES = 4 << 20
 """A smaller decrease of the data is not worth a trim."""
@@ -83,7 +89,10 @@ def trim_chunk() -> bool:
 
 
 def _discard_pages(address: int, size_bytes: int) -> int:
-    """Discard the whole pages of an allocated block, unless its middle one is gone already. Returns their size."""
+    """Return the whole pages of an allocated block to the system, and return their size in bytes.
+
+    If the block's middle page is not resident, the block counts as returned already, and the result is 0.
+    """
     page = mmap.PAGESIZE
     start, end = -(-address // page) * page, (address + size_bytes) // page * page
     residency = ctypes.create_string_buffer(1)
@@ -98,7 +107,7 @@ class Trimmer:
 
     def __init__(self) -> None:
         self._peak_bytes = 0
-        """The largest size of the data since the last decrease that counted."""
+        """The largest size that the data has had since it last shrank by at least `MIN_BYTES`."""
         self._freed_bytes = 0
         self._follow_ups_s: list[float] = []
         self._paused_until_s = 0.0
@@ -109,7 +118,7 @@ class Trimmer:
         return not self._follow_ups_s
 
     def tick(self, data_bytes: int, now_s: float) -> bool:
-        """Trim if that is due at this size of the data, and return whether it was."""
+        """Trim the heap if that is due now that the data has `data_bytes`. Returns whether a trim was due."""
         self._peak_bytes = max(self._peak_bytes, data_bytes)
         if self._peak_bytes - data_bytes >= MIN_BYTES:
             self._freed_bytes += self._peak_bytes - data_bytes

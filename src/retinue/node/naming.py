@@ -21,7 +21,7 @@ class Naming(NamedTuple):
 
 
 def epoch_note(epoch: int) -> str:
-    """Why the epoch has jumped, if this is the first one after the jump; else empty."""
+    """A sentence for the operator on why epochs jump to `WIDE_EPOCHS`, if `epoch` is the first after that; else ""."""
     if not WIDE_EPOCHS <= epoch < WIDE_EPOCHS + MAX_MEMBERS:
         return ""
     return f"Epochs jump to {WIDE_EPOCHS} when a member that joined later first leads; only their order matters."

@@ -21,7 +21,10 @@ _STALE = "This node is cut off from a leader that can write, or far behind it, s
 
 
 class ReadWaits:
-    """The waits that a client's reads share with backups and other administrative requests."""
+    """The waits before a node may read, such as for the lease or a version.
+
+    Clients' reads use them, and so do backups and other administrative requests.
+    """
 
     def __init__(self, cluster: ClusterView, driver: Driver) -> None:
         self._cluster = cluster

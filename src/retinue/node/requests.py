@@ -102,9 +102,9 @@ class Requests:
         return call_id is not None
 
     def release_unbounded(self) -> None:
-        """End the requests that only the core would time out. Call this while a full disk stalls the core.
+        """End the requests that have no deadline here, because the core enforces their timeout.
 
-        They have reached the core, so their outcome is unknown.
+        Call this while a full disk stalls the core. The requests have reached the core, so their outcome is unknown.
         """
         for call_id in [call_id for call_id, waiting in self._waiting.items() if waiting.deadline == math.inf]:
             self.complete(call_id, Result(Outcome.UNKNOWN, Reason.DISK_LOW))

@@ -35,16 +35,19 @@ log = logging.getLogger(__name__)
 
 ASK_EVERY_S = 0.3
 CALLERS_WAIT_S = 2.0
-"""The other members call at least this often, so the node waits this long before it reports `no_source`."""
+"""How long a damaged node waits before it reports `no_source`, that no member can heal it.
+
+The other members call it at least this often.
+"""
 
 RECHECK_SHARE = 0.1
 """The checks of a large store take at most this share of the time."""
 
 
 class Rescue:
-    """The attempts of one node to replace its damaged store. Create it before the node starts.
+    """The attempts of one node to replace its damaged store. Create this before the node starts.
 
-    It continues the backoff between rechecks of an `earlier` rescue.
+    The node checks its files again after growing pauses. With an `earlier` rescue, these go on from where that stopped.
     """
 
     def __init__(self, driver: Driver, store: DamagedStore, earlier: Rescue | None = None) -> None:
@@ -164,7 +167,7 @@ class Rescue:
         return found
 
     def _is_donor(self, other: Standing) -> bool:
-        """Whether that member's snapshot lets this node keep its vote."""
+        """Whether this node can rebuild its store from a snapshot of the member `other`, and keep its vote."""
         head, needed = self._store.head, self._store.needed
         if head is None or needed is None or other.node_id in self._differing:
             return False

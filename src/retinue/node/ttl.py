@@ -21,7 +21,7 @@ def now_ms() -> int:
 
 
 def is_pinned(replica: Replica, key: str, row: Row) -> bool:
-    """Whether this value of `key` stays present beyond its TTL for now."""
+    """Whether this value of `key` is *pinned*: it stays beyond its TTL until an entry that has read it is trusted."""
     # No earlier entry can have read a row of a batch that has no version yet.
     return row.version > 0 and replica.leadership is not None and replica.leadership.commit_order.pins(key, row.version)
 
@@ -34,7 +34,10 @@ def alive(replica: Replica, key: str, row: Row | None, at_ms: int | None = None)
 
 
 def alive_now(replica: Replica) -> Callable[[str, Row], bool]:
-    """A predicate that says whether a row is unexpired or pinned at this instant, for a snapshot that is read later."""
+    """Return a predicate that tells whether a key's row counts as present at the time of this call.
+
+    A row does if it has not expired, or is pinned (`is_pinned`). The predicate is for a snapshot that is read later.
+    """
     at_ms, reads = now_ms(), () if replica.leadership is None else replica.leadership.commit_order.reads.values()
     pinned = {item for each in reads for item in each.items() if item[1]}
     return lambda key, row: not 0 < row.expires_ms <= at_ms or (key, row.version) in pinned
@@ -43,8 +46,9 @@ def alive_now(replica: Replica) -> Callable[[str, Row], bool]:
 def read_time(replica: Replica, key: str, at_ms: int) -> int:
     """The timestamp against which a strong read that arrives at `at_ms` checks the TTL of `key`.
 
-    The read returns the value as of its arrival. By the end of its confirmation round that value may have been replaced
-    before it expired, so the clock and the pins of that later time do not apply to it.
+    The read returns the value as of its arrival. By the time the followers have confirmed the leadership, that value
+    may have been replaced before it expired. So neither the clock of that later time applies to it, nor whether it
+    `is_pinned` then.
     """
     row = replica.read_committed(key)
     if row is not None and 0 < row.expires_ms <= at_ms and is_pinned(replica, key, row):

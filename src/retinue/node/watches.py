@@ -39,13 +39,16 @@ STALE_NOTICE_S = 2.0
 
 PACE_S = 0.01
 PACE_EACH_S = 0.0002
-"""How long changes are collected during continuous writes, and how much each watcher adds to that.
+"""During continuous writes, changes are collected for `PACE_S`, plus `PACE_EACH_S` per watcher, before they are sent.
 
 Notifying one watcher takes about 70 us, so all of them together take at most about a third of the node's time.
 """
 
 SLICE_S = 0.02
-"""The time that all watchers together get in one iteration of the event loop; the last one finishes its chunk."""
+"""The time that all watchers together may run in one iteration of the event loop.
+
+The watcher that runs when the time is up still finishes its chunk of changes.
+"""
 
 CHUNK_BYTES = 64 << 10
 RECENT_BYTES = 4 << 20
@@ -140,10 +143,11 @@ class Watches:
         return durable if since is None else since
 
     def position_in_history(self, prefix: str, since: int) -> int:
-        """Return `since`, or the start of the history if no key with `prefix` has changed in between.
+        """The version after which a watch of `prefix` can resume, for a client that has seen all up to `since`.
 
-        Raises `Compacted` if one may have, even while the log still has those entries. The changes of the horizon
-        itself are served, because a client that resumes from a version asks for them again.
+        That is `since`. If the history starts later, it is the start of the history, provided that no key with `prefix`
+        has changed in between. Raises `Compacted` if one may have, even while the log still has those entries. The
+        changes of the horizon itself are served, because a client that resumes from a version asks for them again.
         """
         replica, past = self._driver.replica, self._driver.history.past
         horizon, floor = replica.compaction.horizon, replica.log.floor
@@ -157,7 +161,10 @@ class Watches:
 
     @contextmanager
     def watcher(self) -> Iterator[None]:
-        """Register a watcher. The log is tailed as long as there is one."""
+        """Count one more watcher for the block.
+
+        While there is any, a task reads the newly trusted entries of the log.
+        """
         self.count += 1
         if not self._tasks:
             self._driver.after_cycle.add(self._cycle_ended.set)
@@ -209,7 +216,10 @@ class Watches:
                         await self._advanced.wait()
 
     async def may_have_written(self, names: Container[str], after: int) -> bool:
-        """Whether a trusted version above `after` has written one of these keys, or a short search cannot tell."""
+        """Whether a trusted version above `after` may have written one of these keys.
+
+        Only a short part of the log is searched. If that cannot tell, the result is true.
+        """
         try:
             upto = await self._driver.durable_prefix()
             self._refuse_flushed(after)

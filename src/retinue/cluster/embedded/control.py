@@ -121,7 +121,10 @@ class ControlledCluster(EmbeddedCluster):
         return found[0].node
 
     def wait_for_serving_leader(self) -> None:
-        """Wait until any node has finished its take-over. Another program's faults may keep the others from it."""
+        """Wait until any one node has finished its take-over.
+
+        The others are not awaited: faults that another program has injected may keep them from getting ready.
+        """
 
         def why_not() -> str:
             statuses = self._statuses()
@@ -185,7 +188,10 @@ class ControlledCluster(EmbeddedCluster):
         return len({each.node for each in followers} - self.nodes.held_back) >= leader.write_quorum
 
     def _catch_up(self) -> None:
-        """Wait for replication if it can be expected: all nodes can vote, or one leads and has a quorum of voters."""
+        """Wait for the followers to catch up, but only if they can be expected to.
+
+        That is so if all nodes can vote, or if one node leads and has a quorum of voters.
+        """
         voters = {name: status for name, status in self._statuses().items() if status.voter}
         is_expected = (
             len(voters) == len(self.nodes.names) and not self.nodes.network.partitions and not self.nodes.held_back
@@ -216,9 +222,10 @@ class ControlledCluster(EmbeddedCluster):
         self._wait(why_not, names)
 
     def _wait(self, why_not: Callable[[], str], names: Sequence[str], timeout_s: float = START_TIMEOUT_S) -> None:
-        """Poll until `why_not` returns "". The error has its last reason, and these nodes' logs.
+        """Poll until `why_not` returns "". On timeout, raise an error with its last reason and the logs of `names`.
 
-        A crash of one of these nodes ends the wait at once, but only one wait: a later one can wait for the others.
+        A crash of one of these nodes ends the wait at once. Each crash ends only one wait, so that a later call can
+        wait for the other nodes.
         """
 
         def why_not_unless_failed() -> str:

@@ -17,7 +17,7 @@ DAEMON_DELAY_S = 3.0
 """How long the thread of a new daemon waits before it opens a descriptor, because a daemon first closes them all."""
 
 _sessions: dict[HeldCluster, set[int]] = {}
-"""For each watched cluster, the session ids in which its thread counts as running.
+"""For each cluster with a holder thread, the POSIX session ids in which a process need not start another.
 
 These are the session of the process with the thread, and the one that `setsid` would give that process.
 """

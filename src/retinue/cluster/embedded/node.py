@@ -24,7 +24,7 @@ class LocalNode:
 
     def __init__(self, name: str, running: Callable[[], ControlledCluster]) -> None:
         self.name = name
-        """`leader` for the first node, also when it follows; then `follower1` and so on."""
+        """The node's name: `leader` for the first node, also when it follows; then `follower1` and so on."""
         self._running = running
 
     def __repr__(self) -> str:

@@ -100,7 +100,10 @@ class ClusterArguments:
                 yield name, text, running.settings.get(name, getattr(running.leader_settings, name))
 
     def with_protections(self) -> dict[str, str]:
-        """The settings, with the directory's TLS and tokens unless the arguments name them."""
+        """The settings from the arguments, plus the TLS and token settings that the directory has recorded.
+
+        An argument that names such a setting overrides the recorded one.
+        """
         state, kept = self._state_of_data(), set[str]()
         recorded = state.own_settings if state else {}
         for name, needed in FILES_BY_PROTECTION.items():

@@ -17,7 +17,10 @@ RESET_SIGNAL = signal.SIGUSR1
 
 
 class Resets:
-    """Ends each node of this process on `RESET_SIGNAL`, and carries its idle connections over to the next."""
+    """Resets the node of this process on `RESET_SIGNAL`, so that a new node can run in the same process.
+
+    The idle Redis connections of the old node are carried over to the new one.
+    """
 
     def __init__(self) -> None:
         self._server: RespServer | None = None

@@ -70,7 +70,10 @@ class SharedCluster(ControlledCluster):
         served.record(self.nodes.data_dir)
 
     def _join(self, options: ClusterArguments) -> None:
-        """Add the arguments that no holder has given, and restart the nodes if that changes them."""
+        """Join a store that other programs hold, and add those of `options` that none of them has given.
+
+        The nodes are restarted if that changes their settings.
+        """
         nodes = self.nodes
         before = nodes.settings, nodes.application
         was_private, changes = nodes.private_directory, options.changes(nodes)

@@ -24,7 +24,7 @@ _INTENDED_EXITS = (EXIT_DONE, -signal.SIGTERM, -signal.SIGKILL, -RESET_SIGNAL, N
 
 
 class TemporaryCluster(ControlledCluster):
-    """The processes, ports and directory of a temporary `LocalCluster`. `cleanup` gives them back.
+    """The processes, ports and directory of a temporary `LocalCluster`. Closing the stack `cleanup` releases them.
 
     It takes the ports of a `previous` cluster that has ended, if it can. Raises `SettingsError` and `ClusterError`.
     """
@@ -61,7 +61,7 @@ class TemporaryCluster(ControlledCluster):
         return state is not None and not state.members_changed
 
     def reset(self, *, keep_clients: bool) -> None:
-        """Replace the cluster by a new one in the same processes, as far as they still run."""
+        """Replace the cluster by a new, empty one. The node processes that still run are reused."""
         self.nodes.check_may_spawn()
         if not keep_clients:
             self.close_clients()
@@ -76,7 +76,7 @@ class TemporaryCluster(ControlledCluster):
         self._wait_for_all()
 
     def _stop_for_reset(self) -> None:
-        """Stop all nodes, but not their processes, and remove all data and logs. See `resets.py`."""
+        """Make each node shut down while its process stays for reuse (`resets.py`), and remove all data and logs."""
         running = [process for name in self.nodes.names if (process := self.nodes.find_process(name))]
         processes.send(running, signal.SIGCONT)
         processes.send(running, RESET_SIGNAL)

@@ -26,7 +26,7 @@ def set_aside(directory: Path, first: str) -> Path | None:
     """Rename a directory, and return its new path; `None` if it is missing or empty. Raises `DataDirError`.
 
     A mount point, a symbolic link, and a directory whose parent is not writable stay in place. Their entries move into
-    a subdirectory instead, beginning with `first`, without which the others must mean nothing.
+    a subdirectory instead. The entry named `first` moves first, so the others must mean nothing without it.
     """
     try:
         if not (directory.is_dir() and contents(directory)):

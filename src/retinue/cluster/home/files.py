@@ -46,7 +46,10 @@ NEW_SETTINGS = {
 """The settings of a new cluster."""
 
 _UNFINISHED = ".retinue-unfinished"
-"""Marks a directory whose other entries an interrupted `creating` has left. No user's file may have this name."""
+"""The name of the file that marks a home as being created. No user's file may have this name.
+
+If `Home.creating` was interrupted, the marker shows that the other entries of the directory are its leftovers.
+"""
 
 
 class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -215,7 +218,10 @@ class Home:
 
     @contextmanager
     def creating(self) -> Iterator[None]:
-        """Provide the empty directory to a block that ends with `write_identity`. If that raises, nothing is left."""
+        """Provide the home's empty directory to a `with` block, which fills it and ends with `write_identity`.
+
+        If the block raises, all that it has created is deleted.
+        """
         made = [each for each in (self.path, *self.path.parents) if not os.path.exists(each)]  # noqa: PTH110
         try:
             make_directory(self.path)
@@ -289,7 +295,10 @@ def named_home(given: str | None = None) -> Home | None:
 
 
 def image_home() -> Home | None:
-    """The existing home that the image's `serve` means, although the image itself sets `PORT` and `DATA_DIR`."""
+    """The existing home that `retinue serve` should run inside the container image; `None` if there is none.
+
+    The home is used although `PORT` and `DATA_DIR` are set, because the image itself sets these two.
+    """
     from retinue.node.storage.directory import DATABASE_NAME  # not at the top: Windows has no store
 
     given = selecting_settings(os.environ)[0] if "RETINUE_IN_IMAGE" in os.environ else {}

@@ -1,6 +1,7 @@
-"""The joining machine's side of a ticket: verify the cluster, prove the own address, and create the home.
+"""Joining a cluster with a ticket, on the machine that joins.
 
-A repeat of an interrupted join brings the home up to date with what the cluster has become meanwhile.
+The machine verifies the cluster, proves that its address leads to it, and creates its home. A repeat of an interrupted
+join brings the home up to date with what the cluster has become meanwhile.
 """
 
 import base64
@@ -113,7 +114,10 @@ def create_home(home: Home, identity: Identity, ticket: Ticket) -> None:
 
 
 def resume(home: Home, ticket: Ticket) -> str:
-    """Prepare the repeat of an unfinished join. Returns why the ticket was refused; the home may do without it."""
+    """Prepare a home for the repeat of an unfinished join, by redeeming the ticket again.
+
+    Returns the reason if the ticket was refused, else "". The home may be able to finish the join without the ticket.
+    """
     from retinue.server.process import open_store  # not at the top: Windows has no store
 
     identity, dropped = home.identity(), home.path / "data.dropped"

@@ -167,7 +167,10 @@ def own_status(home: Home) -> dict[str, Any]:
 
 
 def await_healing(home: Home) -> None:
-    """Wait while a node that has just started heals its damaged files. Its ports close for a moment at the end."""
+    """Wait while a node that has just started heals its damaged files.
+
+    At the end of the healing, the node's ports close for a moment.
+    """
     deadline, healing = _StartDeadline(running(home)), HealingDeadline()
     for _ in Polls(_HEALING_POLL_S):
         if (process := running(home)) is None or deadline.has_passed(process):
@@ -179,7 +182,7 @@ def await_healing(home: Home) -> None:
 
 
 class _StartDeadline:
-    """The end of the wait for a node. It is renewed while the node is busy, because much data takes long to load."""
+    """The deadline for a node to start. It is renewed while the node uses CPU, because much data takes long to load."""
 
     def __init__(self, process: psutil.Process | None) -> None:
         self.at_s, self._cpu_s = time.monotonic() + START_TIMEOUT_S, _cpu_s(process)

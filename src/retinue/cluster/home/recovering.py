@@ -26,7 +26,10 @@ from retinue.server.backup.seeding import MAX_BASE_VERSION, seed, staged_store
 from retinue.server.backup.untrusted import taken_over
 
 CLOCK_BEHIND_MARGIN = 10**12
-"""More versions than the lost members can have assigned beyond this node's last one."""
+"""What a recovery adds to this node's last version if the clock is too far behind to give a higher one.
+
+It is more versions than the lost members can have assigned beyond this node's last one.
+"""
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -68,9 +71,11 @@ def recover(home: Home, old_cluster_id: str) -> Recovered:
 
 
 def _whole_log(image: Image) -> tuple[Log, str | None]:
-    """Apply the entries above the trusted prefix too, as a take-over would: they may have been acknowledged.
+    """The log of `image` with all its entries applied, and the mark of its key names (`core/keyspace/names.py`).
 
-    Also returns the mark of the names behind the first hole, because the databases flag may have been in that hole.
+    As in a take-over, the entries above the trusted prefix are applied too: they may have been acknowledged. The mark
+    is inferred from the names after the first missing version, because the entry with the databases flag, which defines
+    the mark, may be missing there.
     """
     log = Log(image)
     hole = next(version for version in count(log.trusted + 1) if version not in log.above)
@@ -84,7 +89,8 @@ def _whole_log(image: Image) -> tuple[Log, str | None]:
 def _base_version(last: int) -> int:
     """The first version of a recovered cluster, which must exceed every version of the old cluster.
 
-    It is the microseconds since 1970, or `last` plus a margin if this machine's clock is behind.
+    It is the time in microseconds since 1970. If this machine's clock is behind `last`, the node's last version, it is
+    `last` plus `CLOCK_BEHIND_MARGIN`.
     """
     base = time.time_ns() // 1_000_000 * BASE_STEP
     if base <= last:

@@ -17,7 +17,10 @@ log = logging.getLogger(__name__)
 REFRESH_S = 1.0
 
 LOOKUP_S = 1.0
-"""How long a start waits to learn whether the node's name has got an IPv6 address since the node was made."""
+"""The timeout of the DNS lookup by which a starting node checks whether its host name has an IPv6 address.
+
+The name may have got one since the node was created.
+"""
 
 
 def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], None] = lambda: None) -> int:
@@ -57,7 +60,10 @@ def serve(home: Home, flags: Mapping[str, object], on_listening: Callable[[], No
 
 
 def _refresh(home: Home, node: Node, written: dict[Path, str]) -> None:
-    """Write the files whose contents are known and differ from `written`."""
+    """Update the home's files with the members' URLs and with the member name, as far as the node knows them.
+
+    `written` has the text that was last written to each file. A file whose text is unchanged is skipped.
+    """
     contents = {
         home.members_file: "".join(f"{member.http_url}\n" for member in node.members),
         home.member_name_file: f"{node.name}\n" if node.replica.cluster_id else "",

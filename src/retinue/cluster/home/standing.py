@@ -34,7 +34,7 @@ class MemberSurvey:
     own: Status
     """The status of the node on this machine."""
     advertised: Status
-    """The status of whichever node responds at this node's advertised URL."""
+    """The status of whichever node responds at this node's advertised URL. That may be another node than this one."""
     leader: Status
     """The status of the leader. It is `own` if this node leads."""
     urls: tuple[str, ...]
@@ -47,16 +47,16 @@ class MemberSurvey:
 
     @property
     def member_responds(self) -> bool:
-        """Whether the member at this node's URL leads, or has a link to the leader."""
+        """Whether the member that the leader lists at this node's URL is the leader itself, or has a link to it."""
         linked = [each["name"] for each in self.leader.get("followers", ()) if each["state"] != "unreachable"]
         return self.member in (self.leader.get("node"), *linked)
 
     @property
     def is_conclusive(self) -> bool:
-        """Whether the survey shows if the node is a member.
+        """Whether the collected statuses suffice to tell if the node is a member.
 
-        Unless the node itself reports the answer, that takes a leader. If the leader has a link to the member at this
-        URL, the node must also know a leader or be in quarantine.
+        Unless the node itself reports the answer, the leader's status is needed. If the leader has a link to the member
+        at this node's URL, the node must also know a leader or be in quarantine.
         """
         is_explained = self.own.get("leader") or self.own.get("quarantined") or not self.member_responds
         return bool(self._own_evidence or (self.leader and is_explained))

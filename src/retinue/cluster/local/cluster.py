@@ -69,11 +69,17 @@ class Cluster(FaultInjection):
         return list(started)
 
     def _why_not_started(self, why_not: Callable[[str], str], name: str) -> str:
-        """The reason that `why_not` gives for a node. An isolated node can reach no leader, so it need only listen."""
+        """Why a node does not count as started yet, according to `why_not`; empty if it does.
+
+        An isolated node can reach no leader, so it counts as started once it listens.
+        """
         return self.health.why_not_listening(name) if self.network.is_isolated(name) else why_not(name)
 
     def _check_slow_start(self, names: Sequence[str] | None, deadline: HealingDeadline) -> None:
-        """During a slow start, drop the nodes that were removed, and raise if damaged files need an operator."""
+        """During a slow start, stop and forget the nodes that are no members any more.
+
+        Raises `ClusterError` if a node has damaged files that need an operator.
+        """
         if names is None:
             self._members.drop_removed()
         try:
@@ -123,7 +129,10 @@ class Cluster(FaultInjection):
         return restored
 
     def _set_remains_aside(self) -> None:
-        """Set aside the remains of lost databases: a node that found them would wait, and join no new cluster."""
+        """Rename the data directories of the nodes that have lost their database.
+
+        A node that found the remaining files would wait, and join no new cluster.
+        """
         for name in self.names:
             if cluster_state.has_had_data(self.data_dir, name):
                 self.set_aside(name)

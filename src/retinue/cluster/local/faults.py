@@ -149,7 +149,7 @@ class FaultInjection(Supervisor):
 
     @property
     def network(self) -> SimulatedNetwork:
-        """The simulated network that the directory records."""
+        """The current partitions, delays and loss, as recorded in the cluster's directory."""
         return network.read(self.data_dir)
 
     def isolate(self, *names: str) -> None:

@@ -16,7 +16,7 @@ def blocking_damage(status: Mapping[str, Any]) -> Mapping[str, Any] | None:
 
 
 class HealingDeadline:
-    """The end of the wait for damaged nodes. It is renewed for as long as one of them may heal."""
+    """The deadline for nodes with damaged files to heal. It is renewed for as long as one of them may still heal."""
 
     def __init__(self) -> None:
         self.renew()

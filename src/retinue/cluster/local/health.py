@@ -85,7 +85,10 @@ class Health:
 
     @property
     def directories(self) -> Directories:
-        """The directory's id for each address of its nodes. A leader on all addresses advertises the host name."""
+        """A mapping from each address of the nodes to the id of the cluster's directory.
+
+        It includes the leader's advertised address: a leader that listens on all addresses advertises the host name.
+        """
         supervisor = self._supervisor
         urls = [*map(supervisor.url, supervisor.names), supervisor.leader_settings.advertise_url]
         return dict.fromkeys(map(parse_address, urls), supervisor.directory_id)

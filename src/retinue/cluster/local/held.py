@@ -34,7 +34,7 @@ class HeldCluster(Cluster):
         self, data_dir: Path, ports: Sequence[int], settings: Mapping[str, str] | None = None, *, is_temporary: bool
     ) -> None:
         self.follows_record = False
-        """Whether this object takes over the ports and settings that another program records."""
+        """Whether `reload` adopts the ports and settings that another program has written to the state file."""
         super().__init__(data_dir, ports, settings)
         self.ended = threading.Event()
         self._is_temporary, self._pid = is_temporary, os.getpid()

@@ -44,10 +44,11 @@ class DirectoryIdentity:
 
 
 def identify(data_dir: Path, place: Place | None) -> DirectoryIdentity:
-    """Decide what `data_dir` owns of a record that was written at `place`, which is `None` before release 0.16.
+    """Decide whether the ports and processes in a record of `data_dir` belong to that directory.
 
-    The original owns all, also after a rename. A directory that has taken its place, or that has outlasted it, owns the
-    ports. While another store is at the recorded path, this one is a copy, and does not own the ports.
+    `place` is where the record was written; it is `None` in records from before release 0.16. The original directory
+    owns both, also after a rename. A directory that has taken the original's path, or that has outlasted it, owns only
+    the ports. While another store is at the recorded path, `data_dir` is a copy, and does not own the ports.
     """
     if place is None:
         return DirectoryIdentity(owns_ports=True, owns_processes=True)

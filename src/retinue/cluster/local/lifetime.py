@@ -106,7 +106,10 @@ def keep_supervised(data_dir: Path, is_unfit: Callable[[psutil.Process], bool]) 
 
 
 def is_outdated(process: psutil.Process) -> bool:
-    """Whether this program should start a process anew: its code was deleted, or it is root's and need not be."""
+    """Whether this program should restart a process of the cluster.
+
+    That is so if the process's code was deleted, or if it runs as root and could now run as the directory's owner.
+    """
     return has_lost_code(process) or owner.can_take_over(process)
 
 

@@ -32,7 +32,7 @@ class SimulatedNetwork(msgspec.Struct, frozen=True):
         return SimulatedNetwork(self.settings, [*(self.partitions or ()), sorted(names)])
 
     def healing(self, names: Collection[str]) -> SimulatedNetwork:
-        """This network without the isolation of these nodes, or without any partition if `names` is empty."""
+        """A copy of this network in which these nodes are not isolated; without any partition if `names` is empty."""
         sides = ([name for name in side if names and name not in names] for side in self.partitions or ())
         return SimulatedNetwork(self.settings, list(filter(None, sides)))
 

@@ -64,7 +64,10 @@ def _other_owner(data_dir: Path) -> tuple[int, int] | None:
 
 
 def open_flags(data_dir: Path) -> int:
-    """The flags with which to open a file of the directory. Root follows no link that the owner has made."""
+    """The extra `os.open` flags for a file in the cluster's directory.
+
+    They keep root, in another user's directory, from following a symbolic link that this owner has made.
+    """
     return os.O_NOFOLLOW if _other_owner(data_dir) else 0
 
 
@@ -138,7 +141,10 @@ def _can_run(user: int, *paths: str) -> bool:
 
 
 def can_take_over(process: psutil.Process) -> bool:
-    """Whether a process had to stay root's, and this program runs as the owner, who may stop it."""
+    """Whether this program may stop a process that runs as root, because it runs as the directory's owner.
+
+    Such a process had to stay root's when it was started, and has let the owner signal it (`accept_signals`).
+    """
     with suppress(psutil.Error):
         users = process.uids()
         return users.effective == 0 and users.saved == os.geteuid() != 0
@@ -146,7 +152,10 @@ def can_take_over(process: psutil.Process) -> bool:
 
 
 def accept_signals(data_dir: Path) -> None:
-    """Let the owner stop this process, if it had to stay root's. Linux lets the saved user send signals."""
+    """If this process runs as root in another user's directory, let that user stop it.
+
+    The user becomes the process's saved user id, which Linux allows to send signals.
+    """
     if (owner := _other_owner(data_dir)) and hasattr(os, "setresuid"):
         with suppress(OSError):
             os.setresuid(-1, -1, owner[0])

@@ -11,9 +11,11 @@ from retinue.plumbing.settings import DEFINITIONS, FILES_BY_PROTECTION, PROTECTI
 
 
 def check_known(data_dir: Path, given: Set[str], turn_on: str, turn_off: str) -> None:
-    """Raise `SettingsError` if a protected store has lost its settings, unless the `given` ones name tokens or TLS.
+    """Raise `SettingsError` if a store that has used tokens or TLS has lost the state file with its settings.
 
-    Only a cluster with tokens or TLS generates a secret. `turn_on` and `turn_off` are the caller's options for them.
+    Nothing is raised if `given`, the names of the caller's settings, includes one for tokens or TLS. Such a store is
+    recognised by its secret file: only a cluster with tokens or TLS generates one. `turn_on` and `turn_off` are the
+    caller's options for tokens and TLS, for the message.
     """
     if given & FILES_BY_PROTECTION.keys() or cluster_state.read(data_dir) is not None:
         return
@@ -25,7 +27,7 @@ def check_known(data_dir: Path, given: Set[str], turn_on: str, turn_off: str) ->
 
 
 def of_subcommands(nodes: Supervisor) -> dict[str, str]:
-    """The protections that subcommands have turned on in a directory, beyond those of its application."""
+    """The TLS and token settings that subcommands have turned on in a directory, beyond those of `LocalCluster`."""
     if (state := cluster_state.read(nodes.data_dir)) is None:
         return {}
     own = state.own_settings if nodes.is_embedded else {}

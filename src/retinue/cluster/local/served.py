@@ -18,11 +18,14 @@ Unlike a field of the state file, it survives a run of an earlier release and th
 _DATABASES = ("retinue.db", "retinue.db-healed")
 """The names of a node's database. A node that was killed while it healed has only the second."""
 _OPENED = re.compile(rb"/retinue\.db (is new|was (not )?closed cleanly)")
-"""The line that a node logs when it has opened its database."""
+"""Matches the line that a node logs when it has opened its database."""
 
 
 def record(data_dir: Path) -> None:
-    """Create the marker if a node has a database. A full disk must not fail a start or a stop."""
+    """Create the `MARKER` file, which shows that the directory has served data, if any node has a database.
+
+    Errors are ignored, because a full disk must not fail a start or a stop.
+    """
     with suppress(OSError):
         if _any_node_has(data_dir, *_DATABASES) and not (data_dir / MARKER).exists():
             owner.write_record(data_dir / MARKER, b"")

@@ -61,7 +61,7 @@ class Sidecar[R: _Record]:
         return data_dir / f"{self.name}.json"
 
     def read(self, data_dir: Path) -> R | None:
-        """Read the sidecar's record, without a process that belongs to another directory.
+        """Read the sidecar's record. If it names a process of another directory, as after a copy, that is left out.
 
         Returns `None` if the record is missing or unreadable, or if its port belongs to another directory too.
         """
@@ -135,7 +135,7 @@ class Sidecar[R: _Record]:
             processes.wait([process], STOP_TIMEOUT_S)
 
     def clear(self, data_dir: Path) -> None:
-        """Take the process out of the record, so that its end does not look like a crash."""
+        """Remove the process id from the sidecar's record, so that the process's end does not look like a crash."""
         if (record := self.read(data_dir)) is not None and record.pid:
             with suppress(ClusterError):  # A full disk must not prevent a stop.
                 self.write(data_dir, self._without_process(record))

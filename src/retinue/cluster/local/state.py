@@ -43,16 +43,22 @@ class NodeRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Application(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The part of the state file that belongs to the application: the programs that open it with `LocalCluster`."""
+    """The part of the state file that belongs to the *application*.
+
+    The application is the set of programs that open the directory with `LocalCluster`, as opposed to subcommands.
+    """
 
     ports: dict[str, int] | None = None
-    """The application's HTTP ports by node; `None` if the nodes' records have them, empty if none are chosen."""
+    """The HTTP ports for `LocalCluster`, by node; `None` if the nodes' records have them, empty if none are chosen."""
     settings: dict[str, str] | None = None
-    """The application's settings; `None` if they are those of the nodes."""
+    """The settings for `LocalCluster`; `None` if they are the same as `ClusterState.settings`."""
     arguments: frozenset[str] = frozenset()
     """The names of the keyword arguments that the holders have given since the store started."""
     subcommand_protections: dict[str, str] = {}
-    """The TLS and token settings that a subcommand has added. The next subcommand gets them back."""
+    """The TLS and token settings that a subcommand has added.
+
+    They are kept here so that the next subcommand has them.
+    """
 
 
 class ClusterState(msgspec.Struct, frozen=True):
@@ -74,13 +80,19 @@ class ClusterState(msgspec.Struct, frozen=True):
 
     @property
     def own_ports(self) -> dict[str, int]:
-        """The HTTP ports that `LocalCluster` takes, by node. A subcommand may have put the nodes on others."""
+        """The HTTP ports on which `LocalCluster` runs the nodes, by node.
+
+        They may differ from the ports in `nodes`, because a subcommand may have started the nodes on others.
+        """
         ports = self.application.ports
         return {node.name: node.port for node in self.nodes} if ports is None else ports
 
     @property
     def own_settings(self) -> dict[str, str]:
-        """The settings of the last `LocalCluster`. A subcommand may have started the nodes with others."""
+        """The settings with which a program has last opened the directory through `LocalCluster`.
+
+        They may differ from `settings`, because a subcommand may have started the nodes with others.
+        """
         return self.settings if self.application.settings is None else self.application.settings
 
     def record(self, name: str) -> NodeRecord | None:
@@ -113,7 +125,7 @@ def read(data_dir: Path) -> ClusterState | None:
 
 
 def _follow_files(settings: dict[str, str], old: Path, new: Path) -> None:
-    """Point the settings that name a file in the `old` directory at the `new` one, after a move or a copy."""
+    """After a move or a copy of the directory, change the file paths in `settings` from under `old` to under `new`."""
     for name, text in settings.items():
         if name.endswith("_file") and Path(text).is_relative_to(old):
             settings[name] = str(new.resolve() / Path(text).relative_to(old))

@@ -41,7 +41,10 @@ NODE_PROGRAM, _SUPERVISOR_PROGRAM = "retinue.embedded.program", "retinue.embedde
 
 STOP_TIMEOUT_S = 10.0
 _CLAIM_TIMEOUT_S, _CLAIM_POLL_S = 1.0, 0.02
-"""How long to wait for ports that are claimed: a supervisor gives them up this soon after its last holder ends."""
+"""How long a start waits for ports that another process has claimed, and how often it tries them.
+
+A supervisor gives its ports up within this time after its last holder ends.
+"""
 _NOT_FOR_NODES = {name for definition in DEFINITIONS for name in definition.environment}
 
 
@@ -90,7 +93,10 @@ class Supervisor:
     # --- names, ports and files ---
 
     def reload(self) -> None:
-        """Take over the member changes that another program has recorded, unless their data is gone."""
+        """Adopt the member changes that another program has written to the state file.
+
+        They are ignored if the cluster is stopped and the data of all its nodes is gone.
+        """
         state = cluster_state.read(self.data_dir)
         if state is None or not (state.members_changed or state.joining or self.joining):
             return
@@ -100,7 +106,7 @@ class Supervisor:
             self.labels = state.labels
 
     def _has_recorded_distances(self) -> bool:
-        """Whether the state file has the same setting `distances_ms`, and the same number of nodes."""
+        """Whether the state file records the same setting `distances_ms` and number of nodes as this object has."""
         state = cluster_state.read(self.data_dir)
         if state is None or len(state.nodes) != len(self.names):
             return False
@@ -139,9 +145,9 @@ class Supervisor:
 
     @property
     def private_directory(self) -> str:
-        """The cluster's directory if only local users with access to it may connect; else empty.
+        """The path of the cluster's directory, if only local users with access to it may connect to the cluster.
 
-        The setting `host`, or tokens, show that other clients are expected.
+        It is empty if the setting `host` is given or tokens are required, which shows that other clients are expected.
         """
         return "" if "host" in self.settings or self.leader_settings.needs_token else str(self.data_dir)
 
@@ -327,7 +333,10 @@ class Supervisor:
         return claims
 
     def start_supervisor(self, claims: PortClaims) -> None:
-        """Start the supervisor unless it runs, and leave the claims to it. Call this inside `locked`."""
+        """Start the supervisor process unless it runs, and pass it the claims on the nodes' ports.
+
+        Call this inside `locked`.
+        """
         with closing(claims):
             if SUPERVISOR.running(self.data_dir):
                 return

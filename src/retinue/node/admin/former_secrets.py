@@ -19,12 +19,12 @@ _PREFIX = "former-secrets/"
 
 class _Record(msgspec.Struct, frozen=True):
     cluster_id: str
-    """The cluster that wrote the record. Its secrets are complete for all clusters before that one."""
+    """The id of the cluster that wrote this record. `secrets` has the secrets of all clusters that it has replaced."""
     secrets: tuple[bytes, ...]
 
 
 class FormerSecrets:
-    """The former secrets, as one node can read them."""
+    """The peer secrets of the clusters that a recovery has replaced by this one, as far as one node can read them."""
 
     def __init__(self, driver: Driver) -> None:
         self._replica = driver.replica
@@ -32,12 +32,15 @@ class FormerSecrets:
         self._credentials.former = lambda: _secrets(self._records(self._replica.trusted_configuration.metadata))
 
     def are_kept_for(self, new: bytes) -> bool:
-        """Whether a node that has only the secret `new` would know all former secrets."""
+        """Whether a node that has only the peer secret `new` could read the secrets of all replaced clusters."""
         cluster_id, record = self._replica.cluster_id, _read(self._replica.trusted_configuration.metadata, new)
         return not base_version(cluster_id) or (record is not None and record.cluster_id == cluster_id)
 
     def keep_for(self, new: bytes, metadata: dict[str, str]) -> dict[str, str]:
-        """The metadata with a record for the secret `new`, and without those for secrets that are out of use."""
+        """Return `metadata` with the secrets of the replaced clusters added, encrypted with the peer secret `new`.
+
+        The records that are encrypted with secrets which are out of use are dropped.
+        """
         from retinue.plumbing.tls.envelope import encrypt
 
         cluster_id, trusted, records = self._replica.cluster_id, self._credentials.trusted, self._records(metadata)

@@ -46,7 +46,7 @@ class Keyring:
         driver.peers.on_rotation = self._on_request
 
     def state(self) -> RotationReply:
-        """The report of which secrets this node has, by their fingerprints."""
+        """This node's report to the leader of a rotation: the fingerprints of the peer secrets that it has."""
         rotation = self.rotation
         return RotationReply(
             node_id=self._driver.peers.identity().node_id,
@@ -58,7 +58,10 @@ class Keyring:
     # --- steps; each raises `SettingsError` if a file cannot be written ---
 
     async def trust(self, new: bytes, recipients: dict[str, str]) -> None:
-        """Accept `new` beside the signing secret, in place of any earlier new one. Raises `Conflict`."""
+        """The first step of a rotation: accept the peer secret `new` beside the one with which this node signs.
+
+        It replaces the new secret of any earlier attempt. Raises `Conflict` if this node signs with that one already.
+        """
         async with self._saving:
             secret, rotation = self._credentials.secret, self.rotation
             if rotation is not None and secret == rotation.new != new:
@@ -67,12 +70,15 @@ class Keyring:
             await self._save(secret, Rotation(old, new, recipients))
 
     async def sign(self, new: bytes) -> None:
-        """Sign with a trusted secret."""
+        """The second step of a rotation: sign with the peer secret `new`, which this node trusts already."""
         async with self._saving:
             await self._save(new, self.rotation)
 
     async def drop(self, new: bytes) -> None:
-        """Trust only `new`, and close the links whose other end has not proved that it knows it."""
+        """The last step of a rotation: drop the old peer secret, and trust only `new`.
+
+        The links whose other end has not proved that it knows `new` are closed.
+        """
         async with self._saving:
             await self._save(new, None)
             self._driver.peers.close_untrusted()

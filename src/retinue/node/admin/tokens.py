@@ -22,7 +22,7 @@ from retinue.tokens import TOKEN_BYTES, TOKEN_LENGTH, Role
 
 MAX_TOKENS = 1000
 SPREAD_TIMEOUT_S = 3.0
-"""How long a change waits for followers beyond the write quorum."""
+"""How long the creation or revocation of a token waits, after its commit, for the other followers to apply it."""
 
 POLL_S = 0.005
 
@@ -89,7 +89,7 @@ class ClusterTokens:
         return self._look_up(token)[0]
 
     def occur_in(self, text: bytes) -> bool:
-        """Whether one of the tokens is anywhere in a short text, with or without its version."""
+        """Whether a short text contains any cluster-wide token, with or without the version after its dot."""
         return any(map(self.name_of, _CANDIDATES.findall(text)))
 
     def _look_up(self, token: bytes) -> tuple[str, Role | None]:
@@ -147,7 +147,10 @@ class ClusterTokens:
         return version, [cluster.naming.name(name) for name in self._behind(version)]
 
     def _behind(self, version: int) -> dict[str, bool]:
-        """The members that are not known to have applied `version`, and whether each is worth waiting for."""
+        """The members that are not known to have applied `version`.
+
+        Each maps to whether it is worth waiting for: this node is, and so is a follower that is active and responds.
+        """
         cluster, leadership = self._cluster, self._cluster.leadership
         behind = {cluster.name: True} if self._driver.replica.log.trusted < version else {}
         for name in (member.name for member in cluster.members if member.name != cluster.name):

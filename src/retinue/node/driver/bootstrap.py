@@ -46,7 +46,10 @@ class BootstrapGuard:
     # --- on the empty leader ---
 
     def enable(self) -> None:
-        """Listen at the start, because an existing cluster may list this node's address."""
+        """Make an empty leader wait for calls from members before it bootstraps.
+
+        An existing cluster may list this node's address.
+        """
         self.listen_s = LOOPBACK_LISTEN_S if is_loopback(self._driver.settings.host) else LISTEN_S
 
     @property
@@ -54,7 +57,10 @@ class BootstrapGuard:
         return self._driver.settings.role == "leader" and self._driver.replica.may_bootstrap
 
     async def listen(self) -> None:
-        """Give the members time to call. Call this after the peer port has opened, and before the core starts."""
+        """Before an empty leader bootstraps, wait up to `listen_s` for members of an existing cluster to call it.
+
+        Call this after the peer port has opened, and before the core starts.
+        """
         if self.listen_s and self._would_bootstrap:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._listened.wait(), self.listen_s)
@@ -86,7 +92,10 @@ class BootstrapGuard:
     # --- on the other members ---
 
     def poll(self) -> None:
-        """Begin to call the first leader if that is due. Called at each tick."""
+        """Begin to send inquiries to the cluster's first leader, if this node misses it. Called at each tick.
+
+        They keep that node from bootstrapping a second cluster if it has lost its data.
+        """
         if (self._calling is None or self._calling.done()) and self._address_to_call():
             self._calling = asyncio.create_task(self._keep_calling(), name="calling the first leader")
 
@@ -97,7 +106,10 @@ class BootstrapGuard:
             await asyncio.wait([self._calling])
 
     def _address_to_call(self) -> str:
-        """The loopback address of a first leader that this node misses, or "". A home's node never bootstraps."""
+        """The peer address of the cluster's first leader, if this node misses it and it is on loopback; else "".
+
+        In a cluster of homes it is always "", because a home's node never bootstraps.
+        """
         driver = self._driver
         if not driver.replica.trusted_configuration.roster or driver.directory.naming.is_in_home:
             return ""

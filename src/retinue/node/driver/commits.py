@@ -33,16 +33,28 @@ SLOW_MS = 3.0
 """Commits run in a thread while their moving average is above this."""
 
 WEIGHT = 0.1
-"""The weight of one commit in the moving average: a single commit of 30 ms moves the next ones to the thread."""
+"""The weight of the latest commit in the moving average of the commits' durations.
+
+With it, a single commit of 30 ms moves the next ones from the event loop to the commit thread.
+"""
 
 REST_AFTER_S, REST_S = 0.003, 0.001
-"""During a commit in the thread, the event loop rests this long after each `REST_AFTER_S` of its own CPU time."""
+"""How a busy event loop leaves the GIL to a commit that runs in the commit thread.
+
+After each `REST_AFTER_S` of its own CPU time, the loop sleeps for up to `REST_S`.
+"""
 
 BLOCKING_S = 0.01
-"""The event loop blocks this long for work that holds up commits, which ends sooner if it has the GIL to itself."""
+"""How long `run_between` blocks the event loop while its work runs in the commit thread.
+
+Such work holds up commits, and it ends sooner if it has the GIL to itself.
+"""
 
 SLOWEST_BYTES_PER_S = 1 << 20
-"""A disk that commits more slowly counts as hung. A commit of this size runs in the thread, so ticks go on."""
+"""The write rate below which a disk counts as hung.
+
+A commit of at least this many bytes runs in the commit thread, so that ticks go on meanwhile.
+"""
 
 DISK_RETRY_S = 0.2
 RECLAIM_PAUSE_S = 0.025
@@ -62,7 +74,7 @@ class GroupCommit:
         self.pauses = 0
         """The number of callers that have paused commits. While it is not 0, no transaction may begin."""
         self.is_stalled = False
-        """Whether the transaction in flight has met damage."""
+        """Whether the transaction in flight has found the store damaged, and waits for a fresh store."""
         # a commit that waits for space or a fresh store
         self._waiting: tuple[Sequence[Save], Callable[[], None]] | None = None
         self._in_thread: asyncio.Future[None] | None = None  # `_in_flight`, while the thread has that transaction
@@ -94,10 +106,10 @@ class GroupCommit:
         return self.disk_full or self.is_stalled or is_late
 
     def is_at_work(self, longer_than_s: float) -> bool:
-        """Whether the thread has held up the core for so long, and is not hung.
+        """Whether the commit thread has held up the core for more than `longer_than_s`, and is not hung.
 
-        The thread shows that by using CPU time between two calls. A wait for the disk uses none, and is judged by its
-        bytes.
+        The thread is not hung if it has used CPU time between two calls of this method. A wait for the disk uses none,
+        so it may last as long as its bytes take at `SLOWEST_BYTES_PER_S`.
         """
         if self._work is None or self._work.is_done:
             return False
@@ -142,7 +154,10 @@ class GroupCommit:
             self._on_resume()
 
     async def run_between[T](self, work: Callable[[], T]) -> T:
-        """Run `work` in the thread, between two transactions. A cancellation waits for it, as it uses the store."""
+        """Run `work` in the commit thread, between two transactions.
+
+        If the caller is cancelled, it still waits for `work` to end, because that uses the store.
+        """
         async with self.paused():
             working, ended = Work(work), asyncio.Event()
             self._submit(working, ended.set, 0)
@@ -206,7 +221,7 @@ class GroupCommit:
         self._submit(work, lambda: self._on_done(work.result(), saves, then), size_bytes)
 
     def _share_gil(self, work: Work[object], cpu_at_rest_s: float) -> None:
-        """Keep a loop that never sleeps, as in a long task or a dump, from starving the thread.
+        """Keep an event loop that never sleeps, as in a long task or a dump, from starving the commit thread.
 
         Such a loop releases the GIL for microseconds, too short for a thread on another core to wake. And each release
         restarts the interval after which that thread would demand the GIL.

@@ -54,14 +54,14 @@ class VerdictRecord(msgspec.Struct, frozen=True):
 
     verdict: ExclusionReason
     own_cluster_id: str
-    """This node's cluster id at the verdict, which ends when the data directory belongs to another cluster."""
+    """This node's cluster id when it was shut out. The verdict ends once the data belongs to another cluster."""
     cluster_id: str
-    """The cluster id of the node that gave the evidence, or of that cluster's successor."""
+    """The cluster id of the node whose standing led to the verdict, or the id of that cluster's successor."""
     address: str
     configured: int
-    """The configuration version of the evidence.
+    """The version of the configuration in the standing that led to the verdict.
 
-    A later one that admits this disk ends a verdict of clone or replaced.
+    A later configuration that admits this node's disk ends the verdict that it is a clone or was replaced.
     """
 
 
@@ -116,7 +116,10 @@ class Exclusion:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def poll(self) -> None:
-        """Update the verdict from the core, and ask the members again when that is due. Called at each tick."""
+        """Shut this node out if the core shows its removal, or let it serve again if it was readmitted.
+
+        This also asks the members for their standings again when that is due. Called at each tick.
+        """
         replica, record = self._replica, self._record
         if replica.membership.is_removed(replica.name):
             self._shut_out(ExclusionReason.REMOVED, replica.cluster_id)
@@ -190,7 +193,10 @@ class Exclusion:
         return replica.send_snapshot(caller.name, replica.promised, replica.epochs.get(replica.promised, 0))
 
     def has_leader(self) -> bool:
-        """Whether another node leads and is linked to this one, which is therefore the member at its address."""
+        """Whether another node leads and has dialed this one.
+
+        If so, this node is the one that the cluster reaches at its member's address.
+        """
         leader = self._replica.heard_leader
         return leader is not None and self._driver.peers.is_dialed_by(leader)
 
@@ -269,7 +275,10 @@ class Exclusion:
             self._driver.post(Renounced(uuid.uuid4().hex))
 
     def _shut_out(self, verdict: ExclusionReason, cluster_id: str, address: str = "", configured: int = 0) -> None:
-        """Apply a verdict, unless an earlier one holds. Being superseded overrides any other."""
+        """Shut this node out for the reason `verdict`, unless it is shut out already.
+
+        Only the verdict `SUPERSEDED` overrides an earlier one.
+        """
         if self.verdict is verdict or (self.verdict and verdict is not ExclusionReason.SUPERSEDED):
             return
         self._apply(
@@ -294,7 +303,7 @@ class Exclusion:
             self._driver.peers.reset_links()
 
     def _save(self) -> None:
-        """Store the verdict if it has changed. On a full disk, a later tick does."""
+        """Store why this node is shut out, if that has changed. On a full disk, a later tick tries again."""
         record = self._record
         if record == self._stored or (record is None and self._tasks):
             return

@@ -56,9 +56,11 @@ class Features:
         return replica.bootstrapped and replica.log.trusted == base_version(replica.cluster_id)
 
     def _adopt(self, sender: str, version: int) -> None:
-        """Adopt the common version from a ping, if this node has stored none or the sender leads.
+        """Adopt the peer protocol version that, according to a ping, all members speak.
 
-        The leader's links are newer than this node's. Its first ping comes before it is known to lead.
+        That happens only if this node has stored no such version, or if the sender leads, because the leader's links
+        are newer than this node's. The first case is needed because a leader's first ping comes before it is known to
+        lead.
         """
         peers = self._peers
         if 0 < version != self._stored and (not self._stored or sender == self._driver.replica.heard_leader):

@@ -95,7 +95,10 @@ def _read_chunk(chunks: Iterator[int]) -> float | None:
 
 
 class Healing:
-    """Scrubs the store until it is damaged, rewrites it, and scrubs again."""
+    """Checks a running node's store for damage in the background (`scrub`), again and again.
+
+    When damage is found, it rewrites the store from memory, and then goes on checking.
+    """
 
     def __init__(self, driver: Driver, commits: GroupCommit) -> None:
         self.scrubs = 0

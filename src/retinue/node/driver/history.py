@@ -16,7 +16,10 @@ from retinue.node.driver.past import Past
 from retinue.node.storage.memory import AnyStore
 
 NOTES_PER_PERIOD = 60
-"""A node that is written to takes this many notes in `history_s`. An idle node takes none."""
+"""How many times in `history_s` a node that is written to records its trusted version with the time.
+
+An idle node records nothing.
+"""
 
 READ_BYTES = 256 << 10
 """The most bytes of log that one poll reads into the `Past`, which bounds its pause."""
@@ -50,7 +53,10 @@ class History:
         self.poll()
 
     def note(self) -> None:
-        """Note the trusted version if it is new. The last note is replaced if the one before it is recent."""
+        """Record the trusted version with the present time, if it is higher than the last recorded one.
+
+        The new record replaces the last one if the record before that is recent.
+        """
         log, notes = self._replica.log, self._notes
         now_ms = self._noted_ms = ttl.now_ms()
         if log.trusted > (notes[-1].version if notes else log.floor):
@@ -60,7 +66,7 @@ class History:
             self._is_saved = False
 
     def poll(self) -> None:
-        """Take a note if one is due, and tell the compaction which versions have become too old."""
+        """Record the trusted version if that is due, and tell the compaction which versions have become too old."""
         log, compaction, now_ms = self._replica.log, self._replica.compaction, ttl.now_ms()
         if abs(now_ms - self._noted_ms) >= self._interval_ms:
             self.note()

@@ -77,7 +77,10 @@ class Leaders:
             self._log_leader()
 
     def _log_leader(self) -> None:
-        """Log a new leader. A machine that joins waits until it has the roster, with the operator's names."""
+        """Log the name of a new leader.
+
+        A machine that is joining postpones this until it has the roster, which has the operator's names for the nodes.
+        """
         if not self._must_log_leader or self.leader is None:
             return
         name = self._naming.name(self.leader)

@@ -40,7 +40,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Moves:
-    """The moves that one node knows of, and that its roster lacks."""
+    """The changes of members' addresses that one node knows of, and that its roster does not have yet."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -62,16 +62,15 @@ class Moves:
         return port != new_port or (host != new_host and not self._driver.settings.listens_everywhere)
 
     def record(self, urls: Mapping[str, str], listed: Mapping[str, Location]) -> None:
-        """Store the URLs of these members, whose recorded locations are `listed`. Raises `StorageError`."""
+        """Store new URLs of members, by name. `listed` has their present locations. Raises `StorageError`."""
         moves = self.pending | {name: Move(listed[name].peer_address, url) for name, url in urls.items()}
         self._save({name: move for name, move in moves.items() if _peer_address(move.url) != move.old_peer_address})
 
     def narrow(self, listed: Mapping[str, Location]) -> None:
-        """Limit the moves from `Settings.local_members` to the `listed` addresses, once this node has caught up.
+        """Once this node has caught up, let the URLs of `Settings.local_members` replace only the `listed` addresses.
 
-        It has then seen the rosters of all earlier epochs.
-
-        Any later address is an operator's choice, as for a member that is replaced.
+        Until then they replace any address. A node that has caught up has seen the rosters of all earlier epochs, so
+        any later address is an operator's choice, as for a member that is replaced.
         """
         replica, start = self._driver.replica, self._driver.replica.follower.start
         if replica.serving or (start is not None and replica.log.trusted >= start - 1):
@@ -82,7 +81,10 @@ class Moves:
             }
 
     def poll(self) -> None:
-        """Forget the moves that have ended. On a leader, commit those that work."""
+        """Forget the changes of address that no longer apply to the roster.
+
+        A leader also commits the new address of each member that it reaches there.
+        """
         replica = self._driver.replica
         roster, leadership = replica.trusted_configuration.roster, replica.leadership
         if not roster:

@@ -19,24 +19,36 @@ from retinue.core.keyspace.names import PREFIX_LENGTH, is_internal, seems_marked
 
 DEPTH = 3
 SLOTS = 512
-"""The number of levels of folders that are recorded, and the number of slots for each level."""
+"""How many levels of a key's folders are recorded, and into how many slots the folders of each level are hashed.
+
+A folder is a beginning of the key up to a separator, `/` or `:`.
+"""
 
 _separators = re.compile(r"[/:]").finditer
 
 
 def _slots(key: str) -> list[int]:
-    """The slots of the folders that a key or a prefix begins with. All begin with the empty folder."""
+    """The hash slots of the first folders of a key or a prefix, which are its beginnings up to a `/` or `:`.
+
+    The first slot is always that of the empty folder.
+    """
     ends = [0, *(found.end() for found in islice(_separators(key), DEPTH))]
     return [depth * SLOTS + crc32(key[:end].encode()) % SLOTS for depth, end in enumerate(ends)]
 
 
 def _slots_of_name(name: str) -> set[int]:
-    """The slots of a name, which all databases share. A name that seems marked may also be a key itself."""
+    """The hash slots of the folders of a key's name. All databases share these slots.
+
+    A name that seems to have the mark of a database may also be a key itself, so it gets the slots of both readings.
+    """
     return {*_slots(name), *(_slots(name[PREFIX_LENGTH:]) if seems_marked(name) else ())}
 
 
 class Past(msgspec.Struct):
-    """The last change in each slot, among the versions after `begins` and up to `ends`."""
+    """When keys last changed, among the versions after `begins` and up to `ends`.
+
+    Prefixes of keys are hashed into slots, and `changed` has the version of the last change in each slot.
+    """
 
     begins: int = 0
     ends: int = 0
@@ -49,16 +61,16 @@ class Past(msgspec.Struct):
     def skip_to(self, version: int, *, may_delete: bool = True) -> None:
         """Record that any key may have changed in `version`.
 
-        If it may have deleted keys, the next version is recorded.
+        With `may_delete`, that version may have deleted keys, and the changes count as those of the next version.
         """
         self.begins = version + 1 if may_delete else version
         self.ends, self.changed = version, {}
 
     def extend(self, entries: Iterable[Entry]) -> None:
-        """Record the entries that follow `ends`.
+        """Record the changes of these entries, which must begin right after version `ends`.
 
         A client that has stopped among the changes of a version lists the keys to find the others. A listing shows no
-        deletion, so a version that has one among several changes is recorded as the next.
+        deletion. So if a version has a deletion among several changes, they count as changes of the next version.
         """
         for entry in entries:
             if entry.kind in FLUSH_KINDS:

@@ -16,7 +16,10 @@ TimedCommit = tuple[float, float, float]
 
 
 def median_wait_ms(commits: Iterable[TimedCommit], now_s: float) -> float | None:
-    """The median wait, in which a commit above 1 MiB counts with its wait per MiB; `None` if too few are recent."""
+    """The median time that recent commits have waited for the disk; `None` if too few are recent.
+
+    A commit above 1 MiB counts with its wait per MiB.
+    """
     waits_ms = [
         max(wait_ms, 0) / max(size_bytes / MIB, 1)
         for began_s, wait_ms, size_bytes in commits

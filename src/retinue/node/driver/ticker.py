@@ -63,7 +63,7 @@ class Ticker:
         self._peers.set_idle(idle_s if self.is_idle else 0.0)
 
     def wake(self) -> None:
-        """End the idle state. The next tick comes when it would have come without that state."""
+        """Resume a tick every `TICK_S` after the node was idle. The ticks keep the phase of the last one."""
         self.is_idle, self.quiet_ticks = False, 0
         self._set_timer(TICK_S - (clock.node_s() - self._ticked_s) % TICK_S)
 

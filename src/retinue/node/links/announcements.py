@@ -47,7 +47,10 @@ class Announcements:
         return is_usable and (link.dialed or not step.needs_dialed_link) and not self._peers.network.cut(link.peer)
 
     def send(self, step: LongStep) -> None:
-        """Send an announcement or an end at once, unless the peer cannot use it or has just got the same."""
+        """Announce a long step, or its end, to the peer at once.
+
+        Nothing is sent if the peer cannot use the announcement, or has just got the same one.
+        """
         last, now_s = self._last, clock.node_s()
         if not self._carries(step) or step.number < last.number:
             return
@@ -79,15 +82,15 @@ class Announcements:
         return self._targets[1]
 
     def _signed(self, step: LongStep, *, is_own: bool = True) -> bytes:
-        """The bytes that the proof of a `Bypass` signs.
+        """The bytes that are signed to authenticate a `Bypass` frame with this announcement.
 
-        They name the sender's end of the link, which prevents reflection.
+        They name the sender's end of the link, so that the frame cannot be reflected to its sender.
         """
         link = self._link
         return b"bypass" + link.proof(link.secret, of_dialer=link.dialed == is_own) + encode_frame(step)
 
     def accept(self, step: LongStep) -> bool:
-        """Note what the peer has announced. False if that or a later one has arrived already."""
+        """Note the peer's announcement of a long step. Returns false if it, or a later one, has arrived already."""
         if step.number <= self._received_number:
             return False
         self._received_number, self.busy_until_s = step.number, clock.node_s() + step.duration_ms / 1000
@@ -101,7 +104,10 @@ class Announcements:
             self._peers.on_received([Received(self._link.peer, bypass.step)])
 
     def frame_arriving(self, size_bytes: int) -> None:
-        """Note more bytes of a frame, behind which the peer's heartbeats wait. A large frame is a long step too."""
+        """Note that more bytes of an incomplete frame have arrived. The peer's heartbeats wait behind that frame.
+
+        The arrival of a large frame also counts as a long step.
+        """
         now_s = self._link.last_received_s
         if size_bytes >= LARGE_BYTES and now_s >= self._large_frame_s:
             self._large_frame_s = now_s + ARRIVING_S

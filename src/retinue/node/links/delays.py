@@ -118,7 +118,7 @@ class DelayedEntries:
         self._timer: DeadlineTimer[_Delivery] = DeadlineTimer(loop, self._due)
 
     def replicate(self, links: list[Link], message: Append, since_s: float) -> dict[str, list[float]] | None:
-        """Send the entries on every link, now or after their delays; see `Peers.replicate`."""
+        """Send new entries on each of `links`, at once or after their simulated delays; see `Peers.replicate`."""
         network = self._network
         direct = links if network.quiet else [link for link in links if not network.active(link.peer)]
         if direct:
@@ -139,7 +139,10 @@ class DelayedEntries:
         return delays_ms if network.delayed else None
 
     def send_range(self, link: Link, message: Append, drawn: Mapping[int, DrawnDelays]) -> None:
-        """Send catch-up entries immediately, except those in `drawn` whose delay has not passed."""
+        """Send entries to a follower that catches up.
+
+        They go at once, except those whose simulated delay, which `drawn` has by version, has not passed yet.
+        """
         network, peer = self._network, link.peer
         in_order, now_s = network.conditions(peer).in_order_delivery, clock.node_s()
         head = msgspec.structs.replace(message, entries=[])

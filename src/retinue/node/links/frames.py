@@ -81,13 +81,13 @@ class RotationRequest(msgspec.Struct, frozen=True, array_like=True, tag="rotatio
     envelope: bytes = b""
     """`TRUST`: the new secret, encrypted for the public key in the last report."""
     recipients: dict[str, str] = {}
-    """`TRUST`: the member name of each node id that may have got it."""
+    """For the step `TRUST`: the nodes that may have got the new secret, as member names by node id."""
     proof: bytes = b""
-    """`SIGN` and `DROP`: a proof for this link, made with the new secret."""
+    """For the steps `SIGN` and `DROP`: proof that the sender knows the new secret, valid only on this link."""
 
 
 class RotationReply(msgspec.Struct, frozen=True, array_like=True, tag="rotation-reply"):
-    """The response to a `RotationRequest`. The fields after `proof` are those of a report."""
+    """The response to a `RotationRequest`. The fields after `proof` report the node's id and the secrets it has."""
 
     problem: str = ""
     """Why the step was not taken; empty if it is durable."""
@@ -219,7 +219,10 @@ class FrameReader:
         self._partial = bytearray()
 
     def feed(self, data: bytes) -> Iterable[bytes | memoryview]:
-        """The payloads that `data` completes. Iterating raises `FrameError` for an oversized frame, unbuffered."""
+        """Take more bytes of the stream, and return the payloads of the frames that are now complete.
+
+        Iterating raises `FrameError` for an oversized frame, without buffering that frame.
+        """
         length = len(data) - LENGTH_BYTES
         if not self._partial and 0 <= length <= self.limit_bytes and _unpack_length(data)[0] == length:
             return (data[LENGTH_BYTES:] if length <= _COPIED_BYTES else memoryview(data)[LENGTH_BYTES:],)

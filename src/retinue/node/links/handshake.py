@@ -136,7 +136,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag="offer"):
 
 
 class RosterOffer(Hello, frozen=True, array_like=True, tag="roster_offer"):
-    """A `Hello` of a dialer whose members have changed, or are about to. They may lack `your_name`."""
+    """The `Hello` of a dialer whose cluster has changed its members, or is about to.
+
+    Its list of members may lack the node that it calls, `your_name`.
+    """
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):

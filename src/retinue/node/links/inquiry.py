@@ -76,7 +76,7 @@ class Inquiries:
     """
 
     snapshot_for: Callable[[Standing], SendSnapshot | None] | None = None
-    """Gives the snapshot for a caller that wants one, if it may have it."""
+    """A callback that returns the snapshot for a caller that wants one; `None` if the caller may not have it."""
 
     def __init__(
         self, peers: Peers, standing: Callable[[], Standing | None], on_inquiry: Callable[[Standing, str], None]
@@ -158,7 +158,10 @@ class Inquiries:
     async def _report(
         self, challenge: Challenge, inquiry: Inquiry, host: str
     ) -> tuple[InquiryResponse, SendSnapshot | None] | None:
-        """The response and snapshot for a caller at `host`; `None` if it gets none, as when it knows no peer secret."""
+        """Build the response to an inquiry from `host`, and the snapshot to send after it, if any.
+
+        Returns `None` if the caller gets no response, as when it knows no peer secret.
+        """
         peers = self._peers
         for secret in (*peers.credentials.trusted, *peers.credentials.former()):
             if hmac.compare_digest(inquiry.proof, inquiry_proof(secret, challenge, inquiry.nonce, inquiry)):
@@ -196,7 +199,10 @@ class Inquiries:
         return None if own is None else self._encode(own, original)
 
     async def _find_original(self, caller: Standing) -> str:
-        """The address of the caller's member, if another process with the caller's id responds there."""
+        """Check whether the caller is a clone. Returns the address of its original, or "".
+
+        The original is another process with the caller's node id, which responds at the address of the caller's member.
+        """
         own, peers = self._standing(), self._peers
         address = "" if own is None or own.cluster_id != caller.cluster_id else own.addresses.get(caller.name, "")
         if address and (peers.is_dialed_by(caller.name) or peers.dialed_link(caller.name)):

@@ -358,7 +358,7 @@ class Peers:
             link.announcements.send(step)
 
     def watcher_targets(self, step: LongStep) -> list[Target]:
-        """The targets by which the watcher process announces this long step, for all links."""
+        """What the watcher process needs to announce this long step to all peers: the `Target` tuples of every link."""
         return [
             target
             for link in self._links
@@ -366,7 +366,10 @@ class Peers:
         ]
 
     def has_unread_response(self, name: str) -> bool:
-        """Whether a candidate has yet to read a large response. If it repeats its request, it does not get another."""
+        """Whether the candidate `name` has yet to read a large response of this node.
+
+        If it repeats its request meanwhile, it does not get another response.
+        """
         link = self._peers[name].accepted if name in self._peers else None
         return link is not None and link.is_backed_up
 
@@ -613,7 +616,10 @@ class Peers:
             peer.dialed.abort("it is silent although that node can connect, as after a change of address")
 
     def _refuse_second_disk(self, hello: Hello) -> str:
-        """Refuse a machine that was replaced and runs again, while the one that has its name leads."""
+        """The reason to refuse a dialer that has the leader's member name, but another node id; else "".
+
+        Such a dialer is a machine that was replaced by the present leader, and runs again.
+        """
         link = self._peers[hello.name].accepted if hello.name in self._peers else None
         if link is None or link.hello is None or link.hello.node_id == hello.node_id:
             return ""

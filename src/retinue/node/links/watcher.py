@@ -39,7 +39,10 @@ class Watcher:
         self._problem = ""
 
     def expect(self, due_s: float, step: LongStep | None) -> None:
-        """Have the long step announced if the node is still at work after `due_s`, and has not called this again."""
+        """Tell the watcher process that the event loop is due to call this again by `due_s`.
+
+        If the loop has not, and the node is still at work, the watcher announces `step` to the peers.
+        """
         targets = [] if step is None else self._peers.watcher_targets(step)
         if (due_s, targets) == (self._due_s, self._targets):
             return

@@ -35,15 +35,15 @@ ROUND_TRIPS = 4
 """The most round trips that an announcement takes, from its connection to the close."""
 
 OVERLAP_S, TIMEOUT_S = 0.3, 5.0
-"""How long the next announcement to a peer waits for the last one.
+"""How long an unfinished announcement to a peer holds up the next one to that peer.
 
-It waits `OVERLAP_S` if the network is slow, and up to `TIMEOUT_S` for a near peer that is busy.
+That is `OVERLAP_S` if the network is slow, and up to `TIMEOUT_S` for a near peer that is busy.
 """
 
 FIRST_NUMBER = 1 << 32
-"""The placeholder for an announcement's number in a `Target`.
+"""The placeholder for an announcement's number in the encoded bytes of a `Target`.
 
-The time in microseconds is added to it, as in `core/long_steps.py`.
+The real number is this constant plus the time in microseconds, as in `core/long_steps.py`.
 """
 
 
@@ -55,7 +55,10 @@ class WorkMeter:
         self._has_rested = False
 
     def shows_work(self, cpu_s: float) -> bool:
-        """Whether the clock has advanced since the last reading, and did not stand still just before that."""
+        """Take a reading of a CPU clock, and return whether it shows steady work.
+
+        It does if the clock has advanced since the last reading, and did not stand still in the interval before that.
+        """
         before_s, self._cpu_s, had_rested = self._cpu_s, cpu_s, self._has_rested
         if before_s is None:
             return False
@@ -64,7 +67,10 @@ class WorkMeter:
 
 
 class Watch:
-    """Watches one node. A loop that is late by more than `limit_s` counts as endless."""
+    """Watches one node's process, and announces a long step while its event loop is late and at work.
+
+    An event loop that is late by more than `limit_s` counts as stuck for ever.
+    """
 
     def __init__(self, pid: int, limit_s: float) -> None:
         self._pid, self._limit_s = pid, limit_s
@@ -160,7 +166,10 @@ def _load_certificate(context: SSLContext, pem: bytes, password: bytes) -> None:
 
 
 def _numbered(text: bytes, number: int) -> bytes:
-    """Replace the placeholder in encoded bytes by `number`. MessagePack has eight bytes for each such number."""
+    """Replace the encoded placeholder `FIRST_NUMBER` in `text` by an announcement's real `number`.
+
+    The length stays the same, because MessagePack has eight bytes for each such number.
+    """
     return text.replace(FIRST_NUMBER.to_bytes(8), number.to_bytes(8))
 
 

@@ -39,7 +39,7 @@ _CHECKED_JSON_BYTES = 1 << 20
 """A longer string counts as JSON if it begins and ends like an object or an array."""
 
 _INDEX_BITS = 32
-"""The low bits of a position number the rows that agree in the other bits."""
+"""How many low bits of a row's position are an index, which numbers the rows that have the same high bits."""
 
 _INDEX_MASK = (1 << _INDEX_BITS) - 1
 _MEMBER_BYTES = 32
@@ -96,7 +96,7 @@ class Part(NamedTuple):
     groups: bool = False
     """Read the consumer groups of a stream instead of its entries."""
     cell: tuple[int, int] | None = None
-    """Read the cell with this position and column instead of the rows."""
+    """A row's position and a column. If set, this one cell is read instead of a page of rows."""
 
 
 class _Row(NamedTuple):
@@ -211,7 +211,7 @@ class _Ranking(NamedTuple):
     collection: Collection
     ranks: range
     order_of: Callable[[Any], int]
-    """The high bits of an element's position."""
+    """A function that gives the high bits of an element's position, by which the pages of a value are addressed."""
 
     def element(self, rank: int) -> tuple[Any, bytes]:
         container = self.collection.open()
@@ -273,7 +273,10 @@ def _entry_rows(collection: Collection, start: int) -> Iterator[_Row]:
 
 
 def _group_rows(stream: Stream, start: int) -> Iterator[_Row]:
-    """Each group of a stream, followed by its consumers. These positions are ranks."""
+    """The rows for the consumer groups of a stream from position `start`: each group, followed by its consumers.
+
+    Unlike the positions of other rows, these are made of ranks: that of the group, and that of the consumer.
+    """
     for number, group in enumerate(groups_of(stream)):
         first = number << _INDEX_BITS
         if start <= first:

@@ -17,7 +17,7 @@ from retinue.plumbing import clock
 
 REMEMBERED = 200
 PAUSE_FACTOR = 20
-"""After a search, the next one waits so many times as long as it has worked."""
+"""The pause between two searches for lists, as a multiple of the time that the first has worked."""
 
 
 def counts(node: Node) -> list[int]:

@@ -121,9 +121,10 @@ def key_text(names: Names, name: str) -> str:
 
 
 def _name_of(node: Node, database: Database, text: str) -> str:
-    """The name of the key that a preview shows as `text`.
+    """The name in the table of the key that a preview shows as `text`.
 
-    For a long key that is not here, the result is a name that no key has, and that sorts just before that key.
+    A preview shortens a long key. If this node lacks that key, the result is a name that no key has, and that sorts
+    just before that key.
     """
     if (found := _LONG_KEY.fullmatch(text)) is None:
         return database.name_of(unescaped(text))

@@ -62,7 +62,7 @@ def _refusal_by_leader(node: Node, leadership: Leadership) -> Result | None:
 
 
 def _cause_of_refusal(node: Node, status: Status, leader: str | None) -> str | None:
-    """The cause of refused writes and its cure, if the refusal itself does not name them."""
+    """A sentence on why the cluster refuses writes and how to cure that, if the error of a write does not tell."""
     if leader is None and not node.replica.election.enabled:
         return "With failover_ms=0, no leader is elected. Start the leader, or run `retinue promote` on a follower."
     return status.no_leader or status.cluster_conflict or (JOBS_PAUSED if status.jobs_paused else None)

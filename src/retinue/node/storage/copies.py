@@ -1,4 +1,7 @@
-"""The one copy of damaged files that a data directory keeps, and how often it was made. Functions raise `OSError`."""
+"""The copy of damaged files in a data directory, and the record of how often its store was healed.
+
+A directory keeps only one such copy. Functions raise `OSError`.
+"""
 
 import errno
 import os
@@ -42,7 +45,7 @@ def last_damage(data_dir: Path) -> str:
 
 
 def is_failing(data_dir: Path) -> bool:
-    """Whether the disk has been damaged too often for another healing now."""
+    """Whether the disk counts as failing: its store has needed too many healings recently to get another now."""
     return len(_recent_times(data_dir)) >= MAX_HEALINGS
 
 
@@ -57,7 +60,8 @@ def has_copy(data_dir: Path) -> bool:
 def make_way_for_copy(data_dir: Path, *, lost_commits: bool) -> None:
     """Delete the earlier copy of damaged files, to make room for a new one.
 
-    A node that has lost commits and is not admitted yet keeps it instead, because only that copy may have them.
+    With `lost_commits`, the earlier copy stays: the node has lost commits and is not admitted as a voter again yet, and
+    only that copy may have them.
     """
     if lost_commits and has_copy(data_dir):
         return
@@ -66,7 +70,10 @@ def make_way_for_copy(data_dir: Path, *, lost_commits: bool) -> None:
 
 
 def begin_copy(data_dir: Path, what: str, *, blames_disk: bool = True) -> Path:
-    """Record a healing, and return the directory for the damaged files. `blames_disk` counts it for `is_failing`."""
+    """Record that the store is being healed of the damage `what`, and return the directory for the damaged files.
+
+    With `blames_disk`, this healing counts towards `is_failing`.
+    """
     copy = data_dir / COPY_NAME
     make_directory(copy)
     record = _Record(what, _recent_times(data_dir) + ([time.time()] if blames_disk else []))

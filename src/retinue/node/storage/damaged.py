@@ -1,8 +1,8 @@
 """A store that was found damaged at a start: what is left of it, and the two ways to replace it.
 
-If its promise and its entries above the trusted prefix are whole, the node has forgotten nothing that its vote stands
-for. It only lacks committed state, which any replica can give, so it is *rebuilt* and keeps its vote. Otherwise it must
-*start over* as another node, without a vote.
+If the node's promise and its entries above the trusted prefix are intact, it has forgotten nothing that it has promised
+or acknowledged. It only lacks committed state, which any replica can give, so the store is *rebuilt* and the node keeps
+its vote. Otherwise the node must *start over* as another node, without a vote.
 """
 
 import dataclasses
@@ -49,7 +49,7 @@ class DamagedStore(MemoryStore):
     head: StoreHead | None = None
     """The store's small tables; `None` if they are damaged too."""
     needed: int | None = None
-    """The lowest version of a state from which the store can be rebuilt; `None` if it cannot be rebuilt."""
+    """The lowest version that a snapshot must have to rebuild this store; `None` if the store cannot be rebuilt."""
     _has_current_rows = False
 
     def __init__(self, data_dir: Path, what: str) -> None:
@@ -64,7 +64,10 @@ class DamagedStore(MemoryStore):
         self.cluster_id = hard.cluster_id if mark is None else mark.cluster_id
         self.member_count = member_count(hard) if mark is None else mark.members
         self.had_lost_commits = hard.lost_commits or (mark is not None and mark.lost_commits)
-        """Whether an earlier damage has not healed yet, so that the earlier copy may have more than these files."""
+        """Whether the node had lost commits before this damage, and has not recovered from that yet.
+
+        The copy of the files from that time may then have more data than the present files.
+        """
         self.last_in_files = None if mark is None else max(mark.last, hard.trusted)
         """The highest version that these files had, if that is known."""
         self.last_ever = None if self.had_lost_commits else self.last_in_files
@@ -120,10 +123,11 @@ class DamagedStore(MemoryStore):
         return False
 
     def intact_prefix(self) -> Log | None:
-        """The state before the first bad entry, for a member whose bad rows are all older. Raises `StorageError`.
+        """The state before this store's first bad entry, as a snapshot for another damaged member.
 
-        If it begins with a checkpoint, which is fuzzy, its checksum chain is unknown, and it is right only after the
-        rest of this node's trusted prefix is applied.
+        It helps a member whose bad rows are all older than that entry. If the state begins with a checkpoint, which is
+        fuzzy, its checksum chain is unknown, and it is right only after the rest of this node's trusted prefix is
+        applied. Raises `StorageError`.
         """
         if self.head is None or not self._has_current_rows:
             return None
@@ -183,7 +187,7 @@ class DamagedStore(MemoryStore):
             self.directory.replace_database()
 
     def start_over(self) -> bool:
-        """Replace the store by an empty one that never bootstraps a cluster."""
+        """Replace the damaged store by an empty one, with which the node never bootstraps a new cluster."""
         with mapped_errors(self.where):
             make_way_for_copy(self.directory.path, lost_commits=self.had_lost_commits)
         with closing(ReplacementStore(self.directory)) as fresh:

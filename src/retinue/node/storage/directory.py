@@ -61,7 +61,7 @@ _UNREADABLE = (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ, _SQLI
 
 @dataclass(frozen=True)
 class Rollback:
-    """The range of versions that the only member of a cluster has lost, and continues without (`rollback.py`)."""
+    """The range of versions that a cluster of one node has lost. The node continues without them (`rollback.py`)."""
 
     first: int
     last: int | None
@@ -281,10 +281,10 @@ class DataDirectory:
             self._database_file = None
 
     def replace_database(self) -> None:
-        """Put the finished database of `STAGING_NAME` in place, and move the damaged files to `COPY_NAME`.
+        """Replace the damaged database by the finished one in the subdirectory `STAGING_NAME`.
 
-        If an earlier copy was left there, it stays instead. The first rename decides: after a crash, the next process
-        does the rest.
+        The damaged files move to the subdirectory `COPY_NAME`, unless an earlier copy was left there, which then stays.
+        The first rename makes the replacement final: after a crash, the next process does the rest.
         """
         self._close_database_file()
         with mapped_errors(str(self.database)):
@@ -306,7 +306,10 @@ class DataDirectory:
         move(self.path / _REPLACEMENT_NAME, self.database)
 
     def finish_copy(self) -> None:
-        """Give a copy without a database an empty one, by which the next healing finds it. Raises `OSError`."""
+        """If the copy of damaged files lacks a database file, create an empty one there. Raises `OSError`.
+
+        The next healing recognises a copy by that file.
+        """
         database = self.path / COPY_NAME / DATABASE_NAME
         if not database.exists():
             replace_file(database, b"")
@@ -470,7 +473,7 @@ def salvage_advice(data_dir: Path) -> str:
 
 
 def _was_ours(where: str) -> bool:
-    """Whether a node has used this database, whatever its header says now."""
+    """Whether a node has ever used the database `where`, whatever its header says now: a watermark lies beside it."""
     return Path(where).with_name(WATERMARK_NAME).exists()
 
 

@@ -12,10 +12,10 @@ from retinue.node.storage.watermark import read_watermark
 
 
 def stored_state(data_dir: Path) -> HardState | None:
-    """The state in a data directory; `None` if it has none, or cannot be locked. Raises `StorageError`.
+    """The hard state in a data directory; `None` if it has none, or cannot be locked. Raises `StorageError`.
 
-    The lock saves the WAL index, and a read-only connection keeps the log, so the store still detects lost commits.
-    Of a damaged store, the watermark has the name and the cluster.
+    The store can still detect lost commits afterwards: taking the lock saves the WAL index, and the read-only
+    connection leaves the WAL as it is. If the store is damaged, the member's name and cluster come from the watermark.
     """
     try:
         if not any((data_dir / name).exists() for name in STORE_FILES):

@@ -53,7 +53,10 @@ def has_outdated_wal(database: Path) -> bool:
 
 
 def _is_earlier(db: SqliteConnection, head: StoreHead, closed_db: SqliteConnection, closed: StoreHead) -> bool:
-    """Whether a state lacks commits of the cleanly closed one, and has none after it."""
+    """Whether the database `db` is an earlier state of the cleanly closed `closed_db`.
+
+    That is so if it lacks commits of `closed_db`, and has no later ones.
+    """
     if closed.manifest is None:
         return head.hard.node_id == closed.hard.node_id and _progress(db, head) < _progress(closed_db, closed)
     if head.manifest is None or head.manifest.serial > closed.manifest.serial:
@@ -62,7 +65,11 @@ def _is_earlier(db: SqliteConnection, head: StoreHead, closed_db: SqliteConnecti
 
 
 def _progress(db: SqliteConnection, head: StoreHead) -> tuple[int, int, int]:
-    """A measure of a store's progress that needs no manifest. It never falls: only earlier epochs leave ghosts."""
+    """A tuple that grows with a store's commits, for comparing stores that have no manifest.
+
+    It has the promised epoch, the trusted prefix, and the last version of that epoch. It never falls, because only
+    entries of earlier epochs are ghosts.
+    """
     hard = head.hard
     [(last,)] = db.execute(_SELECT_LAST_OF_EPOCH, (hard.trusted, hard.promised))
     return hard.promised, hard.trusted, last or 0
@@ -78,7 +85,7 @@ class Evidence:
         mark = read_watermark(directory.path)
         self._may_lose_commits = mark is not None and mark.boot not in ("", boot_id())
         self.last_mark = mark
-        """The watermark, even if it is no evidence of damage."""
+        """The content of the watermark file, even where missing commits would be no damage, and `mark` is `None`."""
         self.mark = None if self._may_lose_commits else mark
         self._may_lack_tables = self._may_lose_commits and mark is not None and not mark.cluster_id
         side_files = (WATERMARK_NAME, f"{DATABASE_NAME}-shm")  # A copy of the database alone has neither.
@@ -109,7 +116,10 @@ class Evidence:
         return damaged(self._where, "it is empty or missing, but the files beside it show that it had data")
 
     def has_lost_commits(self, db: SqliteConnection, head: StoreHead) -> bool:
-        """Whether durable commits are missing. Raises `StoreDamaged` if the rest cannot be used."""
+        """Whether commits that were durable are missing from the store.
+
+        Raises `StoreDamaged` if what is left of the store cannot be used.
+        """
         mark, hard, manifest = self.mark, head.hard, head.manifest
         if mark is not None and mark.cluster_id and not hard.cluster_id:
             raise damaged(self._where, "it has lost everything since it joined its cluster")
@@ -125,14 +135,15 @@ class Evidence:
         return hard.promised < mark.promised or hard.trusted < mark.trusted
 
     def is_consistent(self, db: SqliteConnection, head: StoreHead) -> bool:
-        """Whether the database and its write-ahead log show no loss by themselves, whatever the side files show."""
+        """Whether the database and its WAL, taken alone, show no loss. The watermark and the WAL index are ignored."""
         is_wal_broken = self._wal.has_later_commits or self._wal.has_bad_header
         return not is_wal_broken and (head.manifest is None or not head.is_behind(db, (0, 0)))
 
     def _wal_lacks_commits(self, *, has_watermark: bool) -> bool:
         """Whether the WAL lacks commits, judging by its own frames and by the previous process's WAL index.
 
-        A stale index may describe a log that has rightly been emptied since, so a watermark is the better judge.
+        That index may be stale, and describe a WAL that has rightly been emptied since. So if there is a watermark,
+        that is the better evidence.
         """
         wal, index = self._wal, self._index
         if has_watermark and index is not None and index.frames == 1:  # The scrub leaves one frame without data.

@@ -33,9 +33,9 @@ class Manifest(msgspec.Struct, frozen=True):
 
     serial: int
     weight: int
-    """The weight of the whole log."""
+    """The weight of the whole log: the sum of epoch plus one over all stored entries."""
     trusted_weight: int
-    """The weight of the log up to the trusted prefix."""
+    """The same sum as `weight`, over only the entries up to the trusted prefix."""
     records: int
     """The number of epochs and of the driver's metadata values. Neither is ever deleted."""
 
@@ -63,20 +63,30 @@ def weigh(db: SqliteConnection, first: int = LOWEST, last: int = HIGHEST) -> int
 
 @dataclass(slots=True)
 class Position:
-    """The position of a store that is being written. Call each method before the statement that it accounts for."""
+    """How far the commits of an open store have come: the last manifest's serial number, and the log's weight.
+
+    Call each method before the SQL statement that it accounts for.
+    """
 
     serial: int = 0
     weight: int = 0
     last: int = 0
-    """The highest version, which is at least the trusted prefix."""
+    """The highest version in the store's log, or the trusted prefix if that is higher."""
 
     @classmethod
     def after(cls, db: SqliteConnection, serial: int) -> Position:
-        """The position at a start. It follows the clock, so that a new database is ahead of one that it replaces."""
+        """The position with which a starting store begins, given its stored `serial`.
+
+        The serial number is raised to the time in microseconds, so that a new database is ahead of one that it
+        replaces.
+        """
         return cls(max(serial, time.time_ns() // 1000), weigh(db))
 
     def add(self, db: SqliteConnection, entries: Iterable[Entry], trusted: int) -> bool:
-        """Account for entries. Returns whether that needs a manifest, as they are not merely added above `trusted`."""
+        """Add the weight of entries that are about to be saved, and return whether the commit needs a new manifest.
+
+        It does unless the entries are merely added above `trusted`.
+        """
         needs_manifest = False
         for version, epoch in {entry.version: entry.epoch for entry in entries}.items():
             self.weight += epoch + 1
@@ -87,13 +97,16 @@ class Position:
         return needs_manifest
 
     def remove(self, db: SqliteConnection, first: int, last: int) -> bool:
-        """Account for the deletion of these versions. Returns whether any is stored."""
+        """Subtract the weight of the versions `first` to `last` before their deletion.
+
+        Returns whether any is stored.
+        """
         weight = weigh(db, first, last)
         self.weight -= weight
         return weight > 0
 
     def next_manifest(self, db: SqliteConnection, trusted: int) -> Manifest:
-        """The manifest with which the open transaction ends."""
+        """Build the manifest with the next serial number, which the open transaction writes at its end."""
         self.serial += 1
         self.last = max(trusted, query_value(db, "SELECT max(version) FROM entries") or 0)
         [(records,)] = db.execute(_COUNT_RECORDS, RESERVED_META)

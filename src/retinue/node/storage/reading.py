@@ -37,10 +37,13 @@ class StoreHead:
     meta: dict[str, str]
     """The driver's metadata."""
     clean: str | None
-    """The marker of a clean shutdown."""
+    """The row counts that the last clean shutdown has stored (`clean_marker`); `None` if the shutdown was not clean."""
 
     def is_behind(self, db: SqliteConnection, position: tuple[int, int]) -> bool:
-        """Whether the store lacks commits up to this position, or something that its own manifest lists."""
+        """Whether the store has lost commits up to `position`, or rows that its own manifest counts.
+
+        `position` is a manifest's serial number and the weight of the log (`manifest.py`).
+        """
         manifest = self.manifest
         if manifest is None or len(self.epochs) + len(self.meta) < manifest.records:
             return True
@@ -48,7 +51,7 @@ class StoreHead:
         return weight < manifest.weight or (manifest.serial, weight) < position
 
     def check_trusted_weight(self, weight: int) -> None:
-        """Compare the weight of the stored log up to the trusted prefix with the manifest."""
+        """Raise `DamagedRow` unless `weight`, that of the stored log up to the trusted prefix, matches the manifest."""
         if self.manifest is not None and weight != self.manifest.trusted_weight:
             raise DamagedRow(f"the log up to version {self.hard.trusted}", "an entry of it is stale")
 

@@ -47,6 +47,6 @@ class ReplacementStore:
             begin_copy(self._directory.path, what)
 
     def close(self) -> None:
-        """Delete what is left in the subdirectory."""
+        """Close the fresh store, and delete its subdirectory with whatever is left in it."""
         self.store.close()
         shutil.rmtree(self._staging, ignore_errors=True)

@@ -26,7 +26,10 @@ _SLICE_BYTES = 128 << 10
 
 
 def can_continue_alone(db: SqliteConnection, head: StoreHead, mark: Watermark | None) -> bool:
-    """Whether no file knows of another member, and the log is a prefix of the history."""
+    """Whether a node that has lost commits may continue without them, as the only member of its cluster.
+
+    It may if none of its files knows of another member, and its log is a prefix of the cluster's history.
+    """
     hard = head.hard
     if member_count(hard) != 1 or (mark is not None and mark.members != 1) or not hard.voter or hard.quarantined:
         return False
@@ -65,13 +68,17 @@ def skip_missing_versions(tables: Tables, mark: Watermark | None) -> Rollback:
 def _unused_version(last: int) -> int:
     """A version above `last` that the node cannot have used.
 
-    It follows the clock, as in a restore, because the node may have gone on after its watermark was copied.
+    As in a restore, it is derived from the clock, because the node may have gone on writing after its watermark was
+    copied.
     """
     return max(time.time_ns() // 1_000_000, last // BASE_STEP + 1) * BASE_STEP
 
 
 def _bootstrapped(blank: HardState) -> HardState:
-    """The state after the database was deleted: that of a new cluster, as if restored from an empty backup."""
+    """The hard state for an only member whose database was deleted.
+
+    It is that of a new cluster, as if restored from an empty backup.
+    """
     return replace(
         blank,
         name="leader",

@@ -25,13 +25,16 @@ log = logging.getLogger(__name__)
 RECLAIM_BYTES = 4 << 20
 RECLAIM_CPU_S = 0.02
 RECLAIM_SLICES = 32
-"""The limits of one call of `Space.reclaim`: bytes freed, CPU time, and slices deleted."""
+"""The limits of one call of `Space.reclaim`: the bytes it frees, its CPU time, and the checkpoint slices it deletes."""
 
 KEPT_BYTES = 4 << 20
 """This much free space is not worth a `VACUUM`."""
 
 CHEAP_VACUUM_BYTES = 16 << 20
-"""A database of an earlier release that holds no more than this is converted even if it has no free space."""
+"""The size of data up to which a database of an earlier release gets a `VACUUM` even if it has no free space.
+
+That converts it, so that it can return free pages in chunks.
+"""
 
 _INCREMENTAL = 2
 # The errors of a `VACUUM` that lacks space, a temporary file or the lock. It is rolled back, and nothing was synced.
@@ -39,7 +42,10 @@ _NOT_NOW = (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_CANT
 
 
 def enable_vacuum(db: SqliteConnection) -> None:
-    """Request the pointer map. That takes effect in a blank database, or with the next `VACUUM`."""
+    """Turn on SQLite's incremental vacuum, which adds a pointer map to the file.
+
+    That takes effect in a blank database, or with the next `VACUUM`.
+    """
     db.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").close()
 
 
@@ -76,7 +82,10 @@ class Space:
 
     @property
     def surplus_bytes(self) -> int:
-        """The free space that `reclaim` can return: all of it, because free pages still hold deleted values."""
+        """The bytes that `reclaim` can return to the file system.
+
+        No free pages are kept back, because they still hold deleted values.
+        """
         return self.free_bytes if self._is_incremental else 0
 
     def has_slices(self, before: int) -> bool:

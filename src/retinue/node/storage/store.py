@@ -108,7 +108,10 @@ class Store:
     damage = ""
     """The first damage that any method has found."""
     can_reclaim = False
-    """Whether a commit without saves may find old slices to delete or free space to return."""
+    """Whether there may be obsolete checkpoint slices to delete, or free space to return.
+
+    Calling `commit` without saves does a chunk of that work.
+    """
     is_behind = False
     """Whether more than `RECLAIM_BYTES` of free space waits to be returned."""
 
@@ -184,7 +187,10 @@ class Store:
             self._clean = None
 
     def _judge(self, evidence: Evidence, head: StoreHead) -> None:
-        """Decide whether commits are missing, and whether the node continues without them or loses its vote."""
+        """At a start, decide whether the store has lost commits.
+
+        If it has, also decide whether the node continues without them as an only member, or loses its vote.
+        """
         self._found_mark = evidence.last_mark
         self._is_rolled_back, self._lost_commits = evidence.is_reset, False
         if not self._fresh and evidence.has_lost_commits(self._db, head):
@@ -198,7 +204,10 @@ class Store:
         self._space = Space(self._db)
 
     def _begin_writing(self, prepare: Callable[[Tables], None] = lambda tables: None) -> None:
-        """Make the first commit of this process. If commits are missing, it saves a new id or skips their versions."""
+        """Make this process's first commit to the store.
+
+        If the store has lost commits, this one saves a new node id or, for an only member, skips the lost versions.
+        """
 
         def first_commit(tables: Tables) -> None:
             prepare(tables)
@@ -227,9 +236,9 @@ class Store:
         self._inodes = self._read_inodes()
 
     def _keep_copy(self) -> None:
-        """Copy the files aside before the first commit overwrites what is left of the lost commits.
+        """Copy the files of a store that has lost commits, before a new commit overwrites what is left of those.
 
-        If that fails, the start goes on only if other members may have those commits.
+        If the copy fails, the start goes on only if other members may have the lost commits.
         """
         try:
             copy_files(self.directory, LOST_COMMITS, blames_disk=self._lost_commits)
@@ -299,7 +308,10 @@ class Store:
             yield from rows.slices()
 
     def _stream_entries(self, rows: StoredRows, began_s: float) -> Iterator[Entry]:
-        """Yield the log. After its last entry everything is verified, and the store is ready."""
+        """Yield the stored entries at a start.
+
+        After the last one, all is verified, and the store is ready for commits.
+        """
         with self.reading():
             yield from rows.entries()
             if not self._is_writing:
@@ -367,7 +379,7 @@ class Store:
                 self._checkpoint()
 
     def _after(self, save: Save) -> None:
-        """Follow up a save that is durable."""
+        """Once a save is durable, begin to reclaim the space that it has made obsolete, if any."""
         match save:
             case SaveSlice(is_last=True):
                 self.can_reclaim = True
@@ -401,9 +413,9 @@ class Store:
         return True
 
     def _reclaim(self, *, is_dropping: bool = False) -> None:
-        """Delete some old slices and, while the store is shrinking, return some free space.
+        """Delete some obsolete checkpoint slices and, while the store is shrinking, return some free space.
 
-        `is_dropping`: more of the log may be dropped next, so reclaiming is not finished.
+        With `is_dropping`, more of the log may be dropped next, so the reclaiming does not count as finished.
         """
         space, is_done = self._space, False
         with suppress(DiskFull):  # This needs room in the write-ahead log; a later call tries again.
@@ -474,7 +486,10 @@ class Store:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Raise a `StorageError` for whatever goes wrong, and remember damage and a failed sync."""
+        """Turn the errors of a block that uses the database into a `StorageError`.
+
+        Damage is also remembered in `damage`, and a failed sync in `is_broken`.
+        """
         try:
             with mapped_errors(self.where):
                 yield

@@ -26,7 +26,10 @@ from retinue.node.storage.rows import (
 from retinue.node.storage.space import Space
 
 OLD_SLICES = 8
-"""Obsolete slices deleted per log truncation. Each new slice deletes a quarter as many."""
+"""How many obsolete checkpoint slices are deleted with each truncation of the log.
+
+A quarter as many are deleted with each new slice that is saved.
+"""
 
 COMMIT_BYTES = 3 * 4096  # The pages that every commit rewrites: the tail of the table, its parent, the state.
 ROW_BYTES = 64  # A row without key and value, roughly.
@@ -44,7 +47,7 @@ class Tables:
     hard: HardState
     position: Position
     first_slice: int = 0
-    """The first slice that is not obsolete."""
+    """The number of the first checkpoint slice that is still needed. All lower ones are obsolete."""
     next_slice: int = 0
     place: int = 0
     """The place of the next slice within its checkpoint, counted from 0."""

@@ -138,9 +138,9 @@ class RecoveredWal:
     def __init__(self, database: Path) -> None:
         self.salts, self.frames = "", 0
         self.has_later_commits = False
-        """Whether two commits lie beyond the part that SQLite accepts.
+        """Whether the WAL has two commits beyond the part that SQLite accepts, which shows that commits were lost.
 
-        The first of them was synced, so it was not torn.
+        The first of the two was synced, so a power cut cannot have torn it.
         """
         self.has_bad_header = False
         if is_empty(database) or not size_of(wal_of(database)):
@@ -168,6 +168,9 @@ class RecoveredWal:
         return self.salts == known.salts and self.frames < known.frames
 
     def is_older_than(self, known: WalIndex) -> bool:
-        """Whether this WAL is neither the generation of an earlier index that has frames, nor a later one."""
+        """Whether this WAL is not of the generation that the earlier index `known` describes, nor of a later one.
+
+        It is false if that index has no frames.
+        """
         is_current = self.salts and (self.salts == known.salts or _is_newer(self.salts, known.salts))
         return known.frames > 0 and not is_current

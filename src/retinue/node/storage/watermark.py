@@ -41,12 +41,15 @@ class Watermark(msgspec.Struct, frozen=True, omit_defaults=True):
     promised: int
     trusted: int
     boot: str = ""
-    """If commits are not synced: the boot id. After another boot, missing commits are then no damage."""
+    """The kernel's boot id if the store does not sync its commits; else empty.
+
+    Unsynced commits that are missing after another boot are no damage.
+    """
     lost_commits: bool = False
     """Whether the node has lost commits, and has not been admitted as a voter since."""
     weight: int = 0
     last: int = 0
-    """The highest version."""
+    """The highest version that the store had at this commit."""
     is_closed: bool = False
     """Whether the node has stopped cleanly. Earlier releases neither write nor read this."""
 
@@ -73,7 +76,7 @@ class WatermarkWriter:
     def __init__(self, data_dir: Path, synchronous: str) -> None:
         is_synced, self._syncs_creation = synchronous == "FULL", synchronous != "OFF"
         self.is_urgent = False
-        """Whether the thread is to sync the next `write` without its delay."""
+        """Whether the next `write` is to be synced at once, without the usual delay of the syncing thread."""
         self._path = data_dir / WATERMARK_NAME
         self._boot = "" if is_synced else boot_id() or "unknown"
         self._file: int | None = None
@@ -95,7 +98,7 @@ class WatermarkWriter:
         self._first_line = (b"%s %d" % (text, self._checksum)).ljust(_FIRST_LINE_BYTES - 1) + b"\n"
 
     def write(self, weight: int, last: int) -> None:
-        """Record a durable commit."""
+        """Write a durable commit to the watermark file: the log's weight (`manifest.py`), and its highest version."""
         self._content = self._first_line + _SECOND_LINE % (weight, last, (self._checksum + weight + last) % _PRIME)
         try:
             if self._file is None:
@@ -146,7 +149,10 @@ class WatermarkWriter:
             self._warn(error)
 
     def repair(self) -> bool:
-        """Write the file again if it differs from what was written. Returns whether that was needed and has worked."""
+        """Write the watermark file again if it differs from what this object has last written to it.
+
+        Returns whether that was needed and has worked.
+        """
         with suppress(OSError):
             is_ours = self._file is not None and os.path.samestat(os.fstat(self._file), self._path.stat())
             if is_ours and self._path.read_bytes() == self._content:

@@ -166,7 +166,7 @@ class State(msgspec.Struct):
     reads: dict[str, int] = {}
     """The keys read from committed state; see `Write.reads`."""
     version: int = 0
-    """The highest committed version that was read."""
+    """The highest version among the committed rows that the lane's commands have read."""
     work: float = 0
     """What the running command has cost beyond its keys and changed elements, in items. The command sets it."""
     has_refusal: bool = False
@@ -177,12 +177,15 @@ class State(msgspec.Struct):
     has_written: bool = False
     """One of the lane's commands has written. Then, as after a read of the batch, the replies wait for its commit."""
     overwritten: Container[str] = ()
-    """The keys to which the running command gave a value before their last write. The command sets them."""
+    """The keys to which the running command gave a value, and which it then wrote again. The command sets this.
+
+    A `WATCH` of such a key fails even if the last write is a delete.
+    """
     internal_writes: Sequence[tuple[str, Content]] = ()
     messages: Sequence[tuple[bytes, bytes]] = ()
-    """The messages that the running command publishes.
+    """The Pub/Sub messages that the running command publishes, as channel and payload.
 
-    Like its `internal_writes`, they are logged with its writes unless it is refused. No limit on data counts them.
+    Like the command's `internal_writes`, they join its entry unless it is refused. No limit on data counts them.
     """
     fingerprints: dict[str, int] | None = None
     """The request ids that the running command wants logged with its writes, each with its fingerprint."""

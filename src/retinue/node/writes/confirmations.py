@@ -55,7 +55,10 @@ class Confirmations:
         self._host.post(SessionRead(call_id, "", result.epoch, result.version, deadline))
 
     def tick(self) -> None:
-        """Fail all waiting confirmations if too few followers respond, so that the clients look for another leader."""
+        """If too few followers respond, fail all replies that wait for a confirmation of the leadership.
+
+        Their clients then look for another leader.
+        """
         leadership = self._replica.leadership
         if self._call_ids and leadership is not None and leadership.reachable < leadership.quorum:
             for call_id in list(self._call_ids):

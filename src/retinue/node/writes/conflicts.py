@@ -23,14 +23,18 @@ class KeyConflicts:
             self.owners.setdefault(key, state.batch)
 
     def transfers_leadership(self, leadership: Leadership) -> bool:
-        """Whether a leadership transfer is in progress, during which no command may run (*same cycle*).
+        """Whether a leadership transfer is in progress, so that no command may run (*same cycle* in `executor.py`).
 
-        The core would hold the command's entry back, so its keys would not count as undecided.
+        The core would hold the command's entry back, so later commands would not see that its keys have a pending
+        write.
         """
         return bool(leadership.transfer.transferee)
 
     def must_wait(self, keys: Sequence[str], reads: bool, state: State, leadership: Leadership) -> bool:
-        """Whether a command on these keys cannot join the batch of `state` now (*no dirty reads*, *held keys*)."""
+        """Whether a command on these keys must wait for other writes, instead of joining the batch of `state` now.
+
+        `executor.py` has the rules: *no dirty reads* and *held keys*.
+        """
         batch, held, log = state.batch, self._queue.held, leadership.log
         if reads and (not leadership.recovered or log.flushes):
             return True
@@ -49,7 +53,10 @@ class KeyConflicts:
         return False
 
     def is_changing(self, key: str, now_ms: int, leadership: Leadership) -> bool:
-        """Whether the committed row of a key is about to change: by a pending write, or when its pin ends."""
+        """Whether the committed row of a key is about to change.
+
+        That is so if the key has a pending write, or if its TTL has passed and it stays only while it `is_pinned`.
+        """
         if leadership.undecided(key):
             return True
         # A command that read a pinned value would pin it again, so the value might never expire.

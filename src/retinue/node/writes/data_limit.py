@@ -19,7 +19,10 @@ from retinue.node.writes.batch import Batch, PatchContent, content_bytes
 from retinue.node.writes.commands import CollectionLoad, SoloWrite, Writes
 
 NEAR_FRACTION, NEAR_BYTES = 1 / 32, 8 << 20
-"""Writes are charged exactly when the room left is below `NEAR_FRACTION` of the limit, or below `NEAR_BYTES`."""
+"""When the data counts as near its limit: with less room than `NEAR_FRACTION` of the limit, or than `NEAR_BYTES`.
+
+From then on, each write is counted by what it really adds.
+"""
 
 TTL_FRACTION = 1 / 8
 """A write that adds only TTLs may exceed the limit by this fraction: it is a way to free memory."""
@@ -40,21 +43,24 @@ class DataLimit:
         self.max_bytes = 0
         """The limit; 0 for none. A change takes effect at the next `recount`."""
         self.spare_bytes = 0
-        """The bytes that may be charged before the limit is near; negative from then on.
+        """The bytes that writes may add before the data is near its limit; negative from then on.
 
-        The fast paths charge it directly.
+        The fast paths subtract their writes from this field directly.
         """
         self.refused_at_s: float | None = None
         """When the limit last refused a write, by the monotonic clock."""
         self._replica = replica
         self._near_bytes = 0
         self._recounted_bytes = 0
-        """The balance that the last `recount` found, before it charged the batches that had no version yet.
+        """`spare_bytes` as the last `recount` found it, before it subtracted the batches that had no version yet.
 
-        It exceeds `spare_bytes` by the charges that `_pending` lacks.
+        Its difference to `spare_bytes` is the size of the admitted writes that are not in `_pending` yet.
         """
         self._pending: deque[tuple[int, int]] = deque()
-        """The bytes charged for untrusted writes, each with the version from which the table includes them."""
+        """Pairs of a version and a byte count, for the admitted writes that are not trusted yet.
+
+        Once that version is trusted, the size of the table includes these bytes.
+        """
         self._pending_bytes = 0
         # The writes since the last `recount`, which the log may not have yet.
         self._sizes: dict[str, _Size] = {}
@@ -79,7 +85,10 @@ class DataLimit:
         return rows.data_bytes - taken_bytes
 
     def recount(self, unproposed: Iterable[Batch]) -> None:
-        """Update the balance. All writes admitted so far must have reached the core, or be in `unproposed`."""
+        """Compute `spare_bytes` anew, from the size of the table and of the writes that are not trusted yet.
+
+        All writes admitted so far must have reached the core, or be in `unproposed`.
+        """
         log, pending = self._replica.log, self._pending
         if (charged := self._recounted_bytes - self.spare_bytes) > 0:
             pending.append((log.last, charged))
@@ -99,10 +108,10 @@ class DataLimit:
         self._request_ids.clear()
 
     def admit(self, writes: Writes, size_bytes: int, reserve_bytes: int = 0) -> bool:
-        """Charge the writes of one command, of at most `size_bytes`. False if they add data and there is no room.
+        """Count one command's writes, of at most `size_bytes`, towards the data limit.
 
-        Moving elements to their pop receipts and back is free, or a full queue could not be emptied. The writes may
-        exceed the limit by `reserve_bytes`.
+        Returns false if they add data and there is no room. They may exceed the limit by `reserve_bytes`. Moving
+        elements to their pop receipts and back is free, or a full queue could not be emptied.
         """
         if (spare_bytes := self.spare_bytes - size_bytes - _NEW_KEY_BYTES * len(writes)) >= 0:
             self.spare_bytes = spare_bytes
@@ -111,7 +120,7 @@ class DataLimit:
         return POP_RECEIPTS_NAME in sizes or self._admit_exactly(sizes, reserve_bytes)
 
     def admit_solo(self, write: SoloWrite) -> bool:
-        """Charge a solo write. False if it adds data and there is no room.
+        """Count a write with an entry of its own towards the data limit. False if it adds data and there is no room.
 
         The retry of a write that was admitted since the last `recount` is free: the core returns the first result.
         """
@@ -129,7 +138,10 @@ class DataLimit:
         return True
 
     def _size_of_change(self, change: Change, loaded: Mapping[str, Collection]) -> _Size:
-        """The size of a key after a solo write. A patch that is not `loaded` is a renewal, and keeps all elements."""
+        """The size that a key has after this change of a `SoloWrite`.
+
+        A patch of a collection that is not in `loaded` only sets another expiry, so the key keeps all its elements.
+        """
         kept = (loaded.get(change.key) or self._replica.read_committed(change.key)) if change.encoding >= HASH else None
         value_bytes = len(change.value) if kept is None else kept.size_bytes
         return _size(change.key, value_bytes, change.expires_ms) if change.kind == Kind.PUT else _ABSENT

@@ -106,9 +106,10 @@ class Executor:
         return queue.take()
 
     def follow_leadership(self) -> None:
-        """Reset the parts if this node has begun or ceased to serve. A driver calls this after each event.
+        """Reset the executor's components if this node has begun or ceased to serve as the leader.
 
-        The circuits come first, because a link that is cut hands its pop receipt over to `pop_receipts`.
+        A driver calls this after each event. The circuits come first, because a link that is cut hands its pop receipt
+        over to `pop_receipts`.
         """
         leadership = self.replica.leadership if self.replica.serving else None
         if leadership is not self.leadership:
@@ -122,7 +123,10 @@ class Executor:
             self.expiry.reset()
 
     def tick(self) -> None:
-        """Do the periodic work of the parts, and refuse writes that have reached their deadline without a version."""
+        """Do the periodic work of the executor's components.
+
+        This also refuses the writes that have reached their deadline without getting a version.
+        """
         self.on_tick()
         self.pop_receipts.tick()
         if self.waiters:

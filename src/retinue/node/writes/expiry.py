@@ -36,7 +36,7 @@ class Expiry:
         """Number of expired keys deleted so far."""
         self._queue, self._host, self._replica, self._limits = queue, queue.host, queue.replica, limits
         self._table: Table | None = None
-        """The table that has the index; `None` unless this node serves."""
+        """The table whose index of TTLs is in use; `None` unless this node serves as the leader."""
         self._window = MIN_WINDOW
         self._in_flight = 0
         self._has_backlog = False
@@ -118,7 +118,10 @@ def _add(table: Table, index: TtlIndex, keys: Sequence[str], after_ms: int = 0) 
 
 
 def _fill(table: Table, index: TtlIndex) -> Generator[None]:
-    """The task that indexes the values which are older than the index. It ends early if that is dropped."""
+    """A task that adds the values which were in the table before `index` was created to that index of TTLs.
+
+    It ends early if the table drops the index.
+    """
     for keys in table.key_pages():
         for start in range(0, len(keys), COMMAND_KEYS):
             if table.ttl_index is not index:

@@ -20,7 +20,10 @@ from retinue.node.writes.commands import SoloWrite
 
 
 def recorded_failure(write: SoloWrite, failure: Result | None) -> SoloWrite:
-    """The noop that takes the place of a write. `failure` is `None` if its conditions have come true meanwhile."""
+    """Build the noop that is committed in place of a conditional write, to make its failure final.
+
+    `failure` is `None` if the write has failed before, and its conditions have come true meanwhile.
+    """
     if failure is None:
         needs_value = any(condition.present for _, condition in write.conditions)
         failure = Result(Outcome.NOT_WRITTEN, Reason.NOT_FOUND if needs_value else Reason.CONDITION_FAILED)
@@ -31,7 +34,10 @@ def recorded_failure(write: SoloWrite, failure: Result | None) -> SoloWrite:
 
 
 def _finish(finish: Finish, failure: Result, noop: Result) -> None:
-    """Report the failure if its noop is committed. Until then the outcome is as unknown as before."""
+    """Report the `failure` of a write's condition, if the noop that records it is committed.
+
+    Otherwise the write's outcome is as unknown as before, and the client gets the noop's result.
+    """
     if noop.outcome is Outcome.COMMITTED:
         finish(msgspec.structs.replace(failure, is_final=True))
     else:

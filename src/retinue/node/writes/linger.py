@@ -17,7 +17,10 @@ REFILL_S = 0.001
 """How long, after the result of an entry, a write waits for the clients of that entry to write again."""
 
 REFILL_PER_CLIENT_S, REFILL_MAX_S = 20e-6, 0.005
-"""What each client of the last entry adds to `REFILL_S`, and the cap on the total."""
+"""How the wait for the clients of the last entry to write again grows with their number.
+
+Each client adds `REFILL_PER_CLIENT_S` to `REFILL_S`, up to a total of `REFILL_MAX_S`.
+"""
 
 
 class Timer(Protocol):
@@ -28,32 +31,35 @@ class Timer(Protocol):
 
 
 class Linger:
-    """The linger timer of the next entry. `on_end` is called when the wait is over."""
+    """Decides how long queued writes wait for further ones, so that they share the next entry.
+
+    `on_end` is called when the wait is over.
+    """
 
     def __init__(self, call_later: Callable[[float, Callable[[], None]], Timer], on_end: Callable[[], None]) -> None:
         self._call_later = call_later
         self._on_end = on_end
         self._timer: Timer | None = None
         self.behind: object = None
-        """The entry that new writes wait behind; `None` if they need not wait."""
+        """The earlier entry for whose result and clients new writes wait; `None` if they need not wait."""
         self.enough = 0
-        """This number of waiting clients ends the wait; 0 while the entry is in flight."""
+        """How many clients with a queued write end the wait early; 0 while the entry `behind` is in flight."""
 
     def follow(self, entry: object) -> None:
-        """Let new writes wait behind this entry, and stop the timer."""
+        """Make new writes wait for the result of this entry, and cancel the timer of any earlier wait."""
         if self._timer is not None:
             self._timer.cancel()
         self.behind, self.enough, self._timer = entry, 0, None
 
     def begin(self) -> None:
-        """Ensure that the wait of a newly queued write ends."""
+        """Begin the wait of a newly queued write: end it at once if no entry is ahead, else have a timer end it."""
         if self.behind is None:
             self._on_end()
         elif self._timer is None:
             self._timer = self._call_later(IN_FLIGHT_S, self.end)
 
     def finished(self, clients: int, waiting: int) -> None:
-        """Wait for the `clients` of the entry `behind`, which has its result, to write again.
+        """Note that the entry `behind` has its result, and wait for its `clients` to write again.
 
         `waiting` is the number of other clients whose writes were queued before that result.
         """
@@ -65,6 +71,6 @@ class Linger:
             self.end()
 
     def end(self) -> None:
-        """End the wait, so that the queued writes are proposed."""
+        """Stop waiting for further writes, so that the queued ones are proposed."""
         self.follow(None)
         self._on_end()

@@ -1,7 +1,8 @@
-"""Logged messages: while a proxy is in use, what a command publishes joins its entry as an internal string.
+"""Pub/Sub messages in the log: while a proxy is in use, a command's entry also stores the messages that it publishes.
 
-Subscribers get those messages from the trusted prefix, in the order of versions. So a version, the *cursor*, says what
-a subscriber has got, and any later leader can send it the rest. `circuits.py` deletes old messages.
+They are stored as an internal string. Subscribers get them from the trusted prefix, in the order of versions. So a
+version, the *cursor*, says what a subscriber has got, and any later leader can send it the rest. `circuits.py` deletes
+old messages.
 """
 
 import itertools
@@ -67,7 +68,7 @@ class MessageLog:
         self._kept_bytes = self._collected = 0
 
     def reset(self) -> None:
-        """Start over after a change of leadership. A new leader finds the kept messages in its state.
+        """After a change of leadership, rebuild the list of stored messages. A new leader finds them in its table.
 
         It need not deliver them, because it has no subscriber yet that waits for them.
         """
@@ -83,7 +84,10 @@ class MessageLog:
 
     @property
     def lacks_versions(self) -> bool:
-        """Whether messages were added since the last `collect`. A flush must wait, or they might never be found."""
+        """Whether messages that were added since the last `collect` still lack a version.
+
+        A flush must then wait, or they might never be found.
+        """
         return bool(self.pending) and not next(reversed(self.pending.values())).version
 
     def add(self, messages: Sequence[Message]) -> Writes:
@@ -124,7 +128,7 @@ class MessageLog:
         return [message for row in rows if row is not None for message in _decode(row.value)]
 
     def outdated(self, most: int) -> list[Kept]:
-        """The oldest rows that are beyond the limits."""
+        """Up to `most` of the oldest rows with stored messages, which exceed the limits of age or total size."""
         found, size_bytes, before_ms = [], self._kept_bytes, self._queue.host.now_ms - self.keep_ms
         for each in itertools.islice(self._kept, most):
             if size_bytes <= self.keep_bytes and each.since_ms > before_ms:
@@ -134,7 +138,7 @@ class MessageLog:
         return found
 
     def forget(self, deleted: Sequence[Kept]) -> None:
-        """Forget rows that `outdated` has returned, now that they are deleted."""
+        """Remove rows that `outdated` has returned from the list of stored messages, now that they are deleted."""
         for each in deleted:
             if self._kept and self._kept[0] is each:
                 self._kept_bytes -= self._kept.popleft().size_bytes

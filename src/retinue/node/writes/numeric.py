@@ -67,9 +67,10 @@ class NumericCommand:
         self.on_result(result)
 
     def retry(self, log: Log, since_ms: float, deadline: float) -> SoloWrite | None:
-        """Take the words of an earlier attempt, and return a write to which the core gives that attempt's outcome.
+        """Prepare a retry: copy the result of the earlier attempt with this request id from the log into `words`.
 
-        Returns `None` if the log lacks the request id. If another request has used the id, the core refuses the write.
+        Returns a write to which the core gives that attempt's outcome; `None` if the log lacks the request id. If
+        another request has used the id, the core refuses the write.
         """
         if (known := log.request(self.request_id)) is None:
             return None
@@ -88,7 +89,10 @@ class NumericCommand:
 
 
 class Increment(NumericCommand):
-    """Adds to the counter `key`, whose name is `name`. Only a new counter gets the TTL, which is 0 for none."""
+    """Adds `amount` to the counter `key`, which has the name `name` in the table.
+
+    Only a new counter gets the TTL `ttl_ms`, which is 0 for none.
+    """
 
     def __init__(self, key: str, name: str, amount: int, ttl_ms: int, request_id: str, db: int) -> None:
         super().__init__([name], request_id, f"incr {db} {amount} {ttl_ms} {key}")
@@ -118,7 +122,10 @@ class Increment(NumericCommand):
 
 
 class PageDelete(NumericCommand):
-    """Deletes the names that a listing of `prefix` has found. Its words are the keys deleted, and 1 if more follow."""
+    """Deletes one page of the keys with `prefix`: the `names` that a listing has found.
+
+    Its result is two numbers: how many keys it has deleted, and 1 if more keys follow.
+    """
 
     def __init__(self, prefix: str, names: Sequence[str], request_id: str, db: int, *, has_more: bool) -> None:
         super().__init__(names, request_id, f"delete {db} {prefix}")

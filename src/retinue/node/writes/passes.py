@@ -45,12 +45,18 @@ class PassRunner:
         self._waiters, self._pop_receipts = waiters, waiters.pop_receipts
         self._bytes_left, self._items_left = 0, 0.0
         self._failure_ids: set[str] = set()
-        """The request ids of the final failures of this pass, which the log does not have yet."""
+        """The request ids of the noops by which this pass records failed conditions (`failures.py`).
+
+        The log does not have them yet.
+        """
         self._flush_version = 0
-        """The version of the last flush, unless the core has refused a write of the same pass."""
+        """The version that the last flush gets. It may be wrong if the core has refused a write of the same pass."""
 
     def run(self) -> None:
-        """Run one pass. If it makes an entry, the pop receipts that are due are removed in that entry."""
+        """Run one pass over the queued lanes.
+
+        If the pass makes an entry, that entry also removes the pop receipts whose removal is due.
+        """
         queue, leadership = self._queue, self._replica.leadership
         if leadership is None:
             queue.refuse_lanes(not_leading(self._replica))
@@ -70,9 +76,10 @@ class PassRunner:
         self._failure_ids.clear()
 
     def _byte_budget(self, lanes: list[Lane], leadership: Leadership) -> int:
-        """The bytes to run in this pass.
+        """How many bytes of writes this pass may run.
 
-        Above `max_pending_bytes` the core gets all small entries, and refuses some.
+        If the small `SoloWrite`s alone exceed `max_pending_bytes`, the budget covers them all, and the core refuses
+        some.
         """
         if leadership.pending.large_bytes >= LARGE_PENDING_BYTES and leadership.able:
             return 0
@@ -116,7 +123,7 @@ class PassRunner:
         return any(request_id in batch.fingerprints for batch in self._queue.batches())
 
     def _run_retry(self, lane: Lane, command: NumericCommand, leadership: Leadership) -> None:
-        """Give a retry the result of its first attempt, once that has a version."""
+        """Give a repeated command the result of its first attempt. Its lane waits until that attempt has a version."""
         retry = command.retry(leadership.log, lane.deadline - self._queue.timeout_ms, lane.deadline)
         if retry is None:
             self._queue.hold(lane)
@@ -222,7 +229,10 @@ class PassRunner:
                 watched.mark(key)
 
     def _serve_waiters(self, state: State, leadership: Leadership, min_free_bytes: int) -> Sequence[str]:
-        """Run the waiters that a command has woken into its batch. Returns the keys of the last that is deferred."""
+        """Run the blocking commands that a command has woken, into the same batch.
+
+        Returns the keys of the last of them that must wait for a later pass; empty if there is none.
+        """
         keys: Sequence[str] = ()
         for lane in self._waiters.turns(state):
             own_state = State(self._replica, state.batch, state.now_ms)
@@ -232,17 +242,26 @@ class PassRunner:
         return keys
 
     def needs_entry(self, state: State) -> bool:
-        """Whether the replies of a lane's commands must wait for their batch (*log, then reply*)."""
+        """Whether the replies of a lane's commands must wait for the commit of a batch that they wrote or read.
+
+        This is the rule *log, then reply* in `executor.py`.
+        """
         return state.has_written or state.has_read_batch
 
     def may_be_replaced(self, leadership: Leadership) -> bool:
-        """Whether another node could have taken over unnoticed (*confirmed no-ops*): only if writes need a follower."""
+        """Whether another node could have become the leader without this one noticing.
+
+        That is possible only if writes need a follower. See the rule *confirmed no-ops* in `executor.py`.
+        """
         return leadership.required > 0
 
     # --- writes with an entry of their own ---
 
     def _run_solo(self, lane: Lane, write: SoloWrite, state: State, leadership: Leadership) -> None:
-        """Give a solo write its entry. A retry is not checked: the core returns the first attempt's result."""
+        """Check a write that needs an entry of its own, and give it that entry unless it must wait or fails.
+
+        A retry is not checked: the core returns the first attempt's result.
+        """
         queue, quorum = self._queue, leadership.quorum
         if isinstance(write, Flush):
             self._run_flush(lane, write, leadership)
@@ -278,7 +297,10 @@ class PassRunner:
             self._append_solo(lane, write)
 
     def fails_finally(self, write: SoloWrite, failure: Result | None, leadership: Leadership) -> bool:
-        """Whether the failure of a write's condition must be logged, or is logged already (*final failures*)."""
+        """Whether a conditional write must fail through a noop in the log, so that none of its attempts can commit.
+
+        That is so if the condition of a retry has failed, or if such a noop exists already (`failures.py`).
+        """
         if not write.failure_id:
             return False
         has_failed = write.failure_id in self._failure_ids or leadership.log.request(write.failure_id) is not None

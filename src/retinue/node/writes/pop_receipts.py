@@ -60,7 +60,7 @@ class HeldReceipt(msgspec.Struct):
     pop_receipt: bytes
     replied_ms: float
     record_id: int | None = None
-    """Identifies the write that has recorded the job in a full store (`jobs/records.py`)."""
+    """A hash of the write by which a worker has stored the popped job in a full store (`jobs/records.py`)."""
 
 
 _decode = msgspec.msgpack.Decoder(Popped).decode
@@ -72,7 +72,7 @@ class PopReceipts(InternalCommand):
     def __init__(self, queue: WriteQueue) -> None:
         super().__init__(queue)
         self.hold_ms = HOLD_MS
-        """How long a pop receipt outlasts its reply. With 0, pops get none."""
+        """How long a pop receipt is kept after the reply to its pop was sent. With 0, pops get no pop receipt."""
         self.orphan_ms = ORPHAN_MS
         self.is_stopping = False
         self.keys = [POP_RECEIPTS_NAME]
@@ -83,7 +83,7 @@ class PopReceipts(InternalCommand):
         """Pop receipts to remove, and whether to give their elements back."""
         self._removed: list[bytes] = []
         self._orphans: dict[bytes, float] = {}
-        """The orphaned pop receipts, each with the value of `_able_ms` at which it lost its circuit."""
+        """The pop receipts whose circuit has lost its link, each with the value of `_able_ms` at that time."""
         self._able_ms = self._ticked_ms = 0.0
         self._settling: dict[bytes, tuple[list[bytes], Callable[[], None]]] = {}
         """For each circuit in `settle`: the pop receipts that must be removed, and the callback for afterwards."""
@@ -153,7 +153,10 @@ class PopReceipts(InternalCommand):
         return Hash(row.collection) if isinstance(row, CollectionRow) else Hash.fresh()
 
     def drop_before(self, flush: Flush) -> bool:
-        """Drop the pop receipts of a database that is about to be flushed. Returns whether they are gone."""
+        """Drop the pop receipts of a database that is about to be flushed.
+
+        Returns whether their removal has committed.
+        """
         if flush.pop_receipts is None and flush.database is not None and flush.rest is None:
             stored = self._stored().items()
             flush.pop_receipts = [each for each, encoded in stored if flush.database.among([_decode(encoded).key])]
@@ -163,7 +166,7 @@ class PopReceipts(InternalCommand):
         return self.due.keys().isdisjoint(flush.pop_receipts or ())
 
     def tick(self) -> None:
-        """Drop the pop receipts whose time is over, and retry."""
+        """Queue the removal of the pop receipts whose time is over, and submit the removals that are still due."""
         if self._held:
             hold_ms = min(self.hold_ms, DRAIN_HOLD_MS) if self.is_draining else self.hold_ms
             before_ms = self._replica.long_steps.own_due_ms(self._host.now_ms) - hold_ms
@@ -182,7 +185,8 @@ class PopReceipts(InternalCommand):
     def reset(self) -> None:
         """Start over after a change of leadership.
 
-        A new leader gives back or orphans all pop receipts that it finds.
+        A new leader gives back the elements of the pop receipts that it finds. Only those of a circuit first wait for
+        that circuit to resume.
         """
         self._held, self.due, self._orphans, self._settling = {}, {}, {}, {}
         for pop_receipt in self.inherited() if self._replica.serving else ():
@@ -194,21 +198,28 @@ class PopReceipts(InternalCommand):
     # --- owners ---
 
     def orphan(self, owner: bytes, unacknowledged: bytes) -> None:
-        """Orphan the pop receipts of a circuit that has lost its link, also one that the proxy has not acknowledged."""
+        """Let the pop receipts of a circuit that has lost its link wait for it to resume (`await_owner`).
+
+        `unacknowledged` is its pop receipt for a reply that the proxy has not acknowledged; empty if there is none.
+        """
         held = self._held.pop(owner, None)
         for pop_receipt in filter(None, (unacknowledged, held.pop_receipt if held else b"")):
             self.await_owner(pop_receipt)
 
     def await_owner(self, pop_receipt: bytes) -> None:
-        """Orphan a pop receipt: it waits for its circuit to come back.
+        """Let a pop receipt wait for its circuit to resume. After `orphan_ms`, its elements are given back.
 
-        If the pop has not happened, nothing comes of it.
+        If the pop has not happened, there is nothing to give back.
         """
         if self._replica.serving:
             self._orphans[pop_receipt] = self._able_ms
 
     def reclaim(self, owner: bytes, answered: int) -> None:
-        """Hold the pop receipts of a resumed circuit again, for the replies before `answered`, which its client has."""
+        """For a circuit that resumes, treat the pop receipts of its replies before position `answered` as delivered.
+
+        Its client has these replies, so the pop receipts are kept as after any reply, and their elements do not go
+        back.
+        """
         for pop_receipt, position in _owned(self._stored(), owner):
             if position < answered and self.due.get(pop_receipt, True):
                 self.due.pop(pop_receipt, None)
@@ -216,7 +227,10 @@ class PopReceipts(InternalCommand):
                 self.hold(owner, pop_receipt)
 
     def settle(self, owner: bytes, delivered: int, then: Callable[[], None]) -> None:
-        """Remove the pop receipts of a circuit, and call `then`. Its client has the replies before `delivered`."""
+        """Remove all pop receipts of the circuit `owner`, and then call `then`.
+
+        Its client has the replies before position `delivered`. The elements of later pops are given back.
+        """
         self._held.pop(owner, None)
         if not (owned := dict(_owned(self._stored(), owner))):
             then()
@@ -228,7 +242,10 @@ class PopReceipts(InternalCommand):
         self.submit()
 
     def claim_unanswered(self, state: State, owner: bytes, answered: int) -> tuple[bytes, Popped] | None:
-        """The pop receipt whose reply a circuit has lost, with its elements. They no longer go back by themselves."""
+        """The pop receipt and elements of a circuit's pop at position `answered`, whose reply was lost; else `None`.
+
+        From now on, these elements no longer go back to their key by themselves.
+        """
         stored = Hash(_pop_receipts_in(state).collection)
         for pop_receipt, position in _owned(stored, owner):
             if position == answered:
@@ -241,14 +258,18 @@ class PopReceipts(InternalCommand):
     # --- the command ---
 
     def run(self, state: State) -> Writes:
-        """Remove the pop receipts that are due."""
+        """Return the writes that remove the pop receipts in `due`, and that give elements back where `due` says so."""
         keys = [*self.keys]  # The pass notices new keys by their number, so no key may leave.
         self._removed, writes = _remove(self.due, state, keys)
         self.keys = keys
         return writes
 
     def finish(self, result: Result) -> None:
-        """Go on with elements to give back, or with a backlog. After a failure, the next entry or tick tries again."""
+        """Handle the result of a removal of pop receipts.
+
+        The next removal is submitted at once if elements are left to give back, or if many pop receipts are due. After
+        a failure, the next entry or tick tries again.
+        """
         self._is_submitted, self.keys = False, [POP_RECEIPTS_NAME]
         removed, self._removed = self._removed, []
         if result.outcome is Outcome.COMMITTED:
@@ -276,9 +297,10 @@ def _owned(stored: Hash, owner: bytes) -> list[tuple[bytes, int]]:
 
 
 def _remove(due: Mapping[bytes, bool], state: State, keys: list[str]) -> tuple[list[bytes], Writes]:
-    """The due pop receipts that one command removes, and its writes. Keys that get elements back are added to `keys`.
+    """Choose the pop receipts of `due` that one command removes, and return them with that command's writes.
 
-    The latest go first, so that elements return in their old order.
+    The keys that get elements back are added to `keys`. The latest pop receipts go first, so that elements return in
+    their old order.
     """
     pop_receipts, size_bytes, removed = _pop_receipts_in(state), 0, []
     patches = {POP_RECEIPTS_NAME: (pop_receipts, INTERNAL_EXPIRES_MS)}

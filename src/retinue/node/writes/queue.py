@@ -21,7 +21,7 @@ _UNDELIVERED = "a result could not be delivered"
 
 
 class _AllKeys(set[str]):
-    """The set of all keys."""
+    """A set that contains every key, for `WriteQueue.held` while all writes must wait."""
 
     def __contains__(self, key: object) -> bool:
         return True
@@ -71,7 +71,10 @@ class WriteQueue:
             self._enqueue(lane)
 
     def withdraw(self, lane: Lane, count: int) -> None:
-        """Take back the last commands of a lane, unless it was refused. They get no result."""
+        """Remove the last `count` commands from a lane. They get no result.
+
+        If the lane was refused already, it has none to remove.
+        """
         for _ in range(min(count, len(lane.commands))):
             lane.commands.pop()
             self.pending -= 1
@@ -105,7 +108,10 @@ class WriteQueue:
             self.host.schedule()
 
     def hold(self, lane: Lane) -> None:
-        """Defer a lane to the next pass, and keep later writes of its keys behind it (*held keys*)."""
+        """Put a lane off to the next pass, and make later writes of its first command's keys queue behind it.
+
+        This is the rule *held keys* in `executor.py`.
+        """
         self.lanes.append(lane)
         if lane.holds_all_keys:
             self.held = _AllKeys()
@@ -118,7 +124,10 @@ class WriteQueue:
         return self.closed if self.open is None else [*self.closed, self.open]
 
     def join(self, batch: Batch, lane: Lane, ran: Sequence[Command | SoloWrite]) -> None:
-        """Let the commands that have run wait for the result of their batch. A new batch becomes the open one."""
+        """Let the commands of a lane that have run wait for the result of `batch`.
+
+        If that batch is new, it becomes the one that further writes join.
+        """
         if not batch.clients:
             self.close_batch()
             self.open = batch
@@ -136,7 +145,11 @@ class WriteQueue:
             self.open = None
 
     def end_pass(self) -> None:
-        """Close the open batch, and let further writes linger behind the last shared one."""
+        """Close the open batch at the end of a pass.
+
+        Further writes then wait for the result of the last batch that clients can share, to be batched too
+        (`linger.py`).
+        """
         self.close_batch()
         for batch in reversed(self.closed):
             if not isinstance(batch, SoloWrite) and not self.host.separates_writes:
@@ -167,9 +180,10 @@ class WriteQueue:
         confirm: bool = False,
         by_lease: bool = False,
     ) -> None:
-        """Finish commands that have no entry, once this cycle's saves are durable.
+        """Deliver the result of commands that need no entry, once this cycle's saves are durable.
 
-        `confirm`: confirm the leadership first. `by_lease`: the read lease may do that.
+        With `confirm`, the followers must first confirm that this node leads. With `by_lease`, the read lease may
+        replace that confirmation.
         """
         finish = partial(self._finish_without_entry, lane, ran)
         if confirm:
@@ -257,7 +271,10 @@ class WriteQueue:
 
 
 class InternalCommand(Command):
-    """A command by which the leader maintains a hidden key. No limit refuses it, and it is queued at most once."""
+    """A command by which the leader maintains a key that clients cannot see, such as that of the pop receipts.
+
+    No limit refuses it, and it is queued at most once at a time.
+    """
 
     reads = True
     needs_confirmation = False
@@ -273,12 +290,15 @@ class InternalCommand(Command):
         return (leadership := self._replica.leadership) is not None and leadership.able
 
     def claim(self) -> bool:
-        """Whether this node leads, and the command is neither queued nor in flight. If so, the caller must run it."""
+        """Reserve this command for one run, and return whether that has worked. If so, the caller must run it.
+
+        It works if this node leads, and the command is neither queued nor in flight.
+        """
         is_free = not self._is_submitted and self._replica.serving
         self._is_submitted |= is_free
         return is_free
 
     def submit(self) -> None:
-        """Queue this command if it can be claimed."""
+        """Queue this command, unless it is queued or in flight already, or this node does not serve as the leader."""
         if self.claim():
             self._queue.submit(Lane(is_internal=True), self, is_limited=False)

@@ -38,9 +38,12 @@ class Found(NamedTuple):
     """All keys that the command has read or written."""
     writes: Writes
     popped: Popped | None = None
-    """What the command has removed from the store, and needs a pop receipt."""
+    """The elements that the command has removed from the store, if any. They need a pop receipt."""
     keeps_waiting: bool = False
-    """The command has only created its consumer. It joins the waiters at once, so that no reader overtakes it."""
+    """Whether the command has found nothing, and has only created its consumer in a stream's group.
+
+    It then begins to wait at once, so that no other reader overtakes it.
+    """
 
 
 NO_ROOM = Found((), ())
@@ -59,7 +62,10 @@ class WaitingCommand(Protocol):
         """Whether the command's client would not get a reply."""
 
     def attempt(self, state: State) -> Found | None:
-        """Run the command, and keep the reply; `None` if it must wait. Of several calls only the last counts."""
+        """Run the command once, keep its reply, and return what it has found; `None` if it must wait.
+
+        If this is called several times, only the last call counts.
+        """
 
     def end(self, result: Result | None) -> None:
         """Send the reply. `result` is `None` if the command has given up waiting. Called exactly once."""
@@ -78,7 +84,7 @@ class Waiter:
         self.type = type_
         self.circuit: LaneOwner | None = None
         self.after_id = 0
-        """If set, a stream has nothing for this waiter until it has a higher id."""
+        """If not 0, the command waits for an entry of a stream with an id above this one."""
         self.group: bytes | None = None
         """The consumer group that the command reads, if any."""
         self.attempt: _Attempt | None = None
@@ -86,11 +92,11 @@ class Waiter:
         self.is_pop = False
         """The command takes elements out of the store, so no patch wakes it while pop receipts are being drained."""
         self.is_creating = False
-        """The command waits, but must not time out before its new consumer is committed."""
+        """Whether the command has created a consumer that is not committed yet. It must not time out before that."""
         self.has_given_up = self.is_overdue = self._has_ended = False
 
     def may_find(self, row: Row) -> bool:
-        """Whether the row of one of its keys is worth an attempt."""
+        """Whether `row`, the value of one of the command's keys, may have something that is worth another run."""
         if not isinstance(row, CollectionRow) or row.encoding != self.type:
             return False
         if self.group is not None:
@@ -104,25 +110,37 @@ class Waiter:
         return self.attempt
 
     def begin_attempt(self, attempt: _Attempt) -> bool:
-        """Whether an attempt may run. One that found nothing may be repeated after a wake, or after the timeout."""
+        """Make `attempt` the current run of the command if there is none, and return whether it may run.
+
+        An attempt that has found nothing may be repeated after a wake, or after the timeout.
+        """
         if self.attempt is None and not self._has_ended:
             self.attempt = attempt
         return self.attempt is attempt
 
     def time_out(self) -> None:
-        """Wait no longer for new elements. An attempt in flight decides the reply."""
+        """Handle the command's timeout: wait no longer for new elements.
+
+        If a run of the command is in flight, its outcome decides the reply.
+        """
         self.is_overdue = True
         if self.attempt is None and not (self.is_creating or self.waiters.holds_back(self)):
             self.end(None)
 
     def give_up(self) -> None:
-        """Wait no longer. An attempt in flight decides the reply."""
+        """Stop waiting for good, even for an element that the command has missed.
+
+        If a run of the command is in flight, its outcome decides the reply.
+        """
         self.has_given_up = True
         if self.attempt is None:
             self.end(None)
 
     def end(self, result: Result | None) -> None:
-        """Send the reply and leave the waiters, unless that was done."""
+        """Send the command's reply, and remove it from the waiters of its keys.
+
+        Does nothing if it has ended already.
+        """
         if not self._has_ended:
             self._has_ended, self.attempt = True, None
             self.waiters.leave(self)
@@ -201,9 +219,9 @@ class _Deferred(NamedTuple):
     """A waiter that was woken, and runs in a later pass."""
 
     lane: Lane
-    """The lane with the waiter's attempt; empty if the waiter was refused."""
+    """The lane in which the woken command is queued. It has no commands if that command was refused."""
     passes_wake_on: bool
-    """Whether the waiters behind it have yet to be woken."""
+    """Whether the later waiters of the key must be woken once this one has run."""
 
 
 class Waiters(dict[str, dict[Waiter, None]]):
@@ -214,14 +232,17 @@ class Waiters(dict[str, dict[Waiter, None]]):
         self.ready: dict[str, None] = {}
         """The keys with waiters that the last command has patched."""
         self.deferred: dict[str, _Deferred] = {}
-        """By key, the last waiter that was deferred."""
+        """By key, the last blocking command that was woken, but must wait for a later pass to run."""
         self.awaits_room = False
         """Whether a waiter was kept from an element because the store hands out no jobs."""
         self._queue = queue
         self._group_keys: set[str] = set()
         """The keys whose waiters may include the reader of a group."""
         self._may_have_missed = False
-        """Whether a patch may have passed a waiter by: during draining, or between two leaderships."""
+        """Whether a key may have got elements without its waiters being woken.
+
+        That can happen while pop receipts are drained (`pop_receipts.py`), or between two leaderships.
+        """
 
     def begin(self, lane: Lane, command: WaitingCommand, client: object, keys: Sequence[str], type_: int) -> Waiter:
         """Run a command after the earlier ones of its lane, and again whenever one of `keys` gets such elements."""
@@ -253,12 +274,15 @@ class Waiters(dict[str, dict[Waiter, None]]):
                     self.look_again(key)
 
     def holds_back(self, waiter: Waiter) -> bool:
-        """Whether a waiter has missed an element. Then `tick` gives it another attempt."""
+        """Whether a blocking pop still waits although one of its keys has an element for it.
+
+        It was not woken for that element, so `tick` runs it again.
+        """
         rows = map(self._queue.replica.read_committed, waiter.keys)
         return self._may_have_missed and waiter.is_pop and any(row and waiter.may_find(row) for row in rows)
 
     def is_delivered(self, waiter: Waiter, result: Result) -> bool:
-        """Whether the client gets what its pop has taken."""
+        """Whether the client gets the elements of its pop: the pop is committed, and the reply can reach it."""
         is_cut = waiter.circuit is not None and not waiter.circuit.is_live
         return result.outcome is Outcome.COMMITTED and not (waiter.command.is_abandoned or is_cut)
 
@@ -286,9 +310,9 @@ class Waiters(dict[str, dict[Waiter, None]]):
             del self.ready[key]
 
     def resume(self, lane: Lane, keys: Sequence[str]) -> None:
-        """Note that a command on `keys` has run.
+        """Note that a command of `lane` has run on `keys`.
 
-        If it was a deferred waiter, the next waiters of its key have their turn.
+        If it was a woken waiter that had been put off to this pass, the next waiters of its key now have their turn.
         """
         for key in keys:
             if (deferred := self.deferred.get(key)) is not None and deferred.lane is lane:
@@ -301,14 +325,15 @@ class Waiters(dict[str, dict[Waiter, None]]):
         return any(self.deferred[key].lane.commands for key in keys if key in self.deferred)
 
     def _wakes_all(self, type_: int) -> bool:
-        """Whether all waiters of a key are woken, and not only the first.
+        """Whether all waiters of a key of this type are woken, and not only the first.
 
-        That is so for a stream, and during draining: a pop that is held back must not keep a move from its turn.
+        That is so for a stream, and while pop receipts are drained (`pop_receipts.py`). Pops then take nothing, and
+        must not keep a blocking move behind them from its turn.
         """
         return type_ == STREAM or self.pop_receipts.is_draining
 
     def look_again(self, key: str) -> None:
-        """Wake a waiter if the key has elements."""
+        """If `key` has elements now, run its first idle waiter again, or all of them if `_wakes_all`."""
         replica = self._queue.replica
         if replica.serving and (row := replica.read_local(key)) is not None:
             idle = (waiter for waiter in self[key] if waiter.attempt is None and waiter.type == row.encoding)
@@ -329,7 +354,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
         return [*{waiter: None for waiters in self.values() for waiter in waiters if waiter.attempt is None}]
 
     def reset(self) -> None:
-        """Note a change of leadership. If this node serves again before the next tick, that tick wakes the waiters."""
+        """Note a change of leadership, during which waiters may have missed elements.
+
+        If this node serves as the leader again before the next tick, that tick wakes them.
+        """
         self._may_have_missed = bool(self)
 
     def tick(self) -> None:
@@ -349,7 +377,10 @@ class Waiters(dict[str, dict[Waiter, None]]):
             self._wake_readers_without_stream()
 
     def _wake_readers_without_stream(self) -> None:
-        """Wake the readers of groups whose key has lost its stream. Many paths delete keys, and none is a patch."""
+        """Wake the commands that wait to read a consumer group whose stream is gone.
+
+        This must be polled: keys are deleted in many ways, and none of them is a patch, which would wake the waiters.
+        """
         for key in self._group_keys:
             row = self._queue.replica.read_committed(key)
             if row is None or row.encoding != STREAM:

@@ -43,7 +43,10 @@ def effect_of(writes: Writes, replica: Replica) -> WriteEffect:
 
 
 def _changes_group(content: object) -> bool:
-    """Whether this is a patch of a consumer group. A stream that is written again whole is none."""
+    """Whether this content is a patch that changes a consumer group of a stream.
+
+    A patch that writes a whole stream anew does not count.
+    """
     if not isinstance(content, PatchContent) or content.encoding != STREAM:
         return False
     is_copy = content.patch.is_fresh and Stream(content.patch.collection).length > 0
@@ -66,7 +69,10 @@ def changes_running_rq_job(writes: Writes) -> bool:
 
 
 def is_dramatiq_result(writes: Writes, names: Names) -> bool:
-    """Whether this is a list of one element with a TTL, which names its job by a digest, as dramatiq's result does."""
+    """Whether the writes look like a result of dramatiq.
+
+    That is a list of one element with a TTL, whose key has a digest of the job's id.
+    """
     name, content = writes[0]
     if len(writes) > 1 or not isinstance(content, PatchContent) or not is_digest_key(names.key_of(name)):
         return False

@@ -4,9 +4,9 @@ import re
 from itertools import islice
 
 MIN_JOB_BYTES = 64
-"""The least size at which an element is taken for a whole job.
+"""The least size at which a popped element counts as a whole job.
 
-A shorter one, such as a job's id, may be part of a value that is not its record.
+A shorter element, such as a job's id, may also occur in a value that is not a stored copy of that job.
 """
 
 _SEARCHED_BYTES = 32 << 10

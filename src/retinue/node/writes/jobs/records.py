@@ -22,9 +22,9 @@ INDEX_BYTES = 7 << 10
 
 
 def claim_record(pop_receipts: PopReceipts, writes: Writes, size_bytes: int) -> bool:
-    """Whether these writes are little more than the first record of a popped job, or a proxy's repeat of it.
+    """Whether these writes do little more than store a job that was just popped, as Celery does in a hash.
 
-    If so, they are noted as that job's one record.
+    Each pop may have one such write, which a proxy may repeat. If the result is true, these writes are noted as it.
     """
     added_bytes = size_bytes + NAME_BYTES * len(writes)
     for held, job in _recorded_in(pop_receipts, values_of(writes, HASH)):
@@ -40,7 +40,7 @@ def _id_of(writes: Writes) -> int:
 
 
 def give_back_recorded(pop_receipts: PopReceipts, requests: Sequence[list[bytes]]) -> None:
-    """Put a popped job back into its queue, if the failed transaction with these requests had its record."""
+    """Put a popped job back into its queue, if a failed transaction's `requests` were to store it in a hash."""
     values = [arguments[-1] for arguments in requests if arguments[0].lower() == b"hset"]
     for held, _ in _recorded_in(pop_receipts, values):
         pop_receipts.give_back_held(held)

@@ -35,24 +35,30 @@ LIMIT_FRACTION = 3 / 16
 """The reserve of a large store is this fraction of its limit."""
 
 SMALL_STORE_FACTOR, SMALL_STORE_BYTES = 9, 96 << 20
-"""The reserve of a small store is this multiple of its limit, up to this size: job results do not shrink with it."""
+"""The reserve of a small store is `SMALL_STORE_FACTOR` times its data limit, but at most `SMALL_STORE_BYTES`.
+
+It is so large because the results of jobs do not shrink with the limit.
+"""
 
 PAUSE_FRACTION, DOUBT_FRACTION = 1 / 2, 3 / 4
 
 IDLE_FRACTION, IDLE_CONNECTION_BYTES = 1 / 16, 64 << 10
-"""While no jobs run, an unknown worker may start within this fraction of the limit, and this size per connection."""
+"""The room above the data limit in which an unknown job worker may start while no jobs run.
+
+It is `IDLE_FRACTION` of the limit in all, and `IDLE_CONNECTION_BYTES` for each connection.
+"""
 
 
 @dataclass
 class Reserve:
-    """Decides how far each write may take the data above the limit."""
+    """Decides by how much each write may exceed `max_data_bytes`, so that job workers can finish their jobs."""
 
     replica: Replica
     limits: StepLimits
     data_limit: DataLimit
     taken_jobs: TakenJobs
     _is_in_use: bool = False
-    """Whether jobs were running at the last write, or had left their outcomes in the reserve."""
+    """Whether jobs used the room above the data limit at the last write: they ran, or had left their outcomes there."""
 
     @property
     def size_bytes(self) -> int:
@@ -62,14 +68,14 @@ class Reserve:
 
     @property
     def is_paused(self) -> bool:
-        """Whether jobs must stay in their queues (*no job without room*)."""
+        """Whether the data is so far above its limit that no job is handed out (*no job without room*)."""
         return self.data_limit.spare_bytes < 0 and self.data_limit.excess_bytes > self.size_bytes * PAUSE_FRACTION
 
     def judge(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> tuple[int, bool]:
-        """The bytes by which a command's writes may exceed the limit, and whether they seem to be a job's outcome.
+        """Return by how many bytes a command's writes may exceed the data limit, and if they seem a job's outcome.
 
-        A command that does not read is a plain `SET`. Only its key is searched for an id, because a session may have
-        the id of a job in its value.
+        A command that does not read is a plain `SET`. Only its key is searched for the id of a job, because a web
+        session may have such an id in its value.
         """
         whole_bytes = self.size_bytes + self.limits.returnable_bytes
         has_taken_job = lane.job_bytes > 0 and self.taken_jobs.may_be_running
@@ -95,7 +101,8 @@ class Reserve:
     def _update_is_in_use(self) -> None:
         """Decide whether jobs are using the reserve: they run now, or have left the data well above the limit.
 
-        Only jobs take the data well above `IDLE_FRACTION`. The reserve then stays in use until it is below again.
+        Only jobs make the data exceed the limit by well over `IDLE_FRACTION`. The reserve then stays in use until the
+        excess is below that fraction again.
         """
         fraction = IDLE_FRACTION if self._is_in_use else LIMIT_FRACTION * PAUSE_FRACTION
         is_above = self.data_limit.used_bytes > self.data_limit.max_bytes * (1 + fraction)

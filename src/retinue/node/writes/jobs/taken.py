@@ -14,11 +14,17 @@ from retinue.node.writes.jobs.payloads import chain_ids, ids_in
 from retinue.node.writes.jobs.saved import RECORD, SavedJobs
 
 REMEMBERED_JOBS, TAKEN_AT_ONCE = 20_000, 200_000
-"""A leader remembers `REMEMBERED_JOBS` jobs, plus up to `TAKEN_AT_ONCE` that a scheduler has taken in one step."""
+"""How many taken jobs a leader remembers: `REMEMBERED_JOBS`, plus those of one step, up to `TAKEN_AT_ONCE`.
+
+A scheduler may take that many jobs in one step.
+"""
 
 
 class TakenJobs:
-    """The checksums of the ids of recent jobs, and of the ids that are nested in those jobs."""
+    """The jobs that workers have recently taken, remembered by the checksums of their ids.
+
+    The ids that are nested in those jobs, which may be those of their successors, are remembered too.
+    """
 
     def __init__(self, host: Host, saved: SavedJobs) -> None:
         self._host, self._saved = host, saved
@@ -31,7 +37,10 @@ class TakenJobs:
         return any(crc32(job_id) in self._jobs for part in parts for job_id in ids_in(part))
 
     def is_successor(self, job: bytes) -> bool:
-        """Whether this job was nested in a taken one. It is not enough that both have an id among their arguments."""
+        """Whether this job's own id was nested in a job that a worker has taken.
+
+        It is not enough that both jobs have the same id among their arguments.
+        """
         return any(crc32(job_id) in self._successors for job_id in chain_ids(job)[:1])
 
     @property
@@ -40,7 +49,7 @@ class TakenJobs:
         return self._host.wall_ms() < 1000 * self._running_until_s
 
     def add(self, jobs: Sequence[bytes]) -> bool:
-        """Remember jobs that are being taken. Returns whether their ids must be saved in the same entry."""
+        """Remember the jobs that a command takes. Returns whether their ids must be saved in that command's entry."""
         now_s, jobs = self._host.wall_ms() // 1000, jobs[:TAKEN_AT_ONCE]
         self._running_until_s, capacity = now_s + JOB_S, REMEMBERED_JOBS + len(jobs)
         has_ids = False

@@ -70,14 +70,17 @@ class Workers:
 
     @property
     def holds_jobs_back(self) -> bool:
-        """Whether the store is paused and seems to have job queues. A sorted set shows only by a pop that it is one."""
+        """Whether the store is too full to hand out jobs, and seems to have job queues.
+
+        A sorted set counts as a job queue only once a pop from it was held back.
+        """
         return self.is_paused and (self._reserve.has_queues or self._has_held_back)
 
     def must_hold_back(self, reply: bytes, writes: Writes) -> bool:
-        """Whether a command that takes elements must not take effect, because it hands out jobs during a pause.
+        """Whether a command that takes elements must not take effect, because the store is too full to hand out jobs.
 
-        A removal whose reply has no string hands out nothing, and it makes room. A rotation, with which dramatiq waits
-        for a result, leaves its element where it was.
+        Two kinds of command may go on. A removal whose reply has no string hands out nothing, and it makes room. A
+        rotation of a list, with which dramatiq waits for a result, leaves its element where it was.
         """
         if not self.is_paused or b"$" not in reply:
             return False
@@ -92,7 +95,10 @@ class Workers:
         self._taken_jobs.inherit(self._limits)
 
     def admit(self, lane: Lane, writes: Writes, size_bytes: int, *, reads: bool) -> bool:
-        """Charge writes that the data limit has refused. False unless they are a worker's, and the reserve has room."""
+        """Admit writes that the data limit has refused into the reserve, the room above that limit for job workers.
+
+        Returns false unless they seem to be a worker's, and the reserve has room.
+        """
         if claim_record(self._pop_receipts, writes, size_bytes):
             room_bytes, is_outcome = self._replica.log.rows.data_bytes + 2 * size_bytes, True
         else:
@@ -107,7 +113,8 @@ class Workers:
     def note_taken(self, lane: Lane, jobs: Sequence[bytes]) -> bool:
         """Note that a connection takes these elements of a list, a sorted set or a stream as jobs.
 
-        Returns whether their ids must be saved in the same entry. During a pause, they only become its `wanted_jobs`.
+        Returns whether their ids must be saved in the command's entry. While the store is too full to hand out jobs,
+        they are only noted as the lane's `wanted_jobs`.
         """
         if self.is_paused:
             lane.wanted_jobs = jobs
@@ -117,18 +124,17 @@ class Workers:
         return self._taken_jobs.add(jobs)
 
     def admit_wanted_jobs(self, lane: Lane, reply: bytes, writes: Writes) -> bool:
-        """Whether a command may take the `wanted_jobs` of its lane, although the store is paused."""
+        """Whether a command may take the `wanted_jobs` of its lane, although the store is too full to hand out jobs."""
         if self.must_hold_back(reply, writes):
             return False
         self._taken_jobs.add(lane.wanted_jobs)
         return True
 
     def note_watched(self, value: bytes) -> None:
-        """Let the limits allow the return of a field's value that a client reads while it watches keys.
+        """Raise the size limits so that a client can write back a hash field's value that it has read under `WATCH`.
 
-        Celery does that with the record of a job that it puts back.
-
-        The value stays in its hash, so rewriting it must lift no limit further.
+        Celery does that with its stored copy of a job that it puts back. The value stays in its hash, so rewriting it
+        must lift no limit further.
         """
         is_from_higher_limits = len(value) > self._limits.argument_bytes
         self._limits.allow_return(len(value) if is_from_higher_limits else min(len(value), self._limits.value_bytes))
